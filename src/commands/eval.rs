@@ -3,6 +3,9 @@
 //! The operation's arguments are `eval`, the optional [`RunInputs`], the SHA-1, the source, the user's rights, the number
 //! of `KEYS`, and then `KEYS` and `ARGV`. Only nodes build such operations, so the coordinator trusts them. In a
 //! transaction, only the first use of a script has its source.
+//!
+//! For a function, the source is that of its library, and its name follows the SHA-1 in the same argument. Release 0.2.0
+//! refuses an argument of that length, so it never runs a library as a script.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -41,12 +44,14 @@ pub(crate) fn sha1_hex(bytes: &[u8]) -> Sha {
     std::array::from_fn(|n| b"0123456789abcdef"[usize::from(sum.as_ref()[n / 2] >> (4 - n % 2 * 4) & 15)])
 }
 
-/// A script that is known to compile.
+/// A script that is known to compile, or a function.
 #[derive(Debug)]
 pub(crate) struct Script {
     pub(crate) sha: Sha,
-    pub(crate) source: Box<[u8]>,
-    /// Whether the flags allow writes, if there is a `#!` line.
+    pub(crate) source: Bytes,
+    /// The name of the function, if the source is a library.
+    pub(crate) function: Option<String>,
+    /// Whether the flags allow writes. A script without a `#!` line has none.
     pub(crate) declares_writes: Option<bool>,
 }
 
@@ -66,9 +71,10 @@ impl Script {
             user.prefixes().iter().for_each(|prefix| put_bytes(&mut rights, prefix));
         }
         let key_count = (keys.len() as u32).to_le_bytes();
+        let sha_and_name = self.function.as_ref().map(|name| [&self.sha[..], name.as_bytes()].concat());
         let mut parts: ArgRefs<'_> = others.map(|key| &key[..]).collect();
         let declared = parts.len();
-        parts.extend([NAME, &[], &self.sha, &self.source, &rights, &key_count]);
+        parts.extend([NAME, &[], sha_and_name.as_deref().unwrap_or(&self.sha), &self.source, &rights, &key_count]);
         parts.extend(keys.iter().chain(args).map(|arg| &arg[..]));
         Op { key, act: OpKind::Command { writes }, value: encode(declared, &parts) }
     }
@@ -91,12 +97,22 @@ pub(crate) struct RunInputs {
     pub(crate) time_us: Option<u64>,
 }
 
+/// The part of a source that runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EntryPoint<'a> {
+    Script,
+    /// The top level of a library, to learn its functions. No operation has this.
+    Library,
+    Function(&'a [u8]),
+}
+
 /// A decoded script operation.
 pub(crate) struct Call<'a> {
     /// `None` in the first run.
     pub(crate) inputs: Option<RunInputs>,
     pub(crate) sha: &'a [u8],
     pub(crate) source: &'a [u8],
+    pub(crate) entry_point: EntryPoint<'a>,
     /// `None` if authentication is disabled.
     pub(crate) user: Option<User>,
     pub(crate) key_count: usize,
@@ -120,7 +136,8 @@ impl<'a> Call<'a> {
     pub(crate) fn decode(op: &'a Op) -> Option<Self> {
         let mut rest = arguments(&op.value)?;
         let inputs = decode_payload(rest.next()?).ok();
-        let (sha, source) = (rest.next().filter(|sha| sha.len() == size_of::<Sha>())?, rest.next()?);
+        let ((sha, name), source) = (rest.next()?.split_at_checked(size_of::<Sha>())?, rest.next()?);
+        let entry_point = if name.is_empty() { EntryPoint::Script } else { EntryPoint::Function(name) };
         let user = match rest.next()? {
             [] => None,
             [right, prefixes @ ..] => {
@@ -129,7 +146,7 @@ impl<'a> Call<'a> {
             }
         };
         let key_count = u32::from_le_bytes(rest.next()?.try_into().ok()?) as usize;
-        Some(Self { inputs, sha, source, user, key_count, args: rest.collect() })
+        Some(Self { inputs, sha, source, entry_point, user, key_count, args: rest.collect() })
             .filter(|call| key_count <= call.args.len() && !is_omitted(sha, source))
     }
 }

@@ -27,6 +27,6 @@ pub(crate) fn as_script(op: &ClusterOp, keyspaces: &Keyspaces, scope: Scope) -> 
         (_, Action::RandomKey) => vec!["randomkey".into()],
         _ => vec!["keys".into(), glob],
     };
-    let script = Script { sha: sha1_hex(SOURCE), source: SOURCE.into(), declares_writes: None };
+    let script = Script { sha: sha1_hex(SOURCE), source: SOURCE.into(), function: None, declares_writes: None };
     Some(Op { key: stored_key(query.database, b""), ..script.to_op(&[], (&[], &args), None, false) })
 }

@@ -78,7 +78,7 @@ pub(super) fn keys_and_flags_of(args: &[Bytes]) -> Result<Value, ErrorText> {
             ("lmove" | "blmove" | "rpoplpush" | "brpoplpush" | "smove", 2) => "RW insert",
             (name, _) if name.ends_with("mpop") => "RW access delete",
             _ => command.keys.map_or(
-                if matches!(command.name, "eval" | "evalsha") { "RW access update" } else { "RO access" },
+                if matches!(command.name, "eval" | "evalsha" | "fcall") { "RW access update" } else { "RO access" },
                 |keys| keys.flags,
             ),
         };

@@ -35,6 +35,7 @@ pub(crate) mod eval;
 pub(crate) mod eval_listing;
 pub(crate) mod expiry;
 mod expiry_args;
+pub(crate) mod functions;
 pub(crate) mod generic;
 pub(crate) mod hash;
 pub(crate) mod history;
@@ -42,6 +43,8 @@ mod hyperloglog;
 pub(crate) mod internal;
 pub mod introspect;
 pub(crate) mod keys;
+#[cfg(feature = "server")]
+pub(crate) mod libraries;
 pub(crate) mod list;
 pub(crate) mod locking;
 pub(crate) mod moves;

@@ -6,9 +6,9 @@ use super::{Command, Context, ErrorText, Parsed, answer, container, integer, is}
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 
-const GROUP: &str = "scripting";
-const FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys movablekeys";
-const READ_ONLY_FLAGS: &str = "readonly noscript stale skip_monitor no_mandatory_keys movablekeys";
+pub(super) const GROUP: &str = "scripting";
+pub(super) const FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys movablekeys";
+pub(super) const READ_ONLY_FLAGS: &str = "readonly noscript stale skip_monitor no_mandatory_keys movablekeys";
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("eval", -3, defer).flags(FLAGS, "@slow @scripting").find_keys(find_keys).about(
@@ -76,12 +76,12 @@ pub(crate) fn key_count(arg: &[u8], remaining: usize) -> Result<usize, ErrorText
     if count <= remaining { Ok(count) } else { Err("ERR Number of keys can't be greater than number of args".into()) }
 }
 
-fn find_keys(args: &[&[u8]]) -> Result<Vec<usize>, ErrorText> {
+pub(super) fn find_keys(args: &[&[u8]]) -> Result<Vec<usize>, ErrorText> {
     Ok((3..3 + key_count(args[2], args.len() - 3)?).collect())
 }
 
 /// Wraps the database and the arguments after the name.
-fn defer(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+pub(super) fn defer(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     answer(Value::Push(std::iter::once(Value::Int(0)).chain(args.drain(1..).map(Value::Bulk)).collect()))
 }
 
@@ -105,9 +105,9 @@ pub(crate) fn take_deferred(parsed: &mut Parsed) -> Option<(u8, Args)> {
     Some((*database as u8, args.iter_mut().filter_map(take).collect()))
 }
 
-/// Like [`Command::writes`], but includes scripts.
+/// Like [`Command::writes`], but includes scripts and functions.
 pub(crate) fn may_write(command: &Command) -> bool {
-    command.writes() || matches!(command.name, "eval" | "evalsha")
+    command.writes() || matches!(command.name, "eval" | "evalsha" | "fcall")
 }
 
 fn flush(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {

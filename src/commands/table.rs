@@ -255,6 +255,7 @@ const FAMILIES: &[&[Command]] = &[
     pubsub::COMMANDS,
     acl::COMMANDS,
     scripting::COMMANDS,
+    super::functions::COMMANDS,
     stream::COMMANDS,
     hyperloglog::COMMANDS,
     hash::COMMANDS,

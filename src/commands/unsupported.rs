@@ -11,7 +11,6 @@ const ALTERNATIVES: &[(&str, &str)] = &[
     ("failover", "failover is automatic, so connect to any node; `trellis-cli status` lists them"),
     ("sentinel", "this is the main port; start the node with --sentinel-port and connect to that port"),
     ("migrate", "keys move between nodes automatically; use DUMP and RESTORE, or `trellis-cli export` and `import`"),
-    ("function fcall fcall_ro", "use Lua scripts with EVAL or EVALSHA"),
     ("module", "there are no modules; use Lua scripts with EVAL"),
     ("hsetex", "use HSET and HEXPIRE in a transaction"),
     ("hgetex", "use HMGET and HEXPIRE or HPERSIST in a transaction"),

@@ -1,9 +1,11 @@
 //! Checks that a script compiles, and reads its flags.
 
+use bytes::Bytes;
+
 use super::{Failure, execute};
 use crate::base::reply::Wire;
 use crate::commands::ErrorText;
-use crate::commands::eval::{Call, SOURCE_BYTES_MAX, Script, sha1_hex};
+use crate::commands::eval::{Call, EntryPoint, SOURCE_BYTES_MAX, Script, sha1_hex};
 
 impl Script {
     pub(crate) fn compile(source: &[u8]) -> Result<Self, ErrorText> {
@@ -12,10 +14,18 @@ impl Script {
         }
         let (sha, declares_writes) =
             (sha1_hex(source), source.starts_with(b"#!").then(|| parse_shebang(source)).transpose()?);
-        let call = Call { inputs: None, sha: &sha, source, user: None, key_count: 0, args: Vec::new() };
+        let call = Call {
+            inputs: None,
+            sha: &sha,
+            source,
+            entry_point: EntryPoint::Script,
+            user: None,
+            key_count: 0,
+            args: Vec::new(),
+        };
         execute(&call, None, Wire::Resp2, &mut Vec::new())
             .map_err(|(Failure::Raised(text) | Failure::Stopped(text))| text)?;
-        Ok(Self { sha, source: source.into(), declares_writes })
+        Ok(Self { sha, source: Bytes::copy_from_slice(source), function: None, declares_writes })
     }
 }
 

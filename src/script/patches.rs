@@ -90,7 +90,7 @@ unsafe extern "C-unwind" fn trellis_lua_new_string(
 unsafe extern "C-unwind" fn trellis_lua_check_writable(lua: *mut lua_State, table: *const c_void) {
     // SAFETY: Lua has checked that the value is a table.
     unsafe {
-        if *table.cast::<u8>().add(FLAGS_OFFSET) & READ_ONLY != 0 {
+        if *table.cast::<u8>().add(FLAGS_OFFSET) & READ_ONLY != 0 && !state::allow_change(lua, table) {
             luaG_runerror(lua, c"Attempt to modify a readonly table".as_ptr());
         }
     }

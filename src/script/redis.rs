@@ -49,7 +49,7 @@ pub(super) const OS: Library = &[("clock", |stack| {
     stack.result(Value::Number(now_us as f64 / 1e6))
 })];
 
-fn fail<T>(stack: &mut Stack<'_>, text: &str) -> Result<T, Error> {
+pub(super) fn fail<T>(stack: &mut Stack<'_>, text: &str) -> Result<T, Error> {
     stack.push_record("err", Value::String(text.as_bytes()));
     Err(Error::Pushed)
 }

@@ -4,10 +4,11 @@ use std::any::Any;
 use std::cell::RefCell;
 
 use super::state::{GLOBALS, REGISTRY, Stack, State, Value};
-use super::{Error, Returned, base, bit, json, json_settings, msgpack, pack, redis, reply, strings};
+use super::{Error, Returned, base, bit, json, json_settings, library, msgpack, pack, redis, reply, strings};
 use crate::base::reply::Wire;
 use crate::commands::ErrorText;
-use crate::commands::eval::Call;
+use crate::commands::eval::{Call, EntryPoint};
+use crate::commands::libraries::Function;
 use crate::commands::session::REDIS_VERSION;
 use crate::protocol::resp::Args;
 
@@ -64,6 +65,9 @@ pub(super) struct Run<'a> {
     pub(super) json: json_settings::Settings,
     pub(crate) random: Option<u64>,
     pub(super) log_lines: usize,
+    /// The functions so far, while a library's top level runs, and the size of their texts.
+    pub(super) registered: Option<Vec<Function>>,
+    pub(super) registered_bytes: usize,
     pub(super) stop: Option<ErrorText>,
     /// A panic of the host, which must not unwind through the interpreter.
     pub(super) panic: Option<Box<dyn Any + Send>>,
@@ -135,6 +139,8 @@ pub(crate) fn execute<'a>(
         json: json_settings::Settings::default(),
         random: None,
         log_lines: 0,
+        registered: None,
+        registered_bytes: 0,
         stop: None,
         panic: None,
         error: None,
@@ -169,6 +175,48 @@ fn enter(stack: &mut Stack<'_>) -> Returned {
         build_sandbox(stack)?;
     }
     let call = stack.run().call;
+    let (keys, args) = call.args.split_at(call.key_count);
+    match call.entry_point {
+        EntryPoint::Library => return library::push_callback(stack, None).map(|()| 0),
+        EntryPoint::Function(name) => {
+            library::push_callback(stack, Some(name))?;
+            push_strings(stack, keys);
+            push_strings(stack, args);
+            stack.call(2);
+        }
+        EntryPoint::Script => {
+            push_script(stack)?;
+            if stack.run().host.is_none() {
+                return Ok(0);
+            }
+            stack.push_field(REGISTRY, b"globals");
+            for (name, values) in [(b"KEYS", keys), (b"ARGV", args)] {
+                stack.push_bytes(name);
+                push_strings(stack, values);
+                stack.raw_set(-3);
+            }
+            stack.pop(1);
+            stack.call(0);
+        }
+    }
+    let mut out = std::mem::take(&mut stack.run().buffer);
+    out.clear();
+    reply::encode(stack, &mut out, 0)?;
+    stack.run().buffer = out;
+    Ok(0)
+}
+
+fn push_strings(stack: &mut Stack<'_>, values: &[&[u8]]) {
+    stack.push_sequence(values.len());
+    for (n, value) in (1..).zip(values) {
+        stack.push_bytes(value);
+        stack.set_element(n);
+    }
+}
+
+/// Pushes the call's script, which is compiled on first use.
+fn push_script(stack: &mut Stack<'_>) -> Result<(), Error> {
+    let call = stack.run().call;
     if stack.push_field(REGISTRY, call.sha) != Value::Function {
         if !compile(stack, call.source)? {
             let message = String::from_utf8_lossy(stack.text(-1).unwrap_or_default()).into_owned();
@@ -178,27 +226,7 @@ fn enter(stack: &mut Stack<'_>) -> Returned {
         stack.push_copy(-2);
         stack.raw_set(REGISTRY);
     }
-    if stack.run().host.is_none() {
-        return Ok(0);
-    }
-    stack.push_field(REGISTRY, b"globals");
-    let (keys, args) = call.args.split_at(call.key_count);
-    for (name, values) in [(b"KEYS", keys), (b"ARGV", args)] {
-        stack.push_bytes(name);
-        stack.push_sequence(values.len());
-        for (n, value) in (1..).zip(values) {
-            stack.push_bytes(value);
-            stack.set_element(n);
-        }
-        stack.raw_set(-3);
-    }
-    stack.pop(1);
-    stack.call(0);
-    let mut out = std::mem::take(&mut stack.run().buffer);
-    out.clear();
-    reply::encode(stack, &mut out, 0)?;
-    stack.run().buffer = out;
-    Ok(0)
+    Ok(())
 }
 
 /// Pushes a user's function, or pushes a message and returns false.
@@ -258,6 +286,10 @@ fn record_error(stack: &mut Stack<'_>) -> Returned {
     };
     let line = stack.line().map(|line| format!(":{line}")).unwrap_or_default();
     let (run, message) = (stack.run(), message.split('\0').next().unwrap_or_default());
-    run.error = Some(format!("{message} script: {}, on @user_script{line}.", run.call.sha.escape_ascii()));
+    run.error = Some(match run.call.entry_point {
+        EntryPoint::Script => format!("{message} script: {}, on @user_script{line}.", run.call.sha.escape_ascii()),
+        EntryPoint::Function(name) => format!("{message} script: {}, on @user_function{line}.", name.escape_ascii()),
+        EntryPoint::Library => format!("ERR Error registering functions: {message}"),
+    });
     Ok(1)
 }

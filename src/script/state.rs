@@ -4,7 +4,7 @@
 #![allow(unsafe_code)]
 
 use std::alloc::{self, Layout};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_int, c_void};
 use std::ptr::{self, NonNull};
 use std::rc::Rc;
@@ -19,6 +19,7 @@ use crate::base::number::c_text;
 const CHECK_INTERVAL: c_int = 100;
 const ALIGN: usize = 16;
 const SCRIPT_NAME: &CStr = c"@user_script";
+pub(super) const FUNCTION_NAME: &CStr = c"@user_function";
 /// The stack slots that any one method may need.
 const SLOTS_PER_PUSH: c_int = 4;
 /// The call frames searched for the script's current line.
@@ -34,6 +35,9 @@ pub(super) const GLOBALS: Index = ffi::LUA_GLOBALSINDEX;
 struct Shared {
     used_bytes: Cell<usize>,
     is_exhausted: Cell<bool>,
+    /// The tables that scripts cannot change. Any other table that has the read-only flag is only watched.
+    frozen: RefCell<Vec<*const c_void>>,
+    has_changed_table: Cell<bool>,
     /// Points to the current [`Run`] during [`State::enter`].
     run: Cell<*mut c_void>,
 }
@@ -171,6 +175,19 @@ pub(super) unsafe fn invoke(lua: *mut lua_State, function: impl FnOnce(&mut Stac
         }
         ffi::lua_error(lua)
     }
+}
+
+/// Returns true if a script may change a table that has the read-only flag, and then records the change.
+pub(super) unsafe fn allow_change(lua: *mut lua_State, table: *const c_void) -> bool {
+    let mut shared = ptr::null_mut();
+    // SAFETY: the caller passes a live interpreter, whose allocator data is a `Shared`.
+    let shared = unsafe {
+        ffi::lua_getallocf(lua, &raw mut shared);
+        &*shared.cast::<Shared>()
+    };
+    let is_watched = !shared.frozen.borrow().contains(&table);
+    shared.has_changed_table.set(is_watched || shared.has_changed_table.get());
+    is_watched
 }
 
 /// A view of a Lua value.
@@ -353,8 +370,48 @@ impl<'a> Stack<'a> {
 
     /// Makes a table read-only for scripts. The methods here can still change it.
     pub(super) fn freeze(&mut self, table: Index) {
+        self.watch(table);
+        // SAFETY: the table is checked.
+        self.shared.frozen.borrow_mut().push(unsafe { ffi::lua_topointer(self.lua, self.table(table, 0)) });
+    }
+
+    /// Makes a script's changes of a table set [`Self::has_changed_table`].
+    pub(super) fn watch(&mut self, table: Index) {
         // SAFETY: the table is checked.
         unsafe { patches::freeze(ffi::lua_topointer(self.lua, self.table(table, 0))) }
+    }
+
+    pub(super) fn has_changed_table(&self) -> &Cell<bool> {
+        &self.shared.has_changed_table
+    }
+
+    /// Checks that `at` is a function, and returns false for a native one, whose upvalues are private.
+    fn is_lua_function(&self, at: Index) -> bool {
+        assert!(self.get(at) == Value::Function);
+        // SAFETY: the index is checked.
+        unsafe { ffi::lua_iscfunction(self.lua, at) == 0 }
+    }
+
+    /// Pushes upvalue `n` of a Lua function, if it has one.
+    pub(super) fn push_upvalue(&mut self, function: Index, n: c_int) -> bool {
+        self.reserve();
+        // SAFETY: the function is checked, and Lua checks `n`.
+        self.is_lua_function(function) && unsafe { !ffi::lua_getupvalue(self.lua, function, n).is_null() }
+    }
+
+    /// Pops a value, and stores it as upvalue `n` of a Lua function, which must have one.
+    pub(super) fn set_upvalue(&mut self, function: Index, n: c_int) {
+        assert!(self.is_lua_function(function) && self.top() > self.args);
+        // SAFETY: the operands are checked, and Lua checks `n`.
+        unsafe { ffi::lua_setupvalue(self.lua, function, n) };
+    }
+
+    /// Pops a table, and makes it the globals of the Lua function below it.
+    pub(super) fn set_environment(&mut self) {
+        assert!(self.is_lua_function(-2));
+        self.table(-1, 1);
+        // SAFETY: the operands are checked.
+        unsafe { ffi::lua_setfenv(self.lua, -2) };
     }
 
     /// Replaces the key on top with its value in a table, ignoring metamethods.
@@ -443,7 +500,7 @@ impl<'a> Stack<'a> {
             let mut frame: ffi::lua_Debug = std::mem::zeroed();
             let found = ffi::lua_getstack(self.lua, level, &raw mut frame) != 0
                 && ffi::lua_getinfo(self.lua, c"Sl".as_ptr(), &raw mut frame) != 0;
-            (found && CStr::from_ptr(frame.source) == SCRIPT_NAME).then_some(frame.currentline)
+            (found && [SCRIPT_NAME, FUNCTION_NAME].contains(&CStr::from_ptr(frame.source))).then_some(frame.currentline)
         })
     }
 }

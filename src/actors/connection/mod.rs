@@ -50,6 +50,7 @@ use crate::base::limits::{
     CONNECTIONS_BYTES_MAX, FIRST_BYTE_MAX, INFLIGHT_BYTES_MAX, INFLIGHT_OPS_MAX, LOGIN_MAX, PEER_INFLIGHT_OPS_MAX,
 };
 use crate::base::reply::{ReplyRef, ReplySink};
+use crate::commands::libraries::Libraries;
 use crate::commands::session::Session;
 use crate::commands::session::control::{ClientKind, KillFilter};
 use crate::commands::session::slowlog::SlowLog;
@@ -208,6 +209,7 @@ struct ConnectionContext {
     slow: RefCell<SlowLog>,
     errors: RefCell<statistics::ErrorCounts>,
     scripts: RefCell<script_cache::LocalScripts>,
+    libraries: RefCell<Rc<Libraries>>,
     clients: RefCell<BTreeMap<u64, Rc<ConnectionState>>>,
     bytes_in: Cell<u64>,
     bytes_out: Cell<u64>,
@@ -272,6 +274,7 @@ impl Connections {
             slow: RefCell::default(),
             errors: RefCell::default(),
             scripts: RefCell::default(),
+            libraries: RefCell::default(),
             clients: RefCell::default(),
             bytes_in: Cell::new(0),
             bytes_out: Cell::new(0),

@@ -11,6 +11,7 @@ use super::flow::pause::PauseState;
 use super::flow::reply_budget::ReplyBudget;
 use super::push::monitor::Monitors;
 use super::push::tracking::Tracking;
+use super::redis::recent_changes::RecentChanges;
 use super::redis::script_cache::ScriptCache;
 use super::redis::waiters::BlockedClients;
 use super::sentinel::SentinelState;
@@ -52,6 +53,9 @@ pub struct ConnectionTracker {
     /// The client pause state.
     pub(super) pause_state: PauseState,
     pub(super) scripts: ScriptCache,
+    pub(crate) library_changes: RecentChanges,
+    /// Held while a function library loads.
+    pub(super) library_loading: Arc<tokio::sync::Mutex<()>>,
     pub(super) blocked: BlockedClients,
     pub(super) tracking: Tracking,
     pub(super) monitors: Monitors,
@@ -85,6 +89,8 @@ impl ConnectionTracker {
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
             pause_state: PauseState::default(),
             scripts: ScriptCache::default(),
+            library_changes: RecentChanges::default(),
+            library_loading: Arc::default(),
             blocked: BlockedClients::default(),
             tracking: Tracking::default(),
             monitors: Monitors::default(),

@@ -42,7 +42,7 @@ use crate::disk::{FileSystem, Space};
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::protocol::strong::message::Envelope;
-use crate::script::timer::ScriptControl;
+use crate::script::timer::{self, ScriptControl};
 
 /// The log size below which a group takes no snapshot.
 pub(crate) const COMPACTION_BYTES: u64 = 64 << 20;
@@ -152,7 +152,8 @@ impl Groups {
     /// Stops the replicas and syncs their logs.
     pub(crate) async fn close(&self) {
         // A script on another thread would keep its arbiter from stopping.
-        self.scripts.kill();
+        self.scripts.kill(timer::Kind::Script);
+        self.scripts.kill(timer::Kind::Function);
         let mailboxes = self.running.mailboxes.load_full();
         let closing = mailboxes.values().filter(|mailbox| mailbox.send(Input::Close).is_ok());
         if timeout(CLOSE_MAX, join_all(closing.map(|mailbox| mailbox.closed()))).await.is_err() {

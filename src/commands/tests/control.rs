@@ -236,8 +236,8 @@ fn acl_is_read_only() {
     assert!(answer("ACL CAT transaction", Wire::Resp2).contains("$7\r\nunwatch\r\n"));
 }
 
-/// Unsupported Redis 7 commands: geospatial indexes, functions, persistence, replication and modules.
-const ABSENT: &str = "bgrewriteaof bgsave failover fcall fcall_ro function geoadd geodist geohash geopos georadius \
+/// Unsupported Redis 7 commands: geospatial indexes, persistence, replication and modules.
+const ABSENT: &str = "bgrewriteaof bgsave failover geoadd geodist geohash geopos georadius \
     georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore lolwut migrate module pfdebug \
     pfselftest psync replconf replicaof restore-asking save shutdown slaveof sync";
 

@@ -3,6 +3,8 @@
 //! A collection is converted to the payload that Trellis's own `DUMP` returns. See ADR 0035.
 
 mod file;
+#[cfg(feature = "server")]
+pub(crate) mod functions;
 mod input;
 mod packed;
 mod stream;

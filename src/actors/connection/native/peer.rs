@@ -11,7 +11,7 @@ use super::repair::{self, NOT_PARTITIONS, partitions};
 use super::response_queue::{InFlightFrame, ResponseQueue};
 use super::{auth, direct, frame_limits};
 use crate::actors::connection::push::pubsub;
-use crate::actors::connection::redis::{execute, scripts, waiters};
+use crate::actors::connection::redis::{execute, script_members, waiters};
 use crate::actors::connection::{ConnectionContext, ConnectionState, sentinel};
 use crate::actors::repair::{AskBacklog, CommitWatermark, ProposeWatermark};
 use crate::actors::ring::Exchange;
@@ -288,7 +288,7 @@ async fn answer(
             let replies = command(context, entry, level, args).await;
             reply(Answer::Reply(&replies));
         }
-        Ask::Script(request) => scripts::answer(context, entry, request, &reply),
+        Ask::Script(request) => script_members::answer(context, entry, request, &reply),
         Ask::Group(request) => super::groups::answer(handles, request, &reply).await,
         Ask::Rules(request) => super::groups::answer_rules(handles, request, &reply).await,
         Ask::Blob(request) => reply(Answer::Reply(&handles.blobs().answer_peer(request).await)),

@@ -1,49 +1,38 @@
-//! Executes `SCRIPT`, and turns `EVAL` and `EVALSHA` into operations. A loaded script goes to all live members, and a
-//! node that lacks a script asks them for it.
+//! Resolves scripting commands when they are due: turns `EVAL`, `EVALSHA` and `FCALL` into operations, and answers
+//! `SCRIPT` and `FUNCTION`.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use smallvec::SmallVec;
 
 use super::batch::{self, PendingBatch};
+use super::functions::{self, Staged};
+use super::script_members::{NO_SCRIPT, compile, find, manage, parse_sha};
 use crate::actors::connection::{ConnectionContext, ConnectionState, Incoming, login};
-use crate::actors::pubsub::{decode_response, members};
-use crate::actors::replication::CallPeer;
 use crate::actors::store::shards::remix;
 use crate::base::database::{RESERVED_KEY, is_reserved, stored_key};
 use crate::base::feature::Feature;
-use crate::base::limits::{KEY_BYTES_MAX, LINK_STALL_MAX, TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::limits::{KEY_BYTES_MAX, TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::number;
 use crate::base::op::Op;
-use crate::base::user::{Denied, Right};
+use crate::base::user::Right;
 use crate::commands::database::scope;
-use crate::commands::eval::{Script, Sha, Sources, sha1_hex};
+use crate::commands::eval::Sources;
 use crate::commands::generic::TOO_LARGE;
 use crate::commands::request::Request;
 use crate::commands::scripting::{key_count, may_write, take_deferred};
 use crate::commands::session::SessionCommand;
-use crate::commands::session::transaction::ReadyTransaction;
-use crate::commands::{Command, ErrorText, ParseError, Parsed, access};
+use crate::commands::session::transaction::{Queued, ReadyTransaction};
+use crate::commands::{Command, ErrorText, ParseError, Parsed};
 use crate::protocol::keyspace::{Keyspaces, Scope};
-use crate::protocol::native::frame::Call;
-use crate::protocol::native::{Answer, Ask};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::value::Value;
 use crate::storage::Store;
 
-/// A batch is sent early at this size, because each `EVALSHA` grows by the source of its script.
+/// A batch is sent early at this size, because each `EVALSHA` or `FCALL` grows by its source.
 const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
-const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
-const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
-
-/// The first byte of `Ask::Script`. It precedes a source, a SHA-1 or nothing.
-const LOAD: u8 = 0;
-const FETCH: u8 = 1;
-const FLUSH: u8 = 2;
-const KILL: u8 = 3;
 
 /// Resolves a scripting command that follows the requests in `run`.
 pub(super) async fn resolve_next(
@@ -53,14 +42,14 @@ pub(super) async fn resolve_next(
     run: &mut PendingBatch,
     out: &mut ReplyBuf,
 ) -> Incoming {
-    if run.bytes > BATCH_BYTES_MAX {
+    if run.bytes > BATCH_BYTES_MAX || command.name.starts_with("function|") {
         batch::flush(context, entry, run, out).await;
     }
     run.now = None;
-    resolve(context, entry, command, deferred, &mut run.bytes).await.map(|parsed| (command, parsed))
+    resolve(context, entry, command, deferred, None, &mut run.bytes).await.map(|parsed| (command, parsed))
 }
 
-/// Resolves the scripting commands of a transaction, in order.
+/// Resolves the scripting commands of a transaction, in order. Changes of libraries are left for [`resolve_change`].
 pub(super) async fn resolve_queued(
     context: &ConnectionContext,
     entry: &ConnectionState,
@@ -68,10 +57,16 @@ pub(super) async fn resolve_queued(
 ) -> Result<(), &'static str> {
     // Commands that change the session split the transaction.
     let omits_sources = context.handles.view.load().supports(Feature::LongRequests) && !taken.changes_session();
-    let mut sources = Sources::default();
+    let (mut sources, mut staged) = (Sources::default(), None);
     for queued in &mut taken.queue {
-        if let Some(deferred) = queued.parsed.as_mut().ok().and_then(take_deferred) {
-            queued.parsed = resolve(context, entry, queued.command, deferred, &mut taken.bytes).await;
+        if changes_libraries(queued.command) {
+            if let Some((_, args)) = queued.parsed.clone().as_mut().ok().and_then(take_deferred)
+                && let Err(text) = Box::pin(functions::stage(context, entry, queued.command, &args, &mut staged)).await
+            {
+                queued.parsed = Err(late_error(queued.command, text));
+            }
+        } else if let Some(deferred) = queued.parsed.as_mut().ok().and_then(take_deferred) {
+            queued.parsed = resolve(context, entry, queued.command, deferred, staged.as_ref(), &mut taken.bytes).await;
             if let (true, Ok(Parsed::Request(Request::One(op)))) = (omits_sources, &mut queued.parsed) {
                 taken.bytes = taken.bytes.saturating_sub(sources.omit(op));
             }
@@ -83,21 +78,39 @@ pub(super) async fn resolve_queued(
     Ok(())
 }
 
+/// Stores a transaction's change of libraries, once the transaction has run. Leaves any other command as it is.
+pub(super) async fn resolve_change(context: &ConnectionContext, entry: &ConnectionState, queued: &mut Queued) {
+    if changes_libraries(queued.command)
+        && let Some(deferred) = queued.parsed.as_mut().ok().and_then(take_deferred)
+    {
+        queued.parsed = Box::pin(resolve(context, entry, queued.command, deferred, None, &mut 0)).await;
+    }
+}
+
+fn changes_libraries(command: &Command) -> bool {
+    command.writes() && command.name.starts_with("function|")
+}
+
+fn late_error(command: &'static Command, text: ErrorText) -> ParseError {
+    ParseError { command: Some(command), text: text.0, is_late: true }
+}
+
 /// Returns a request or a reply. Adds the size of a cached source to `bytes`.
 async fn resolve(
     context: &ConnectionContext,
     entry: &ConnectionState,
     command: &'static Command,
     (database, args): (u8, Args),
+    staged: Option<&Staged>,
     bytes: &mut usize,
 ) -> Result<Parsed, ParseError> {
-    let result = match command.name.strip_prefix("script|") {
-        Some(name) => Box::pin(manage(context, entry, name, &args[1..]))
-            .await
-            .map(|reply| Parsed::Session(SessionCommand::Answer(reply))),
-        None => eval(context, entry, command, (database, &args), bytes).await.map(Parsed::Request),
+    let answer = |reply| Parsed::Session(SessionCommand::Answer(reply));
+    let result = match command.name.split_once('|') {
+        Some(("script", name)) => Box::pin(manage(context, entry, name, &args[1..])).await.map(answer),
+        Some(_) => Box::pin(functions::execute(context, entry, command, &args, staged)).await.map(answer),
+        None => eval(context, entry, command, (database, &args), staged, bytes).await.map(Parsed::Request),
     };
-    result.map_err(|text| ParseError { command: Some(command), text: text.0, is_late: true })
+    result.map_err(|text| late_error(command, text))
 }
 
 async fn eval(
@@ -105,8 +118,14 @@ async fn eval(
     entry: &ConnectionState,
     command: &'static Command,
     (database, args): (u8, &[Bytes]),
+    staged: Option<&Staged>,
     bytes: &mut usize,
 ) -> Result<Request, ErrorText> {
+    let mut function = None;
+    if command.name.starts_with("fcall") {
+        function = Some(functions::find(context, staged, &args[0]).await?);
+        number::integer(&args[1]).ok_or("ERR Bad number of keys provided")?;
+    }
     let sha = command.name.starts_with("evalsha").then(|| parse_sha(&args[0]).ok_or(NO_SCRIPT)).transpose()?;
     let (keys, values) = args[2..].split_at(key_count(&args[1], args.len() - 2)?);
     if keys.iter().any(|key| key.len() > KEY_BYTES_MAX) {
@@ -118,10 +137,14 @@ async fn eval(
     if args.iter().chain(keys).map(Bytes::len).sum::<usize>() > VALUE_BYTES_MAX / 2 {
         return Err(TOO_LARGE.into());
     }
-    let script = match sha {
-        Some(sha) => find(context, &sha).await.inspect(|script| *bytes += script.source.len()).ok_or(NO_SCRIPT)?,
-        None => compile(context, &args[0])?,
+    let script = match (function, sha) {
+        (Some(function), _) => function,
+        (None, Some(sha)) => find(context, &sha).await.ok_or(NO_SCRIPT)?,
+        (None, None) => compile(context, &args[0])?,
     };
+    if sha.is_some() || script.function.is_some() {
+        *bytes += script.source.len();
+    }
     if script.declares_writes == Some(true) && !may_write(command) {
         return Err("ERR Can not execute a script with write flag using *_ro command.".into());
     }
@@ -175,129 +198,4 @@ fn declared_keys<'a>(
     let is_lockable = |scope| has_locks && matches!(scope, Some(Scope::Partition(_)));
     let is_with_home = |scope| scope == home || is_lockable(scope) && is_lockable(home);
     (home, keys.iter().filter(|key| is_with_home(Some(scope_of(key)))).collect())
-}
-
-async fn manage(
-    context: &ConnectionContext,
-    entry: &ConnectionState,
-    subcommand: &str,
-    args: &[Bytes],
-) -> Result<Value, ErrorText> {
-    match subcommand {
-        "load" => {
-            let script = load(context, &args[0])?;
-            // A member that misses the script fetches it when it needs it.
-            ask_members(context, LOAD, &script.source).count().await;
-            Ok(Value::Bulk(Bytes::copy_from_slice(&script.sha)))
-        }
-        "exists" => {
-            let mut found = Vec::new();
-            for sha in args.iter().map(|arg| parse_sha(arg)) {
-                found.push(Value::Int(match sha {
-                    Some(sha) => find(context, &sha).await.is_some().into(),
-                    None => 0,
-                }));
-            }
-            Ok(Value::Array(found))
-        }
-        "kill" => {
-            require_all_writes(entry, "script|kill")?;
-            let was_here = context.handles.live.scripts.kill();
-            let answers: Vec<_> = ask_members(context, KILL, b"").collect().await;
-            if was_here || answers.iter().any(Option::is_some) { Ok(Value::OK) } else { Err(NOT_BUSY.into()) }
-        }
-        _ => {
-            require_all_writes(entry, "script|flush")?;
-            let answers: Vec<_> = ask_members(context, FLUSH, b"").collect().await;
-            context.handles.census.scripts.flush();
-            if answers.contains(&None) {
-                Err("NOQUORUM some members did not flush their scripts, applied: unknown".into())
-            } else {
-                Ok(Value::OK)
-            }
-        }
-    }
-}
-
-/// Fails unless the user may write every key, because the command affects the scripts of all users.
-fn require_all_writes(entry: &ConnectionState, command: &'static str) -> Result<(), ErrorText> {
-    let session = entry.session.borrow();
-    let allowed = session.login().user().map_or(Ok(()), |user| user.needs(Right::Write).and(user.needs_all_keys()));
-    allowed.map_err(|_| access::text(Denied::Command, command).into_owned().into())
-}
-
-fn parse_sha(arg: &[u8]) -> Option<Sha> {
-    Some(Sha::try_from(arg).ok()?.map(|digit| digit.to_ascii_lowercase()))
-}
-
-fn cached(context: &ConnectionContext, sha: &Sha) -> Option<Arc<Script>> {
-    context.handles.census.scripts.get(&mut context.scripts.borrow_mut(), sha)
-}
-
-fn compile(context: &ConnectionContext, source: &[u8]) -> Result<Arc<Script>, ErrorText> {
-    if let Some(script) = cached(context, &sha1_hex(source)) {
-        return Ok(script);
-    }
-    Script::compile(source).map(Arc::new).inspect(|script| context.handles.census.scripts.add_evaluated(script))
-}
-
-fn load(context: &ConnectionContext, source: &[u8]) -> Result<Arc<Script>, ErrorText> {
-    compile(context, source).inspect(|script| context.handles.census.scripts.add_loaded(script))
-}
-
-async fn find(context: &ConnectionContext, sha: &Sha) -> Option<Arc<Script>> {
-    if let Some(script) = cached(context, sha) {
-        return Some(script);
-    }
-    let mut answers = ask_members(context, FETCH, sha);
-    loop {
-        if let Some(source) = answers.next().await? {
-            return load(context, &source).ok();
-        }
-    }
-}
-
-/// Yields each live member's reply, or `None` if it fails.
-fn ask_members(
-    context: &ConnectionContext,
-    action: u8,
-    payload: &[u8],
-) -> FuturesUnordered<impl Future<Output = Option<Vec<u8>>> + use<>> {
-    let (view, call) = (context.handles.view.load(), Call::ask(&Ask::Script(&[&[action], payload].concat())));
-    let peers = members(&view).filter(|(.., is_alive)| *is_alive);
-    let calls =
-        peers.map(|(peer, ..)| context.handles.local.replications[0].send(CallPeer { peer, call: call.clone() }));
-    calls
-        .map(|sent| async move {
-            let response = tokio::time::timeout(LINK_STALL_MAX, sent).await.ok()?;
-            decode_response(
-                response,
-                |answer| if let Answer::Reply(bytes) = answer { Some(bytes.to_vec()) } else { None },
-            )
-        })
-        .collect()
-}
-
-/// Handles `Ask::Script`.
-pub(in crate::actors::connection) fn answer(
-    context: &ConnectionContext,
-    entry: &ConnectionState,
-    request: &[u8],
-    reply: &impl Fn(Answer<'_>),
-) {
-    match request {
-        _ if !entry.is_peer() => reply(login::MEMBERS_ONLY),
-        [LOAD, source @ ..] if load(context, source).is_ok() => reply(Answer::Reply(b"")),
-        [FETCH, sha @ ..] => {
-            let script = parse_sha(sha).and_then(|sha| cached(context, &sha));
-            reply(script.as_ref().map_or(Answer::Failed(NO_SCRIPT), |script| Answer::Reply(&script.source)));
-        }
-        [KILL] if context.handles.live.scripts.kill() => reply(Answer::Reply(b"")),
-        [KILL] => reply(Answer::Failed(NOT_BUSY)),
-        [FLUSH] => {
-            context.handles.census.scripts.flush();
-            reply(Answer::Reply(b""));
-        }
-        _ => reply(Answer::Failed("ERR invalid script request")),
-    }
 }

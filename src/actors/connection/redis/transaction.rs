@@ -370,9 +370,10 @@ fn non_blocking(request: Request) -> Request {
 async fn answer(
     context: &Rc<ConnectionContext>,
     entry: &ConnectionState,
-    queued: Queued,
+    mut queued: Queued,
     answers: &mut ReplyBuf,
 ) -> bool {
+    super::scripts::resolve_change(context, entry, &mut queued).await;
     match queued.parsed {
         Ok(Parsed::Session(action)) => return session::session(context, entry, queued.command, action, answers).await,
         Ok(Parsed::PubSub(action)) => pubsub::execute(context, entry, queued.command, action, answers).await,

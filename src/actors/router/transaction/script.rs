@@ -125,10 +125,10 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
     let stack = draft.stack.take().map_or_else(|| DefaultStack::new(STACK_BYTES), Ok);
     let stack = stack.map_err(|error| ErrorText::from(format!("BUSY cannot allocate a script's stack: {error}")))?;
     let context = Context { now: draft.now, value_bytes_max: router.value_bytes_max.get() };
-    let (op, clock, wire, rng) = (op.clone(), router.clock, out.wire(), SmallRng::seed_from_u64(draft.rng.random()));
+    let (owned, clock, wire, rng) = (op.clone(), router.clock, out.wire(), SmallRng::seed_from_u64(draft.rng.random()));
     let interpreter = Coroutine::with_stack(stack, move |yielder, _: Resumption| {
-        let call = Call::decode(&op).ok_or_else(|| Failure::Raised("ERR malformed operation".into()))?;
-        let (calls, replies, mut reply) = (Calls::new(&op, &call, context), ReplyBuf::default(), Vec::new());
+        let call = Call::decode(&owned).ok_or_else(|| Failure::Raised("ERR malformed operation".into()))?;
+        let (calls, replies, mut reply) = (Calls::new(&owned, &call, context), ReplyBuf::default(), Vec::new());
         let mut host = SuspendingHost { yielder, calls, clock, rng, replies, time_us: None, checks: 0 };
         script::execute(&call, Some(&mut host), wire, &mut reply).map(|()| reply)
     });
@@ -160,7 +160,7 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
                     tokio::task::yield_now().await;
                     slice_ends = clock.monotonic() + TIME_SLICE;
                 }
-                match timer.check(&control, (now - started).saturating_sub(waited)) {
+                match timer.check(&control, op, (now - started).saturating_sub(waited)) {
                     Err(reason) => Err(Abort::Stopped { unit: draft.unit, reason }),
                     Ok(()) if now >= clock.extend(deadline) => Err(TOO_LATE.into()),
                     Ok(()) => Ok(Some(ReplyBuf::default())),

@@ -102,7 +102,7 @@ impl Host for ScriptHost<'_> {
     fn check_time(&mut self) -> Result<(), ErrorText> {
         let (now, scripts) = (self.now_us() / 1_000, &self.store.scripts);
         let started = *self.started_ms.get_or_insert(now);
-        self.timer.check(&scripts.control, Duration::from_millis(now.saturating_sub(started)))?;
+        self.timer.check(&scripts.control, self.op, Duration::from_millis(now.saturating_sub(started)))?;
         let slice_ends = started + BLOCKING_MS_MAX;
         let deadline = scripts.deadline.filter(|deadline| now >= *deadline);
         if deadline.is_none() && (now < slice_ends || !scripts.may_need_locks) {

@@ -1,0 +1,191 @@
+//! The syntax of `FUNCTION` and `FCALL`. As in [`super::scripting`], the connection executes them when they are due.
+
+use bytes::Bytes;
+
+use super::scripting::{FLAGS, GROUP, READ_ONLY_FLAGS, defer, find_keys};
+use super::{Command, Context, ErrorText, Parsed, answer, check_length, container, is};
+use crate::base::limits::KEY_BYTES_MAX;
+use crate::base::number::c_text;
+use crate::protocol::resp::Args;
+use crate::protocol::resp::value::Value;
+
+const READS: &str = "@slow @scripting";
+const WRITES: &str = "@write @slow @scripting";
+const ON_ALL_SHARDS: &str = "request_policy:all_shards response_policy:all_succeeded";
+/// The bytes of an argument that an error quotes.
+const QUOTED_BYTES_MAX: usize = 128;
+
+pub(super) const COMMANDS: &[Command] =
+    &[
+        Command::new("fcall", -3, defer).flags(FLAGS, READS).find_keys(find_keys).about(
+            GROUP,
+            "7.0.0",
+            "That of the function",
+            "Call a function",
+        ),
+        Command::new("fcall_ro", -3, defer).flags(READ_ONLY_FLAGS, READS).find_keys(find_keys).about(
+            GROUP,
+            "7.0.0",
+            "That of the function",
+            "Call a function that only reads",
+        ),
+        Command::new("function", -2, container)
+            .flags("", "@slow")
+            .about(GROUP, "7.0.0", "Depends on subcommand.", "Manage function libraries")
+            .subcommands(&[
+                Command::new("function|load", -3, defer)
+                    .flags("write denyoom noscript", WRITES)
+                    .tips(ON_ALL_SHARDS)
+                    .about(GROUP, "7.0.0", "O(N)", "Store a library on all nodes"),
+                Command::new("function|delete", 3, defer).flags("write noscript", WRITES).tips(ON_ALL_SHARDS).about(
+                    GROUP,
+                    "7.0.0",
+                    "O(N)",
+                    "Delete a library",
+                ),
+                Command::new("function|flush", -2, defer).flags("write noscript", WRITES).tips(ON_ALL_SHARDS).about(
+                    GROUP,
+                    "7.0.0",
+                    "O(N)",
+                    "Delete all libraries",
+                ),
+                Command::new("function|restore", -3, defer)
+                    .flags("write denyoom noscript", WRITES)
+                    .tips(ON_ALL_SHARDS)
+                    .about(GROUP, "7.0.0", "O(N)", "Load the libraries in a payload"),
+                Command::new("function|list", -2, defer)
+                    .flags("noscript", READS)
+                    .tips("nondeterministic_output_order")
+                    .about(GROUP, "7.0.0", "O(N)", "List the libraries and their functions"),
+                Command::new("function|dump", 2, defer).flags("noscript", READS).about(
+                    GROUP,
+                    "7.0.0",
+                    "O(N)",
+                    "Return all libraries as a payload",
+                ),
+                Command::new("function|stats", 2, defer)
+                    .flags("noscript allow_busy", READS)
+                    .tips("nondeterministic_output request_policy:all_shards response_policy:special")
+                    .about(GROUP, "7.0.0", "O(1)", "Show a long-running function, and count the libraries"),
+                Command::new("function|kill", 2, defer)
+                    .flags("noscript allow_busy", READS)
+                    .tips("request_policy:all_shards response_policy:one_succeeded")
+                    .about(GROUP, "7.0.0", "O(1)", "Stop and undo the long functions on all nodes"),
+                Command::new("function|help", 2, help).flags("loading stale", READS).about(
+                    GROUP,
+                    "7.0.0",
+                    "O(1)",
+                    "List the subcommands",
+                ),
+            ]),
+    ];
+
+/// What happens to the existing libraries when others are added.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Policy {
+    /// One of the same name is an error.
+    Append,
+    Replace,
+    Flush,
+}
+
+/// A subcommand that changes the libraries.
+pub(crate) enum Change {
+    Load { source: Bytes, policy: Policy },
+    Restore { payload: Bytes, policy: Policy },
+    Delete(Bytes),
+    Flush,
+}
+
+/// A subcommand of `FUNCTION`.
+pub(crate) enum Subcommand {
+    Change(Change),
+    List { pattern: Option<Bytes>, with_code: bool },
+    Dump,
+    Stats,
+    Kill,
+}
+
+impl Subcommand {
+    /// `args` start with the subcommand's name, and match its arity.
+    pub(crate) fn parse(command: &Command, args: &[Bytes]) -> Result<Self, ErrorText> {
+        Ok(match (command.name, &args[1..]) {
+            ("function|load", [options @ .., source]) => {
+                if let Some(unknown) = options.iter().find(|option| !is(option, "replace")) {
+                    return Err(quoting("ERR Unknown option given: ", unknown, ""));
+                }
+                let policy = if options.is_empty() { Policy::Append } else { Policy::Replace };
+                Self::Change(Change::Load { source: source.clone(), policy })
+            }
+            ("function|restore", [payload]) => {
+                Self::Change(Change::Restore { payload: payload.clone(), policy: Policy::Append })
+            }
+            ("function|restore", [payload, policy]) => {
+                Self::Change(Change::Restore { payload: payload.clone(), policy: parse_policy(policy)? })
+            }
+            ("function|delete", [name]) => Self::Change(Change::Delete(name.clone())),
+            ("function|flush", [mode]) if !is(mode, "sync") && !is(mode, "async") => {
+                return Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".into());
+            }
+            ("function|flush", [] | [_]) => Self::Change(Change::Flush),
+            ("function|list", options) => parse_list(options)?,
+            ("function|dump", []) => Self::Dump,
+            ("function|stats", []) => Self::Stats,
+            ("function|kill", []) => Self::Kill,
+            _ => {
+                let start = "ERR unknown subcommand or wrong number of arguments for '";
+                return Err(quoting(start, &args[0], "'. Try FUNCTION HELP."));
+            }
+        })
+    }
+}
+
+/// Builds an error around a user's text.
+pub(super) fn quoting(before: &str, text: &[u8], after: &str) -> ErrorText {
+    ErrorText([before.as_bytes(), c_text(text, QUOTED_BYTES_MAX), after.as_bytes()].concat().into())
+}
+
+fn parse_policy(arg: &[u8]) -> Result<Policy, &'static str> {
+    let policies = [("append", Policy::Append), ("replace", Policy::Replace), ("flush", Policy::Flush)];
+    let found = policies.into_iter().find_map(|(name, policy)| is(arg, name).then_some(policy));
+    found.ok_or("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
+}
+
+fn parse_list(options: &[Bytes]) -> Result<Subcommand, ErrorText> {
+    let (mut options, mut pattern, mut with_code) = (options.iter(), None, false);
+    while let Some(option) = options.next() {
+        if !with_code && is(option, "withcode") {
+            with_code = true;
+        } else if pattern.is_none() && is(option, "libraryname") {
+            let given = options.next().ok_or("ERR library name argument was not given")?;
+            check_length("pattern", given, KEY_BYTES_MAX)?;
+            pattern = Some(given.clone());
+        } else {
+            return Err(quoting("ERR Unknown argument ", option, ""));
+        }
+    }
+    Ok(Subcommand::List { pattern, with_code })
+}
+
+fn help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    let lines = [
+        "FUNCTION <subcommand> [<arg> ...]. Subcommands are:",
+        "LOAD [REPLACE] <source>",
+        "    Store a library on all nodes and return its name.",
+        "DELETE <library>",
+        "    Delete a library.",
+        "FLUSH [ASYNC|SYNC]",
+        "    Delete all libraries.",
+        "LIST [LIBRARYNAME <pattern>] [WITHCODE]",
+        "    List the libraries and their functions.",
+        "DUMP",
+        "    Return all libraries as a payload for RESTORE.",
+        "RESTORE <payload> [FLUSH|APPEND|REPLACE]",
+        "    Load the libraries in a payload. APPEND, the default, fails if one of them exists.",
+        "STATS",
+        "    Show a long-running function, and count the libraries.",
+        "KILL",
+        "    Stop and undo the long functions on all nodes.",
+    ];
+    answer(Value::Array(lines.map(Value::simple).into()))
+}
