@@ -10,7 +10,7 @@ use super::backup::CausalKeys;
 use trellis::base::database::split;
 use trellis::base::reply::Wire;
 use trellis::client::Level;
-use trellis::client::{Item, Value};
+use trellis::client::{ErrorKind, Item, Value};
 use trellis::protocol::export;
 
 use super::arguments::FileFormat;
@@ -18,7 +18,7 @@ use super::cluster::Cluster;
 use super::output::{Output, is_stdout};
 use super::progress::Progress;
 use super::terminal::line;
-use super::{Failure, items, lines, terminal};
+use super::{Failure, items, libraries, lines, terminal};
 
 /// Exports to a file, or to standard output if that is `-`.
 pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, pattern: &[u8]) -> Result<(), Failure> {
@@ -28,6 +28,19 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, patt
     let total = if pattern == b"*" { items::count(cluster).await } else { None };
     let mut causal = Some(CausalKeys::load(cluster).await?);
     let mut progress = Progress::of("exported", total, false);
+    if pattern == b"*" {
+        match libraries::sources(cluster).await {
+            Ok(sources) => {
+                for record in sources.iter().map(|source| libraries::encode(format, source)) {
+                    out.write_all(&if is_terminal { terminal::escape_text(&record).into_bytes() } else { record })?;
+                }
+            }
+            Err(error) if error.kind() == ErrorKind::Denied => {
+                progress.print(&format!("warning: function libraries are not exported: {error}"));
+            }
+            Err(error) => return Err(cluster.failure(&error)),
+        }
+    }
     let mut groups =
         std::pin::pin!(items::of_keys(cluster, cluster.client.scan_databases(pattern, Level::One), usize::MAX));
     let (mut written, mut selected) = (Ok(()), 0);

@@ -19,6 +19,7 @@ mod import;
 mod invocation;
 mod items;
 mod keyspace;
+mod libraries;
 mod lines;
 mod manuals;
 mod members;

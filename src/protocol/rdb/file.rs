@@ -1,4 +1,4 @@
-//! Reads an RDB file record by record. It holds one value in memory at a time.
+//! Reads an RDB file record by record. It holds one value in memory at a time, and the function libraries.
 
 use std::io::Read;
 
@@ -11,8 +11,6 @@ use super::{Error, Result, TYPES_END, Value};
 /// The first version whose files end with a checksum.
 const CHECKSUM_VERSION_MIN: u16 = 5;
 const MARK_BYTES: usize = 40;
-/// The longest name of a function library that is reported.
-const LIBRARY_NAME_BYTES_MAX: usize = 100;
 
 /// A key with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +51,7 @@ pub struct Reader<R> {
     database: u64,
     stream_database: u64,
     is_aof_base: bool,
+    libraries: Vec<Bytes>,
 }
 
 impl<R: Read> Reader<R> {
@@ -72,6 +71,7 @@ impl<R: Read> Reader<R> {
             database: 0,
             stream_database: 0,
             is_aof_base: false,
+            libraries: Vec::new(),
         })
     }
 
@@ -88,6 +88,11 @@ impl<R: Read> Reader<R> {
     /// Returns true if the file is the start of an append-only file or directory, which has the later writes too.
     pub fn is_aof_base(&self) -> bool {
         self.is_aof_base
+    }
+
+    /// Takes the sources of the function libraries that [`Self::read`] has passed.
+    pub fn take_libraries(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.libraries)
     }
 
     /// Returns the next record, or `None` once the checksum has been verified. Do not call it again after that.
@@ -118,7 +123,7 @@ impl<R: Read> Reader<R> {
                 248 => _ = input.number()?,
                 // Every loaded module may save settings, even if no key uses it. Its keys are reported.
                 247 => _ = self.decoder.skip_module()?,
-                245 => return Ok(Some(function_library(&input.string()?))),
+                245 => self.libraries.push(input.string()?),
                 // The size of a cluster slot.
                 244 => _ = input.numbers::<3>()?,
                 // Data that modules have attached to the next key.
@@ -154,11 +159,4 @@ impl<R: Read> Reader<R> {
         }
         Ok(())
     }
-}
-
-/// The source of a library starts with a line such as `#!lua name=billing`.
-fn function_library(source: &[u8]) -> Record {
-    let name = source.split(u8::is_ascii_whitespace).find_map(|word| word.strip_prefix(b"name=")).unwrap_or_default();
-    let name = format!("function library {}", name[..name.len().min(LIBRARY_NAME_BYTES_MAX)].escape_ascii());
-    Record::Unsupported { name, reason: "functions are not supported" }
 }

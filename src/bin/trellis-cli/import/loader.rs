@@ -65,7 +65,7 @@ type Batch = (Option<usize>, Vec<Origin>, Vec<Result<Value, Error>>);
 
 /// Sends commands to the cluster, and counts their results.
 pub(crate) struct Loader<'a> {
-    cluster: &'a Cluster,
+    pub(super) cluster: &'a Cluster,
     lanes: [Lane; LANES],
     in_flight: FuturesUnordered<LocalBoxFuture<'a, Batch>>,
     pub(crate) progress: Progress,

@@ -1,4 +1,4 @@
-//! Imports the keys of an RDB file. The whole file is verified before the first key is written.
+//! Imports the keys and function libraries of an RDB file. The whole file is verified before the first key is written.
 
 use std::fs::File;
 use std::io::{self, BufReader, Seek};
@@ -11,12 +11,16 @@ use trellis::base::database::{DATABASES, stored_key};
 use trellis::protocol::rdb::{self, Key, Reader, Record, Value};
 
 use super::super::Failure;
+use super::super::items::with_retries;
+use super::super::libraries;
 use super::super::resp::{Args, args};
 use super::loader::{Loader, Origin};
 use super::{CHUNK_BYTES, CHUNKS_AHEAD};
 
 /// A chunk also ends after this many records, because compressed values expand.
 const CHUNK_RECORDS: usize = 256;
+/// The longest name of a function library that is reported.
+const LIBRARY_NAME_BYTES_MAX: usize = 100;
 pub(super) const AOF_BASE: &str = "this is only the base of an append-only file or directory, without the later writes; \
     start Redis on the directory, and migrate from it or import the file from its BGSAVE";
 pub(crate) const NO_DATABASE: &str = "only databases 0 to 15 exist";
@@ -45,7 +49,27 @@ pub(crate) fn omission(key: &Key) -> Option<String> {
     Some(format!("incomplete: {omitted} were not copied"))
 }
 
+/// Names a library in an error. Its source starts with a line such as `#!lua name=billing`.
+fn library_name(source: &[u8]) -> String {
+    let name = source.split(u8::is_ascii_whitespace).find_map(|word| word.strip_prefix(b"name=")).unwrap_or_default();
+    format!("function library {}", name[..name.len().min(LIBRARY_NAME_BYTES_MAX)].escape_ascii())
+}
+
 impl Loader<'_> {
+    /// Loads function libraries, and replaces those of the same names.
+    pub(crate) async fn take_libraries(&mut self, sources: Vec<Bytes>) -> Result<(), Failure> {
+        let cluster = self.cluster;
+        for source in sources {
+            let load = async || cluster.client.command(libraries::command(&source)).await;
+            match with_retries(load).await {
+                Ok(_) => self.progress.print(&format!("loaded {}", library_name(&source))),
+                Err(error) if let lost @ Failure::Unreachable(_) = cluster.failure(&error) => return Err(lost),
+                Err(error) => self.progress.lose(&library_name(&source), &error.to_string()),
+            }
+        }
+        Ok(())
+    }
+
     /// Queues a key, unless it had expired at `now`.
     pub(crate) async fn take_key(&mut self, key: Key, now: u64) -> Result<(), Failure> {
         let origin = Origin::Key(key.database, key.name.clone());
@@ -70,6 +94,7 @@ impl Loader<'_> {
 /// An RDB file that has been read to its end without an error.
 pub(crate) struct Verified {
     file: File,
+    libraries: Vec<Bytes>,
     pub(crate) size: u64,
     /// The database in which the replication stream that follows the file starts.
     pub(crate) stream_database: u64,
@@ -89,20 +114,22 @@ impl Verified {
             if reader.is_aof_base() {
                 return Err(AOF_BASE.into());
             }
-            let (size, stream_database) = (reader.offset(), reader.stream_database());
-            Ok(Self { file, size, stream_database })
+            let (libraries, size, stream_database) =
+                (reader.take_libraries(), reader.offset(), reader.stream_database());
+            Ok(Self { file, libraries, size, stream_database })
         };
         let checked: Result<Self, String> = spawn_blocking(check).await.map_err(io::Error::other)?;
         checked.map_err(|reason| Failure::Request(format!("{name}: nothing was imported: {reason}")))
     }
 
-    /// Writes the keys that `select` accepts.
+    /// Loads the libraries, and writes the keys that `select` accepts.
     pub(crate) async fn load(
         self,
         loader: &mut Loader<'_>,
         mut select: impl FnMut(&Key) -> bool,
     ) -> Result<(), Failure> {
         let now = loader.cluster_time().await?;
+        loader.take_libraries(self.libraries).await?;
         let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
         let decoding = spawn_blocking(move || read_ahead(&self.file, &sender));
         while let Some((records, bytes)) = chunks.recv().await {

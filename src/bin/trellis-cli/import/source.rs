@@ -12,6 +12,7 @@ use trellis::options::text::{self, BINARY, BOM};
 use trellis::protocol::rdb::has_signature;
 use trellis::protocol::resp::inline;
 
+use super::super::libraries;
 use super::{FileFormat, Parsed, command, lines};
 
 /// Longest line: the largest key and value in base64.
@@ -93,7 +94,10 @@ impl<R: BufRead> Source<R> {
     fn json(&mut self) -> io::Result<Option<Result<Vec<Bytes>, String>>> {
         while self.read_line(LINE_BYTES_MAX)? {
             match content(&self.line) {
-                Some(line) => return Ok(Some(lines::read(line.trim_ascii_end()).map(command))),
+                Some(line) => {
+                    let key = lines::read(line.trim_ascii_end()).map(command);
+                    return Ok(Some(key.or_else(|error| libraries::read(line).ok_or(error))));
+                }
                 None => self.count += 1,
             }
         }

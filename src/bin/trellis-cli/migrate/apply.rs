@@ -213,7 +213,16 @@ impl<'a> Applier<'a> {
             Kind::SlotMove => {
                 batch.steps.push(stop("which moves a key between shards; migrate again after resharding"))
             }
-            Kind::LoadFunctions => self.progress.lose("a new function library", "functions are not supported"),
+            Kind::Function { deletes_all: true, .. } if scope.is_merge => {
+                batch.steps.push(stop("which would delete the cluster's other function libraries"));
+            }
+            Kind::Function { command, .. } if self.is_too_large(&command) => {
+                self.progress.lose("FUNCTION", "an argument exceeds --max-value-size");
+            }
+            Kind::Function { command, .. } => {
+                self.client_writes += 1;
+                batch.push(command, Step::Write { name, keys: Vec::new(), probes: 0 });
+            }
             // One of the two databases may be out of scope.
             Kind::Transfer { key, to, deletes } => {
                 let databases = [to].into_iter().chain(deletes.then_some(database));
@@ -275,6 +284,8 @@ impl<'a> Applier<'a> {
                 }
                 match error {
                     None => self.writes += 1,
+                    // Every shard of a Redis Cluster sends the deletion.
+                    Some(error) if error == "ERR Library not found" => {}
                     Some(error) if keys.is_empty() => self.progress.lose(&name.to_uppercase(), &error),
                     Some(error) if error.starts_with("ERR unknown") || error.starts_with("CROSSSLOT") => {
                         self.refused.entry(name).or_insert((0, error)).0 += 1;

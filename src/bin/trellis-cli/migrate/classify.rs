@@ -22,7 +22,11 @@ pub(super) enum Kind {
     Swap([u64; 2]),
     FlushAll,
     FlushDatabase,
-    LoadFunctions,
+    /// Changes function libraries. The command to send also succeeds if another shard's stream has made the change.
+    Function {
+        command: Vec<Bytes>,
+        deletes_all: bool,
+    },
     /// A key arrives from another shard of a Redis Cluster.
     SlotMove,
     /// Writes a key in another database. `MOVE` also deletes it in the current one.
@@ -42,12 +46,8 @@ pub(super) fn classify(name: &str, args: &[Bytes]) -> Kind {
     let has_any = |names: &[&str]| names.iter().any(|name| option(name).is_some());
     let mut write = Write::default();
     match (name, args) {
-        ("function", [action, ..]) if [&b"load"[..], b"restore"].contains(&&action.to_ascii_lowercase()[..]) => {
-            return Kind::LoadFunctions;
-        }
-        ("ping" | "replconf" | "multi" | "exec" | "publish" | "spublish" | "script" | "function", _) => {
-            return Kind::Ignored;
-        }
+        ("function", [action, rest @ ..]) => return function(action, rest),
+        ("ping" | "replconf" | "multi" | "exec" | "publish" | "spublish" | "script", _) => return Kind::Ignored,
         ("restore-asking", _) => return Kind::SlotMove,
         ("select", _) => return Kind::Select(number(0)),
         ("swapdb", _) => return Kind::Swap([number(0), number(1)]),
@@ -75,6 +75,17 @@ pub(super) fn classify(name: &str, args: &[Bytes]) -> Kind {
     Kind::Write(write)
 }
 
+fn function(action: &Bytes, args: &[Bytes]) -> Kind {
+    let (replace, flushes) = (Bytes::from("REPLACE"), |policy: &Bytes| policy.eq_ignore_ascii_case(b"flush"));
+    let (args, deletes_all) = match (&action.to_ascii_lowercase()[..], args) {
+        (b"load", [.., source]) => (vec![replace, source.clone()], false),
+        (b"restore", [_, policy]) if flushes(policy) => (args.to_vec(), true),
+        (b"restore", [payload, ..]) => (vec![payload.clone(), replace], false),
+        _ => (args.to_vec(), flushes(action)),
+    };
+    Kind::Function { command: [vec!["FUNCTION".into(), action.clone()], args].concat(), deletes_all }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -84,14 +95,20 @@ mod tests {
         let write = |overwrites, sets_expiry, is_relative| {
             Kind::Write(Write { overwrites, sets_expiry, is_relative, is_unverifiable: false })
         };
+        let function = |line: &'static str, deletes_all| Kind::Function {
+            command: line.split(' ').map(Bytes::from).collect(),
+            deletes_all,
+        };
         for (line, kind) in [
             ("set nx ex", write(true, false, false)),
             ("set k v NX PX 5", write(false, true, true)),
             ("set k v PXAT 5", write(true, true, false)),
             ("copy a db", write(false, false, false)),
             ("copy a b DB 3", Kind::Transfer { key: "b".into(), to: 3, deletes: false }),
-            ("function FLUSH", Kind::Ignored),
-            ("function LOAD code", Kind::LoadFunctions),
+            ("function FLUSH", function("FUNCTION FLUSH", true)),
+            ("function LOAD code", function("FUNCTION LOAD REPLACE code", false)),
+            ("function RESTORE flush append", function("FUNCTION RESTORE flush REPLACE", false)),
+            ("function RESTORE payload flush", function("FUNCTION RESTORE payload flush", true)),
         ] {
             let (name, args) = line.split_once(' ').unwrap();
             assert_eq!(classify(name, &args.split(' ').map(Bytes::from).collect::<Vec<_>>()), kind, "{line}");

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::super::import::loader::Loader;
+use super::super::libraries;
 use super::super::resp::{Args, Connection, Endpoint, args, info_fields, scan_page, scan_request, strings, text};
 use super::Failure;
 use trellis::base::limits::COMMAND_BYTES_MAX;
@@ -224,12 +225,10 @@ impl Source {
         loader: &mut Loader<'_>,
     ) -> Result<(), Failure> {
         let now = loader.cluster_time().await?;
-        if let Value::Array(libraries) = self.pipeline(vec![args!["FUNCTION", "LIST"]]).await?.remove(0) {
-            for name in libraries.into_iter().filter_map(|library| strings(library).get(1).cloned()) {
-                loader
-                    .progress
-                    .lose(&format!("function library {}", name.escape_ascii()), "functions are not supported");
-            }
+        match self.ask(args!["FUNCTION", "LIST", "WITHCODE"]).await? {
+            reply @ Value::Array(_) => loader.take_libraries(libraries::sources_in(reply)).await?,
+            refusal if text(&refusal).starts_with("ERR unknown") => {}
+            refusal => loader.progress.print(&format!("warning: cannot copy function libraries: {}", text(&refusal))),
         }
         for database in databases {
             let mut next = Some("0".to_owned());
