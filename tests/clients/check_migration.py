@@ -82,9 +82,7 @@ def check_losses(program, node):
     with redis_server(program, "--databases", "20") as server:
         source, names = server.connection, ['db 17 key "far\\x1b"']
         execute(source, [["SET", "kept", 1], ["SELECT", 17], ["SET", "far\x1b", 1], ["SELECT", 0]])
-        library = "#!lua name=billing\nredis.register_function('f', function() return 1 end)"
         for name, words in {
-            "function library billing": ["FUNCTION", "LOAD", library],
             'key "vectors"': ["VADD", "vectors", "VALUES", 2, 1, 2, "a"],
             'key "array"': ["ARSET", "array", 0, "a", 1, 2.5, "x" * 50],
         }.items():
@@ -99,6 +97,38 @@ def check_losses(program, node):
             same(json.loads(output.splitlines()[0])["failed"], len(names), output)
             same(cli(node, "keys"), "kept\n", "the other keys")
             cli(node, "flushall")
+
+
+def check_functions(program, node):
+    def library(name, result=1):
+        return f"#!lua name={name}\nredis.register_function('{name}', function() return {result} end)"
+
+    def sources(connection):
+        return sorted(fields[-1] for fields in connection.ask("FUNCTION", "LIST", "WITHCODE"))
+
+    with redis_server(program) as server:
+        source, target = server.connection, Connection(node.host, node.port)
+        if not has_command(source, "FUNCTION"):
+            return
+        execute(source, [["FUNCTION", "LOAD", library(name)] for name in "ab"])
+        source.ask("ACL", "SETUSER", "reader", "on", ">pw", "~*", "+@all", "-psync", "-sync")
+        without_psync = server.url.replace("//", "//reader:pw@")
+        for args in (["import", save(server)], ["migrate", server.url], ["migrate", without_psync]):
+            target.ask("FUNCTION", "FLUSH")
+            cli(node, *args)
+            same(sources(target), sources(source), args)
+        dump = source.ask("FUNCTION", "DUMP")
+        changes = [["LOAD", library("c")], ["FLUSH"], ["RESTORE", dump], ["LOAD", "REPLACE", library("a", 2)]]
+        with Follower(node, server) as follower:
+            follower.wait_for("following")
+            execute(source, [["FUNCTION", *words] for words in [*changes, ["DELETE", "b"], ["LOAD", library("d")]]])
+            same(follower.cut_over(), 0, follower.output())
+        same((sources(target), target.ask("FCALL", "a", 0)), (sources(source), 2), "changes in the stream")
+        with Follower(node, server, "--merge") as follower:
+            follower.wait_for("following")
+            source.ask("FUNCTION", "FLUSH")
+            same((follower.process.wait(30), len(sources(target))), (1, 2), "a flush with --merge")
+        target.ask("FUNCTION", "FLUSH")
 
 
 def check_follow(program, node):
@@ -197,6 +227,6 @@ def check_tls(program, node):
 
 with cluster(3, "--threads", "1") as nodes:
     for server_program in os.environ.get("REDIS_SERVERS", "redis-server").split(":"):
-        for check in (check_copies, check_losses, check_follow, check_limits, check_tls):
+        for check in (check_copies, check_losses, check_functions, check_follow, check_limits, check_tls):
             check(server_program, nodes[1])
 print(passed())

@@ -15,6 +15,11 @@ from resp import Connection
 from cluster import Process, cli_bin, cluster, eventually, free_port
 
 REDIS = "redis-server"
+LIBRARY_CHANGES = [
+    ["LOAD", "REPLACE", "#!lua name=kept\nredis.register_function('kept', function() return 1 end)"],
+    ["LOAD", "#!lua name=old\nredis.register_function('old', function() return 1 end)"],
+    ["DELETE", "old"],
+]
 
 
 def cli(node, *args, code=0):
@@ -79,12 +84,15 @@ def check_cluster(node):
             with Follower(node, b) as follower:
                 follower.wait_for("following")
                 fill(a, 40, "{b}")
+                for shard in (a, b):
+                    execute(shard.connection, [["FUNCTION", *words] for words in LIBRARY_CHANGES])
                 if moves_slot:
                     a.connection.ask("CLUSTER", "SETSLOT", 0, "MIGRATING", b.connection.ask("CLUSTER", "MYID"))
                 follower.process.send_signal(signal.SIGINT)
                 result = (follower.process.wait(60), "moves slots" in follower.output())
                 same(result, (int(moves_slot), moves_slot), follower.output())
             expect_keys(node, 60, "following a Redis Cluster")
+            same(cli(node, "fcall", "kept", "0"), "1\n", "a library from both shards")
 
 
 def check_files(node):

@@ -26,6 +26,7 @@ mod durable_types;
 mod eviction;
 mod faults;
 mod field_expiry;
+mod functions;
 mod gateways;
 mod handover;
 mod hints;

@@ -7,7 +7,7 @@ use crate::running::http::send_json;
 use crate::running::{Client, Node, send_inline, until};
 use crate::strong_events::cluster;
 
-fn create(node: &Node, name: &str, mut rule: Value) {
+pub(crate) fn create(node: &Node, name: &str, mut rule: Value) {
     rule["mode"] = "strong".into();
     until("the keyspace exists", || {
         (send_json(node, &format!("PUT /v1/keyspaces/{name}"), &rule).status() / 100 == 2).then_some(())
