@@ -1,4 +1,4 @@
-//! Decodes the RDB format of Redis and Valkey: whole files, and the payloads of their `DUMP`.
+//! The RDB format of Redis and Valkey. Decodes whole files and the payloads of their `DUMP`; `write` encodes files.
 //!
 //! A collection is converted to the payload that Trellis's own `DUMP` returns. See ADR 0035.
 
@@ -11,6 +11,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod value;
+mod write;
 
 use std::io;
 
@@ -19,6 +20,7 @@ use bytes::Bytes;
 pub use self::file::{Key, Reader, Record, has_signature};
 use self::input::{CHECKSUM, Input};
 use self::value::Decoder;
+pub use self::write::{Target, Writer, Written};
 
 /// Value types are below this number. It separates them from opcodes and from Trellis's own payloads.
 const TYPES_END: u8 = 64;

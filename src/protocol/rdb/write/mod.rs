@@ -1,0 +1,209 @@
+//! Writes an RDB file key by key.
+//!
+//! Collections use the plain types, which a server converts to its compact encodings as it loads them. The header is
+//! written before the keys are known, so it has version 11, the last that Redis and Valkey share. Redis accepts its
+//! own type for field expiry under that version. Valkey accepts its type only under its own header.
+
+mod listpack;
+mod output;
+mod stream;
+#[cfg(test)]
+mod tests;
+
+use std::io::{Error, Result, Write};
+
+use bytes::Bytes;
+
+use self::output::Output;
+use crate::base::database::split;
+use crate::base::hlc::UnixMs;
+use crate::protocol::dump::{self, Part};
+use crate::types::collection::dict::Dict;
+use crate::types::collection::{Collection, CollectionRef, CollectionType};
+use crate::types::hash::Fields;
+use crate::types::sorted_set::Ranking;
+use crate::types::{list, set};
+
+// The values of `RDB_TYPE_*` and `RDB_OPCODE_*` in the servers' `rdb.h`.
+const STRING: u8 = 0;
+const LIST: u8 = 1;
+const SET: u8 = 2;
+const HASH: u8 = 4;
+const SORTED_SET: u8 = 5;
+const STREAM: u8 = 21;
+const VALKEY_EXPIRING_HASH: u8 = 22;
+const REDIS_EXPIRING_HASH: u8 = 24;
+const LIBRARY: u8 = 245;
+const EXPIRY_TIME: u8 = 252;
+const SELECT: u8 = 254;
+const END: u8 = 255;
+
+/// The server whose encodings are used where the servers have none in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Target {
+    /// Redis 7.4.
+    Redis7,
+    /// Redis 8.8.
+    Redis8,
+    /// Valkey 9.1. Redis refuses the file whatever it holds.
+    Valkey,
+}
+
+/// How a collection was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Written {
+    /// In an encoding that all targets read.
+    Portable,
+    /// As a hash with field expiry, which Redis and Valkey encode differently.
+    FieldExpiry,
+    /// As a stream with a string whose length Redis 7.4 encodes differently from the other targets.
+    AmbiguousLength,
+    /// Not at all, because every field had expired.
+    Nothing,
+}
+
+/// Writes an RDB file. The caller must not repeat a key, because servers refuse such a file.
+///
+/// Every method fails if the sink does.
+pub struct Writer<W> {
+    out: Output<W>,
+    target: Target,
+    database: Option<u8>,
+}
+
+impl<W: Write> Writer<W> {
+    /// Writes the header.
+    pub fn new(sink: W, target: Target) -> Result<Self> {
+        let mut out = Output::new(sink);
+        out.bytes(if target == Target::Valkey { b"VALKEY080" } else { b"REDIS0011" })?;
+        Ok(Self { out, target, database: None })
+    }
+
+    /// Writes the source code of a function library.
+    pub fn library(&mut self, code: &[u8]) -> Result<()> {
+        self.out.bytes(&[LIBRARY])?;
+        self.out.string(code)
+    }
+
+    /// Writes a string. `key` is a stored key, which includes the database.
+    pub fn string(&mut self, key: &[u8], expires_at: Option<UnixMs>, value: &[u8]) -> Result<()> {
+        self.key(key, expires_at, STRING)?;
+        self.out.string(value)
+    }
+
+    /// Writes a collection, given its `DUMP` payload or those of all its parts. Omits fields that had expired at `now`.
+    pub fn collection(
+        &mut self,
+        key: &[u8],
+        expires_at: Option<UnixMs>,
+        payloads: Vec<Bytes>,
+        now: UnixMs,
+    ) -> Result<Written> {
+        let owned = assemble(payloads).ok_or_else(|| Error::other("a node sent a damaged collection"))?;
+        let collection = owned.view();
+        match collection.kind {
+            CollectionType::Hash => return self.hash(key, expires_at, Fields::of(collection, now)),
+            CollectionType::List => {
+                self.key(key, expires_at, LIST)?;
+                self.strings(collection.section(list::ELEMENTS).iter().map(|pair| pair.key))?;
+            }
+            CollectionType::Set => {
+                self.key(key, expires_at, SET)?;
+                self.strings(set::members(Dict::of(collection)))?;
+            }
+            CollectionType::SortedSet => {
+                self.key(key, expires_at, SORTED_SET)?;
+                self.sorted_set(collection)?;
+            }
+            CollectionType::Stream => {
+                self.key(key, expires_at, STREAM)?;
+                if stream::write(&mut self.out, collection, self.target)? {
+                    return Ok(Written::AmbiguousLength);
+                }
+            }
+        }
+        Ok(Written::Portable)
+    }
+
+    /// Writes the end mark and the checksum, without which a server refuses the file.
+    pub fn finish(mut self) -> Result<W> {
+        self.out.bytes(&[END])?;
+        self.out.finish()
+    }
+
+    /// Writes what precedes a value.
+    fn key(&mut self, key: &[u8], expires_at: Option<UnixMs>, kind: u8) -> Result<()> {
+        let (database, name) = split(key);
+        if self.database.replace(database) != Some(database) {
+            self.out.bytes(&[SELECT])?;
+            self.out.number(database.into())?;
+        }
+        if expires_at.is_some() {
+            self.out.bytes(&[EXPIRY_TIME])?;
+            self.out.time(expires_at)?;
+        }
+        self.out.bytes(&[kind])?;
+        self.out.string(name)
+    }
+
+    fn strings<'a>(&mut self, mut strings: impl ExactSizeIterator<Item = &'a [u8]>) -> Result<()> {
+        self.out.count(strings.len())?;
+        strings.try_for_each(|string| self.out.string(string))
+    }
+
+    fn sorted_set(&mut self, set: CollectionRef<'_>) -> Result<()> {
+        let ranking = Ranking::of(set);
+        self.out.count(ranking.len())?;
+        // In descending order, the server inserts each member at the head of its skip list.
+        for (score, member) in ranking.iter().rev() {
+            self.out.string(member)?;
+            self.out.bytes(&score.to_le_bytes())?;
+        }
+        Ok(())
+    }
+
+    fn hash(&mut self, key: &[u8], expires_at: Option<UnixMs>, fields: Fields<'_>) -> Result<Written> {
+        if fields.len() == 0 {
+            return Ok(Written::Nothing);
+        }
+        let earliest = fields.iter().filter_map(|pair| fields.expires_at(pair.key)).min();
+        let kind = match (earliest, self.target) {
+            (None, _) => HASH,
+            (Some(_), Target::Redis7 | Target::Redis8) => REDIS_EXPIRING_HASH,
+            (Some(_), Target::Valkey) => VALKEY_EXPIRING_HASH,
+        };
+        self.key(key, expires_at, kind)?;
+        if kind == REDIS_EXPIRING_HASH {
+            self.out.time(earliest)?;
+        }
+        self.out.count(fields.len())?;
+        for pair in fields.iter() {
+            let at = fields.expires_at(pair.key);
+            if kind == REDIS_EXPIRING_HASH {
+                self.out.number(at.zip(earliest).map_or(0, |(at, earliest)| at - earliest + 1))?;
+            }
+            self.out.string(pair.key)?;
+            self.out.string(pair.value)?;
+            if kind == VALKEY_EXPIRING_HASH {
+                self.out.time(at)?;
+            }
+        }
+        Ok(if kind == HASH { Written::Portable } else { Written::FieldExpiry })
+    }
+}
+
+/// Returns `None` if a payload is damaged or a part is missing.
+fn assemble(payloads: Vec<Bytes>) -> Option<Collection> {
+    let first = payloads.first()?;
+    if let Some(whole) = dump::unpack_collection(first) {
+        return Some(whole.to_collection());
+    }
+    let (mut collection, mut checksum) = (Collection::new(dump::collection_type(first)?), None);
+    for payload in payloads {
+        let (_, part) = Part::unpack(&payload)?;
+        collection.apply_encoded(part.edits)?;
+        checksum = part.checksum;
+    }
+    (checksum? == collection.view().checksum()).then_some(collection)
+}
