@@ -82,7 +82,8 @@ impl Error {
     }
 
     /// Creates an error for an unexpected reply to a request that was applied.
-    pub(super) fn unexpected(what: impl fmt::Debug) -> Self {
+    #[doc(hidden)]
+    pub fn unexpected(what: impl fmt::Debug) -> Self {
         Self::new(ErrorKind::Protocol, Applied::Yes, format!("unexpected reply: {what:.80?}, applied: yes"))
     }
 

@@ -24,6 +24,7 @@ mod delivery;
 mod durable;
 mod durable_types;
 mod eviction;
+mod export_rdb;
 mod faults;
 mod field_expiry;
 mod functions;

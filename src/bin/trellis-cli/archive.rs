@@ -313,7 +313,7 @@ fn read_header(path: &Path, kind: Kind) -> io::Result<(FileHead, File, u64)> {
 }
 
 /// Decodes a block's entries without copying keys or values.
-fn entries(content: &Bytes) -> Option<Vec<Entry>> {
+pub(crate) fn entries(content: &Bytes) -> Option<Vec<Entry>> {
     let (mut rest, mut entries) = (&content[..], Vec::new());
     while !rest.is_empty() {
         let Change::Entry { key, entry } = Change::take(&mut rest)? else { return None };

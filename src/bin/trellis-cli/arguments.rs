@@ -227,14 +227,20 @@ pub(crate) enum Command {
     },
     /// Export keys, values and remaining times to live to a file
     ///
-    /// Only JSON preserves memcached flags, because `SET` cannot carry them. Neither format records that a memcached
+    /// Only JSON preserves memcached flags, because `SET` cannot carry them. No format records that a memcached
     /// item is stale or a placeholder.
+    ///
+    /// `--format rdb` writes a file for Redis or Valkey. It reads at quorum by default, names on standard error whatever
+    /// has no Redis form, and says which servers can load the file.
     Export {
         /// `-` writes standard output
         file: PathBuf,
         /// Output format
         #[arg(long, default_value = "json")]
-        format: FileFormat,
+        format: ExportFormat,
+        /// The server that an RDB file is for, where servers differ [default: redis]
+        #[arg(long, value_name = "SERVER")]
+        target: Option<super::export::Server>,
         /// Only keys that match this glob
         #[arg(long, default_value = "*", allow_hyphen_values = true)]
         pattern: OsString,
@@ -314,7 +320,18 @@ impl Share {
     }
 }
 
-/// The format of an import or export file.
+/// The format of an export.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum ExportFormat {
+    /// A line of JSON for each key
+    Json,
+    /// Redis commands
+    Resp,
+    /// The snapshot format of Redis and Valkey
+    Rdb,
+}
+
+/// The format of a text file of keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum FileFormat {
     /// A line of JSON for each key

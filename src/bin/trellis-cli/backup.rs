@@ -6,6 +6,7 @@ mod parts;
 mod records;
 mod siblings;
 
+pub(crate) use self::records::{reason, send_encoded};
 pub(crate) use self::siblings::CausalKeys;
 
 use std::io::{self, Write};
@@ -37,7 +38,7 @@ const KEY_EXISTS: &str = "BUSYKEY";
 const UNMARKED_MS: UnixMs = 30_000;
 
 /// Defaults the consistency level to quorum.
-fn at_quorum(cluster: &Cluster) -> (Cluster, Level) {
+pub(crate) fn at_quorum(cluster: &Cluster) -> (Cluster, Level) {
     let level = cluster.level.unwrap_or(Level::Quorum);
     (Cluster { level: Some(level), ..cluster.clone() }, level)
 }
@@ -52,7 +53,9 @@ fn print_summary(cluster: &Cluster, summary: &str, json: &Json) -> Result<(), Fa
 }
 
 /// Runs disk I/O on a blocking thread, so that it does not stall connections.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 

@@ -106,7 +106,9 @@ impl Cluster {
             Command::Redis { .. } => unreachable!("it has its own connection"),
             Command::Backup { dir } => backup::save(self, &dir).await,
             Command::Restore { dir, replace } => backup::restore(self, &dir, replace).await,
-            Command::Export { file, format, pattern } => export::run(self, &file, format, pattern.as_bytes()).await,
+            Command::Export { file, format, target, pattern } => {
+                export::run(self, &file, format, target, pattern.as_bytes()).await
+            }
         }
     }
 

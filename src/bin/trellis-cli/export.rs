@@ -1,10 +1,18 @@
-//! The `export` command: writes keys, values and remaining TTLs to a file. `items` bounds its memory use.
+//! The `export` command: writes keys, values and TTLs to a file. `items` bounds its memory use.
+
+mod omissions;
+mod rdb;
+mod read;
+mod scan;
+
+pub(crate) use self::rdb::Server;
 
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::Path;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use serde_json::Value as Json;
 
 use super::backup::CausalKeys;
 use trellis::base::database::split;
@@ -13,7 +21,7 @@ use trellis::client::Level;
 use trellis::client::{ErrorKind, Item, Value};
 use trellis::protocol::export;
 
-use super::arguments::FileFormat;
+use super::arguments::{ExportFormat, FileFormat};
 use super::cluster::Cluster;
 use super::output::{Output, is_stdout};
 use super::progress::Progress;
@@ -21,8 +29,35 @@ use super::terminal::line;
 use super::{Failure, items, libraries, lines, terminal};
 
 /// Exports to a file, or to standard output if that is `-`.
-pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, pattern: &[u8]) -> Result<(), Failure> {
+pub(crate) async fn run(
+    cluster: &Cluster,
+    file: &Path,
+    format: ExportFormat,
+    target: Option<Server>,
+    pattern: &[u8],
+) -> Result<(), Failure> {
+    if target.is_some() && format != ExportFormat::Rdb {
+        return Err(Failure::Usage("--target needs --format rdb".into()));
+    }
     let output = Output::open(file).map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))?;
+    let (summary, json) = match format {
+        ExportFormat::Json => write_text(cluster, output, FileFormat::Json, pattern).await?,
+        ExportFormat::Resp => write_text(cluster, output, FileFormat::Resp, pattern).await?,
+        ExportFormat::Rdb => rdb::run(cluster, output, target.unwrap_or_default(), pattern).await?,
+    };
+    match cluster.json && !is_stdout(file) {
+        true => line(&json.to_string()),
+        false => Ok(writeln!(io::stderr(), "{summary}")?),
+    }
+}
+
+/// Writes and commits the file. Returns the summary as text and JSON.
+async fn write_text(
+    cluster: &Cluster,
+    output: Output,
+    format: FileFormat,
+    pattern: &[u8],
+) -> Result<(String, Json), Failure> {
     let is_terminal = output.file().is_terminal();
     let mut out = BufWriter::new(output.file());
     let total = if pattern == b"*" { items::count(cluster).await } else { None };
@@ -72,11 +107,7 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, patt
     written.and_then(|()| out.flush())?;
     drop(out);
     output.commit()?;
-    let (summary, json) = progress.finish();
-    match cluster.json && !is_stdout(file) {
-        true => line(&json.to_string()),
-        false => Ok(writeln!(io::stderr(), "{summary}")?),
-    }
+    Ok(progress.finish())
 }
 
 /// `selected` is the database of the previous command in the file.

@@ -48,7 +48,7 @@ pub(super) async fn send(cluster: &Cluster, request: &Request) -> Result<(u16, J
     send_encoded(cluster, &request.encode()).await
 }
 
-pub(super) async fn send_encoded(cluster: &Cluster, request: &[u8]) -> Result<(u16, Json), Failure> {
+pub(crate) async fn send_encoded(cluster: &Cluster, request: &[u8]) -> Result<(u16, Json), Failure> {
     let mut result = cluster.client.admin(None, request).await;
     for _ in 1..ATTEMPTS_MAX {
         if !result.as_ref().map_or_else(is_transient, |(status, _)| *status == 503) {
@@ -60,7 +60,7 @@ pub(super) async fn send_encoded(cluster: &Cluster, request: &[u8]) -> Result<(u
     result.map_err(|error| cluster.failure(&error))
 }
 
-pub(super) fn reason(status: u16, body: &Json) -> &str {
+pub(crate) fn reason(status: u16, body: &Json) -> &str {
     match status {
         404 => "the node runs an older release; upgrade it",
         _ => body["error"]["message"].as_str().unwrap_or("unexpected reply"),

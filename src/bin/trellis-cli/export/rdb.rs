@@ -1,0 +1,181 @@
+//! `export --format rdb`: writes a file for Redis or Valkey, and says which of them can load it.
+
+use std::fs::File;
+use std::io::{self, BufWriter, IsTerminal};
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use serde_json::Value as Json;
+
+use trellis::base::hlc::UnixMs;
+use trellis::client::{Error, ErrorKind, Value};
+use trellis::protocol::dump;
+use trellis::protocol::rdb::{Target, Writer, Written};
+
+use super::super::backup::{CausalKeys, at_quorum, blocking};
+use super::super::cluster::Cluster;
+use super::super::items::{self, Group, with_retries};
+use super::super::output::Output;
+use super::super::progress::Progress;
+use super::super::{Failure, terminal};
+use super::omissions::{Omissions, Tally, key_name};
+use super::read::{self, Content, Entry};
+use super::scan;
+
+const BUFFER_BYTES: usize = 256 * 1024;
+
+/// The values of `--target`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Server {
+    /// Redis 7.4, and the others unless the command says otherwise
+    #[default]
+    Redis,
+    /// Redis 8.8, and the others unless the command says otherwise
+    #[value(name = "redis-8")]
+    Redis8,
+    /// Only Valkey 9
+    Valkey,
+}
+
+impl Server {
+    fn target(self) -> Target {
+        match self {
+            Self::Redis => Target::Redis7,
+            Self::Redis8 => Target::Redis8,
+            Self::Valkey => Target::Valkey,
+        }
+    }
+}
+
+/// The file so far, with the keys that not every server can load.
+struct Draft {
+    writer: Writer<BufWriter<File>>,
+    field_expiry: Tally,
+    ambiguous_length: Tally,
+}
+
+impl Draft {
+    /// Returns the number of keys written.
+    fn add(&mut self, entries: Vec<Entry>, now: UnixMs) -> io::Result<usize> {
+        let mut count = entries.len();
+        for Entry { key, expires_at, content } in entries {
+            match content {
+                Content::String(value) => self.writer.string(&key, expires_at, &value)?,
+                Content::Collection(payloads) => match self.writer.collection(&key, expires_at, payloads, now)? {
+                    Written::Portable => {}
+                    Written::FieldExpiry => self.field_expiry.add(&key),
+                    Written::AmbiguousLength => self.ambiguous_length.add(&key),
+                    Written::Nothing => count -= 1,
+                },
+            }
+        }
+        Ok(count)
+    }
+}
+
+/// Writes and commits the file. Returns the summary as text and JSON.
+pub(super) async fn run(
+    cluster: &Cluster,
+    output: Output,
+    server: Server,
+    pattern: &[u8],
+) -> Result<(String, Json), Failure> {
+    if output.file().is_terminal() {
+        return Err(Failure::Usage("an RDB file is binary; name a file or redirect the output".into()));
+    }
+    let cluster = &at_quorum(cluster).0;
+    let failure = |error: Error| cluster.failure(&error);
+    let (mut omissions, causal) = (Omissions::of_cluster(cluster).await?, CausalKeys::load(cluster).await?);
+    let mut writer = Writer::new(BufWriter::with_capacity(BUFFER_BYTES, output.file().try_clone()?), server.target())?;
+    let libraries = libraries(cluster, &mut omissions).await.map_err(failure)?;
+    libraries.iter().try_for_each(|code| writer.library(code))?;
+
+    let mut draft = Draft { writer, field_expiry: Tally::default(), ambiguous_length: Tally::default() };
+    let mut progress =
+        Progress::of("exported", if pattern == b"*" { items::count(cluster).await } else { None }, false);
+    let keys = scan::distinct_keys(cluster, cluster.client.databases().await.map_err(failure)?, pattern);
+    let mut groups = std::pin::pin!(items::of_keys(cluster, keys, dump::WHOLE_BYTES_MAX));
+    while let Some(group) = groups.next().await {
+        let mut group = group.map_err(failure)?;
+        let large = read_large(cluster, &mut group).await?;
+        omissions.inspect(cluster, &causal, &mut group).await.map_err(failure)?;
+        let mut entries = read::entries(cluster, &mut group).await.map_err(failure)?;
+        entries.extend(large);
+        let count;
+        (count, draft) = blocking(move || Ok((draft.add(entries, group.at)?, draft))).await?;
+        progress.advance(count);
+    }
+    draft.writer.finish()?;
+    output.commit()?;
+
+    let (mut summary, mut json) = progress.finish();
+    omissions.report(&mut json);
+    let servers = compatible_servers(server, &draft.field_expiry, &draft.ambiguous_length);
+    if !libraries.is_empty() {
+        summary += &format!("; {} function libraries", libraries.len());
+    }
+    (json["libraries"], json["loads_in"]) = (libraries.len().into(), servers.clone().into());
+    Ok((format!("{summary}; the file loads in {}", servers.join(", ")), json))
+}
+
+/// Returns the group's large collection if it can be read in parts. Otherwise reads it into the group.
+async fn read_large(cluster: &Cluster, group: &mut Group) -> Result<Option<Entry>, Failure> {
+    let Some(key) = group.too_large.take() else { return Ok(None) };
+    let entry = read::in_parts(cluster, &key).await?;
+    if entry.is_none() {
+        group.read(cluster, vec![key.clone()]).await.map_err(|error| match cluster.failure(&error) {
+            Failure::Request(reason) => Failure::Request(format!("cannot export {}: {reason}", key_name(&key))),
+            other => other,
+        })?;
+    }
+    Ok(entry)
+}
+
+/// Returns the source code of each function library.
+async fn libraries(cluster: &Cluster, omissions: &mut Omissions) -> Result<Vec<Bytes>, Error> {
+    let code = |library: &Value| {
+        let Value::Map(fields) = library else { return None };
+        fields.iter().find_map(|field| match field {
+            (Value::Bulk(name) | Value::Simple(name), Value::Bulk(code)) if name == "library_code" => {
+                Some(code.clone())
+            }
+            _ => None,
+        })
+    };
+    match with_retries(|| cluster.client.command(["FUNCTION", "LIST", "WITHCODE"])).await {
+        Ok(Value::Array(all)) => all.iter().map(|it| code(it).ok_or_else(|| Error::unexpected(it))).collect(),
+        Ok(reply) => Err(Error::unexpected(reply)),
+        Err(error) if error.to_string().starts_with("ERR unknown command") => Ok(Vec::new()),
+        Err(error) if error.kind() == ErrorKind::Denied => {
+            omissions.cannot_check("function libraries", &error);
+            Ok(Vec::new())
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the servers that can load the file, and warns of the keys that exclude the others.
+fn compatible_servers(server: Server, field_expiry: &Tally, ambiguous_length: &Tally) -> Vec<&'static str> {
+    if field_expiry.count > 0 && server != Server::Valkey {
+        terminal::report(format_args!(
+            "warning: Valkey refuses this file and needs --target valkey, because of hashes with field expiry: \
+             {field_expiry}"
+        ));
+    }
+    if ambiguous_length.count > 0 {
+        let affected = match server {
+            Server::Redis => "Redis 8.8 and Valkey 9.1 need another --target; they crash",
+            Server::Redis8 | Server::Valkey => "Redis 7.4 needs --target redis; servers with its encoding crash",
+        };
+        terminal::report(format_args!(
+            "warning: {affected} when they read these streams, because of a string's length: {ambiguous_length}"
+        ));
+    }
+    let fits_lengths = |is_redis_7: bool| ambiguous_length.count == 0 || is_redis_7 == (server == Server::Redis);
+    let servers = [
+        ("Redis 7.4", server != Server::Valkey && fits_lengths(true)),
+        ("Redis 8", server != Server::Valkey && fits_lengths(false)),
+        ("Valkey 9", (server == Server::Valkey || field_expiry.count == 0) && fits_lengths(false)),
+    ];
+    servers.into_iter().filter_map(|(name, loads)| loads.then_some(name)).collect()
+}

@@ -1,0 +1,79 @@
+//! Completes a group of items for an RDB file: reads exact expiry times, and collections too large for one reply.
+
+use bytes::Bytes;
+
+use trellis::base::database::{split, stored_key};
+use trellis::base::hlc::UnixMs;
+use trellis::base::limits::CLOCK_AHEAD_MAX;
+use trellis::client::{Error, Value};
+use trellis::protocol::backup::ReadPart;
+
+use super::super::backup::{reason, send_encoded};
+use super::super::cluster::Cluster;
+use super::super::items::{Group, with_retries};
+use super::super::{Failure, archive};
+use super::omissions::key_name;
+
+/// A key that is ready to be written.
+pub(super) struct Entry {
+    pub(super) key: Bytes,
+    pub(super) expires_at: Option<UnixMs>,
+    pub(super) content: Content,
+}
+
+pub(super) enum Content {
+    String(Bytes),
+    /// A `DUMP` payload, or those of all parts.
+    Collection(Vec<Bytes>),
+}
+
+/// Takes the items out of a group.
+pub(super) async fn entries(cluster: &Cluster, group: &mut Group) -> Result<Vec<Entry>, Error> {
+    let strings = group.items.drain(..).map(|(key, item)| (key, item.ttl, Content::String(item.value)));
+    let others = group.collections.drain(..).map(|(key, item)| (key, item.ttl, Content::Collection(vec![item.value])));
+    let mut entries = Vec::new();
+    for (key, ttl, content) in strings.chain(others) {
+        let expires_at = ttl.map(|ttl| group.at.saturating_add(ttl.as_millis() as UnixMs));
+        entries.push(Entry { key, expires_at, content });
+    }
+    let command = |entry: &Entry| {
+        let (database, name) = split(&entry.key);
+        entry.expires_at.map(|_| vec![stored_key(database, b"PEXPIRETIME"), entry.key.slice_ref(name)])
+    };
+    let commands: Vec<_> = entries.iter().filter_map(command).collect();
+    if commands.is_empty() {
+        return Ok(entries);
+    }
+    // An item has only its remaining time, so the sum above is early by the time until the node read it.
+    let ask = async || cluster.client.pipeline(commands.clone(), cluster.level).await.into_iter().collect();
+    let replies: Vec<Value> = with_retries(ask).await?;
+    let error_max = cluster.client.time().await?.saturating_sub(group.at) + CLOCK_AHEAD_MAX.as_millis() as UnixMs;
+    for (estimate, reply) in entries.iter_mut().filter_map(|entry| entry.expires_at.as_mut()).zip(replies) {
+        // Any other reply belongs to a later write than the value does.
+        if let Value::Int(exact @ 0..) = reply
+            && exact.unsigned_abs().abs_diff(*estimate) <= error_max
+        {
+            *estimate = exact.unsigned_abs();
+        }
+    }
+    Ok(entries)
+}
+
+/// Reads a large collection in parts. Returns `None` if the key must be read whole: it is not a large leaderless
+/// collection, the user is not an admin, or the node is too old.
+pub(super) async fn in_parts(cluster: &Cluster, key: &Bytes) -> Result<Option<Entry>, Failure> {
+    let (mut next, mut parts, mut expires_at) = (Some(ReadPart::first(key.clone())), Vec::new(), None);
+    while let Some(request) = next {
+        let (status, body) = send_encoded(cluster, &request.encode()).await?;
+        let part = request.advance(&body).and_then(|(encoded, rest)| Some((archive::entries(&encoded)?.pop()?, rest)));
+        let Some((part, rest)) = part else {
+            if parts.is_empty() && matches!(status, 403 | 404 | 409) {
+                return Ok(None);
+            }
+            return Err(Failure::Request(format!("cannot export {}: {}", key_name(key), reason(status, &body))));
+        };
+        parts.push(part.value);
+        (next, expires_at) = (rest, part.deadline);
+    }
+    Ok(Some(Entry { key: key.clone(), expires_at, content: Content::Collection(parts) }))
+}
