@@ -168,7 +168,8 @@ def check_failover(nodes):
 
     writer = threading.Thread(target=write)
     writer.start()
-    with subprocess.Popen([cli_bin(), nodes[0].address, "export", "-", "--format", "rdb"], stdout=subprocess.PIPE) as it:
+    arguments = [cli_bin(), nodes[0].address, "export", "-", "--format", "rdb"]
+    with subprocess.Popen(arguments, stdout=subprocess.PIPE) as it:
         head = it.stdout.read(9)
         nodes[0].kill()
         FILE.write_bytes(head + it.stdout.read())

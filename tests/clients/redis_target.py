@@ -54,7 +54,7 @@ def server_differences(source, target):
         keys = source.ask("KEYS", "*")
         total += len(keys)
         for part in (keys[start : start + 2000] for start in range(0, len(keys), 2000)):
-            sides = [(pipeline(it, [["DEBUG", "DIGEST-VALUE", *part]])[0], details(it, part)) for it in (source, target)]
+            sides = [(it.ask("DEBUG", "DIGEST-VALUE", *part), details(it, part)) for it in (source, target)]
             for key, digest, detail, other_digest, other in zip(part, *sides[0], *sides[1], strict=True):
                 if (digest, detail) != (other_digest, other):
                     found.append((database, key, f"{digest} {detail!r:.600} != {other_digest} {other!r:.600}"))

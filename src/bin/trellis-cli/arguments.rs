@@ -230,8 +230,8 @@ pub(crate) enum Command {
     /// Only JSON preserves memcached flags, because `SET` cannot carry them. No format records that a memcached
     /// item is stale or a placeholder.
     ///
-    /// `--format rdb` writes a file for Redis or Valkey. It reads at quorum by default, names on standard error whatever
-    /// has no Redis form, and says which servers can load the file.
+    /// `--format rdb` writes a file for Redis or Valkey. It reads at quorum by default, names on standard error
+    /// whatever has no Redis form, and says which servers can load the file.
     Export {
         /// `-` writes standard output
         file: PathBuf,

@@ -142,14 +142,8 @@ impl Omissions {
                 self.stale.add(key);
             }
         }
-        let count_siblings = async |key: &Bytes| {
-            let ((database, name), get) = (split(key), causal::Request::Get { context: None });
-            let reply =
-                with_retries(async || cluster.at_level(cluster.client.causal(database, name, &get)).await).await;
-            reply.map(|reply| (key.clone(), reply.siblings.len()))
-        };
         let keys = group.items.iter().map(|(key, _)| key).filter(|key| causal.contains(key));
-        let mut counts = stream::iter(keys).map(count_siblings).buffered(CAUSAL_READS_AT_ONCE);
+        let mut counts = stream::iter(keys).map(|key| count_siblings(cluster, key)).buffered(CAUSAL_READS_AT_ONCE);
         while let Some((key, count)) = counts.try_next().await? {
             if count > 1 {
                 self.siblings.add(&key);
@@ -184,4 +178,10 @@ impl Omissions {
         }
         json["unchecked"] = self.unchecked.iter().map(|(what, _)| *what).collect();
     }
+}
+
+async fn count_siblings(cluster: &Cluster, key: &Bytes) -> Result<(Bytes, usize), Error> {
+    let ((database, name), get) = (split(key), causal::Request::Get { context: None });
+    let reply = with_retries(async || cluster.at_level(cluster.client.causal(database, name, &get)).await).await?;
+    Ok((key.clone(), reply.siblings.len()))
 }
