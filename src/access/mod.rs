@@ -2,9 +2,11 @@
 //! no I/O.
 
 pub mod budget;
+pub(crate) mod denial_log;
 mod deprecated;
 pub mod handshake;
 pub mod keys;
+pub(crate) mod runtime_users;
 pub mod seal;
 pub mod throttle;
 pub mod users;

@@ -70,6 +70,10 @@ impl Credentials {
         &self.name
     }
 
+    pub(crate) fn password(&self) -> &[u8] {
+        &self.password
+    }
+
     /// The token for these credentials.
     pub fn token(&self) -> Token {
         self.token
@@ -136,6 +140,10 @@ impl Users {
     /// All users, sorted by name.
     pub fn all(&self) -> impl Iterator<Item = &Arc<User>> {
         self.0.values().map(|known| &known.user)
+    }
+
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.0.contains_key(name)
     }
 
     /// Returns the user if the credentials are valid. May take hundreds of milliseconds.

@@ -20,7 +20,7 @@ use crate::actors::runtime::auth::{Authenticator, LoginError};
 use crate::base::counters::Counter;
 use crate::base::error::RequestError;
 use crate::base::user::{DEFAULT_USER, Denied, Right, User};
-use crate::commands::access;
+use crate::commands::{access, equivalents};
 use crate::jobs::endpoint::Endpoint;
 use crate::protocol::base64;
 
@@ -146,10 +146,10 @@ fn authorize(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
     let (path, reads) = (request.uri().path(), [Method::GET, Method::HEAD].contains(request.method()));
     if let Some(text) = path.strip_prefix(PREFIX).or_else(|| path.strip_prefix(super::history::PREFIX)) {
         // The handler rejects a malformed key with a more specific error.
-        return query::key(text).map_or(Ok(()), |key| access::key(user, &key, !reads));
+        return query::key(text).map_or(Ok(()), |key| equivalents::resource(user, &key, request.method().as_str()));
     }
     if let Some(action) = super::blobs::action(request.method(), path) {
-        return action.authorize(user);
+        return equivalents::blob(user, action);
     }
     if let Some(endpoint) = Endpoint::parse(path).transpose() {
         // The handler also rejects an invalid name.
@@ -157,19 +157,21 @@ fn authorize(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
     }
     // Compare the decoded path, so that percent-encoding cannot bypass a check.
     let is_path = |other: &str| query::decoded(path).is_ok_and(|path| path == other.as_bytes());
-    user.needs(if reads && !is_path(slow_log::PATH) { Right::Read } else { Right::Admin })?;
-    let (parameters, name) = if is_path(LIST) {
-        (list::PARAMETERS, "prefix")
-    } else if is_path(inspect::PATH) {
-        (inspect::PARAMETERS, "key")
-    } else {
-        return Ok(());
+    let parameter = |parameters, name| {
+        let query = Query::parse(request.query_string(), parameters);
+        query.ok().and_then(|query| query.value(name).map(<[u8]>::to_vec)).unwrap_or_default()
     };
-    let query = Query::parse(request.query_string(), parameters);
-    if user.has(query.as_ref().ok().and_then(|query| query.value(name)).unwrap_or_default()) {
+    if !reads || is_path(slow_log::PATH) {
+        user.needs(Right::Admin)
+    } else if is_path(LIST) {
+        equivalents::listing(user, &parameter(list::PARAMETERS, "prefix"))
+    } else if is_path(inspect::PATH) {
+        equivalents::inspection(user, &parameter(inspect::PARAMETERS, "key"))
+    } else if is_path("/v1/watch") {
+        // The watcher checks its prefix for as long as it runs.
         Ok(())
     } else {
-        Err(Denied::Key)
+        equivalents::status(user)
     }
 }
 

@@ -98,7 +98,7 @@ pub const HELLO_MAX: Duration = Duration::from_secs(2);
 pub const USER_BYTES_MAX: usize = 64;
 /// Maximum password length. Bounds the hashing work for unauthenticated clients.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
-/// Maximum number of users.
+/// Maximum number of users in the file, and of run-time users.
 pub const USERS_MAX: usize = 4096;
 /// Maximum key prefixes per user. Each request is checked against all of them.
 pub const PREFIXES_MAX: usize = 64;

@@ -2,9 +2,13 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use arc_swap::{ArcSwap, Guard};
+
 use super::limits::{CHANNEL_BYTES_MAX, PREFIXES_MAX, USER_BYTES_MAX};
+use super::rules::{KeyAccess, Rules};
 
 /// The user name assumed when a client gives none, as in Redis.
 pub const DEFAULT_USER: &str = "default";
@@ -55,11 +59,16 @@ pub enum Denied {
 }
 
 /// A user, shared by all its connections.
+///
+/// A user from the file has a right and key prefixes. A run-time user has rules instead, and passes the checks of
+/// rights and prefixes only if those rules allow every command on every key.
 pub struct User {
     name: String,
     right: Right,
     /// Allowed key prefixes. Empty allows all keys.
     keys: Vec<Vec<u8>>,
+    /// Set for a run-time user. Replacing them affects its existing connections.
+    rules: Option<ArcSwap<Rules>>,
     /// Set when the user is changed or removed. Its connections must authenticate again.
     revoked: AtomicBool,
 }
@@ -73,6 +82,7 @@ impl fmt::Debug for User {
 impl PartialEq for User {
     fn eq(&self, other: &Self) -> bool {
         (&self.name, self.right, &self.keys) == (&other.name, other.right, &other.keys)
+            && self.rules().as_deref() == other.rules().as_deref()
     }
 }
 
@@ -92,7 +102,29 @@ impl User {
         if right == Right::Admin && !keys.is_empty() {
             return Err(BadUser::AdminOfSome);
         }
-        Ok(Self { name: name.to_owned(), right, keys, revoked: AtomicBool::new(false) })
+        Ok(Self { name: name.to_owned(), right, keys, rules: None, revoked: AtomicBool::new(false) })
+    }
+
+    /// Creates a run-time user. Its right is [`Right::Write`], because the rules decide each write.
+    pub(crate) fn with_rules(name: &str, rules: Rules) -> Self {
+        let rules = Some(ArcSwap::from_pointee(rules));
+        Self { name: name.to_owned(), right: Right::Write, keys: Vec::new(), rules, revoked: AtomicBool::new(false) }
+    }
+
+    /// Returns the current rules of a run-time user.
+    #[inline]
+    pub(crate) fn rules(&self) -> Option<Guard<Arc<Rules>>> {
+        self.rules.as_ref().map(|rules| rules.load())
+    }
+
+    /// Replaces the rules of a run-time user.
+    pub(crate) fn set_rules(&self, rules: Rules) {
+        self.rules.as_ref().expect("a run-time user").store(Arc::new(rules));
+    }
+
+    #[inline]
+    pub(crate) fn has_rules(&self) -> bool {
+        self.rules.is_some()
     }
 
     /// Returns the user name.
@@ -125,12 +157,19 @@ impl User {
     /// # Errors
     /// [`Denied::Command`].
     pub fn needs(&self, right: Right) -> Result<(), Denied> {
-        if self.right >= right { Ok(()) } else { Err(Denied::Command) }
+        let is_allowed = self.rules().map_or(self.right >= right, |rules| rules.is_admin());
+        if is_allowed { Ok(()) } else { Err(Denied::Command) }
     }
 
     /// Returns true if the user may access this key or channel.
     pub fn has(&self, key: &[u8]) -> bool {
-        self.keys.is_empty() || self.keys.iter().any(|prefix| key.starts_with(prefix))
+        self.needs_all_keys().is_ok() || self.keys.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Returns true if the user may learn that this key has changed.
+    pub(crate) fn may_track(&self, key: &[u8]) -> bool {
+        let Some(rules) = self.rules() else { return self.has(key) };
+        rules.selectors().iter().any(|selector| selector.allows_key(key, KeyAccess::METADATA))
     }
 
     /// Returns true if the user may access every key that the glob could match, whether or not such a key exists.
@@ -144,7 +183,11 @@ impl User {
     /// # Errors
     /// [`Denied::Key`].
     pub fn needs_all_keys(&self) -> Result<(), Denied> {
-        if self.keys.is_empty() { Ok(()) } else { Err(Denied::Key) }
+        if self.keys.is_empty() && self.rules().is_none_or(|rules| rules.is_admin()) {
+            Ok(())
+        } else {
+            Err(Denied::Key)
+        }
     }
 }
 

@@ -1,11 +1,12 @@
-//! Permission checks on parsed requests of every protocol, and the corresponding Redis errors.
+//! Checks parsed requests against a user's right and key prefixes, and gives the corresponding Redis errors. The rules
+//! of run-time users are checked in `rules` and `equivalents`.
 
 use std::borrow::Cow;
 
 use super::request::{ClusterOp, MultiKeyCommand, Request};
 use super::session::subscriptions::PubSubCommand;
 use super::session::transaction::TransactionCommand;
-use super::{Command, Parsed, generic};
+use super::{Command, Parsed, equivalents, generic};
 use crate::base::channel::Kind;
 use crate::base::database;
 use crate::base::op::Op;
@@ -33,7 +34,7 @@ pub fn key(user: &User, key: &[u8], writes: bool) -> Result<(), Denied> {
 }
 
 fn op(user: &User, op: &Op) -> Result<(), Denied> {
-    key(user, &op.key, op.act.writes())?;
+    equivalents::operation(user, op)?;
     generic::other_stored_keys(op).try_for_each(|other| key(user, &other, op.act.writes()))?;
     generic::pattern_prefixes(op).into_iter().try_for_each(|prefix| key(user, prefix, false))
 }
@@ -106,8 +107,9 @@ fn channels(user: &User, requested: &PubSubCommand) -> Result<(), Denied> {
 pub fn item(user: &User, command: &memcached::Command) -> Result<(), Denied> {
     match &command.asked {
         Action::Keys(ops, _) => ops.iter().try_for_each(|one| op(user, one)),
-        Action::Flush { .. } => request(user, &Request::Cluster(ClusterOp::Flush)),
-        Action::Say(..) | Action::Stats(_) | Action::Quit | Action::HangUp => Ok(()),
+        Action::Flush { .. } => equivalents::flush(user),
+        Action::Stats(_) => equivalents::status(user),
+        Action::Say(..) | Action::Quit | Action::HangUp => Ok(()),
     }
 }
 
@@ -116,9 +118,9 @@ pub(crate) fn binary_item(user: &User, action: &binary::Action) -> Result<(), De
     use binary::Action;
     match action {
         Action::Key(one) => op(user, one),
-        Action::Flush { .. } => request(user, &Request::Cluster(ClusterOp::Flush)),
-        Action::Stats(_)
-        | Action::Reply(_)
+        Action::Flush { .. } => equivalents::flush(user),
+        Action::Stats(_) => equivalents::status(user),
+        Action::Reply(_)
         | Action::ListMechanisms
         | Action::LogIn(_)
         | Action::Refuse(_)
@@ -138,6 +140,12 @@ pub fn text(denied: Denied, command: &str) -> Cow<'static, str> {
 
 /// Formats a user's permissions for `ACL LIST`, omitting passwords.
 pub fn rules(user: &User) -> String {
+    let [commands, keys, channels] = describe(user);
+    format!("user {} on {keys} {channels} {commands}", user.name())
+}
+
+/// The rules for commands, keys and channels that come closest to a user's right and prefixes.
+pub(super) fn describe(user: &User) -> [String; 3] {
     let names = |mark: char| match user.prefixes() {
         [] => format!("{mark}*"),
         own => own.iter().map(|prefix| format!("{mark}{}*", prefix.escape_ascii())).collect::<Vec<_>>().join(" "),
@@ -147,7 +155,7 @@ pub fn rules(user: &User) -> String {
         Right::Write => "+@all -@admin",
         Right::Admin => "+@all",
     };
-    format!("user {} on {} {} {commands}", user.name(), names('~'), names('&'))
+    [commands.to_owned(), names('~'), names('&')]
 }
 
 #[cfg(test)]

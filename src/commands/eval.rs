@@ -14,11 +14,11 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use super::ErrorText;
 use super::generic::{self, ArgRefs};
+use super::{ErrorText, script_user};
 use crate::base::database;
 use crate::base::op::{Op, OpKind};
-use crate::base::user::{DEFAULT_USER, Right, User};
+use crate::base::user::User;
 use crate::protocol::native::{decode_payload, encode_payload};
 use crate::types::collection::pair::{put_bytes, put_varint, take_bytes, take_varint};
 
@@ -65,11 +65,7 @@ impl Script {
         writes: bool,
     ) -> Op {
         let (key, others) = (declared.first().copied().cloned().unwrap_or_default(), declared.iter().skip(1));
-        let mut rights = Vec::new();
-        if let Some(user) = user {
-            rights.push(user.right() as u8);
-            user.prefixes().iter().for_each(|prefix| put_bytes(&mut rights, prefix));
-        }
+        let rights = user.map_or_else(Vec::new, script_user::encode);
         let key_count = (keys.len() as u32).to_le_bytes();
         let sha_and_name = self.function.as_ref().map(|name| [&self.sha[..], name.as_bytes()].concat());
         let mut parts: ArgRefs<'_> = others.map(|key| &key[..]).collect();
@@ -140,10 +136,7 @@ impl<'a> Call<'a> {
         let entry_point = if name.is_empty() { EntryPoint::Script } else { EntryPoint::Function(name) };
         let user = match rest.next()? {
             [] => None,
-            [right, prefixes @ ..] => {
-                let right = *[Right::Read, Right::Write, Right::Admin].get(usize::from(*right))?;
-                Some(User::new(DEFAULT_USER, right, parts(prefixes).map(<[u8]>::to_vec).collect()).ok()?)
-            }
+            rights => Some(script_user::decode(rights)?),
         };
         let key_count = u32::from_le_bytes(rest.next()?.try_into().ok()?) as usize;
         Some(Self { inputs, sha, source, entry_point, user, key_count, args: rest.collect() })

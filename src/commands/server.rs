@@ -85,7 +85,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .tips("nondeterministic_output")
         .about("server", "2.6.0", "O(1)", "Return the current server time"),
     Command::new("wait", 3, wait)
-        .flags("noscript", "@slow @connection")
+        .flags("noscript", "@slow @blocking @connection")
         .tips("request_policy:all_shards response_policy:agg_min")
         .about("generic", "3.0.0", "O(1)", "Wait for replicas to hold all writes so far"),
     Command::new("trellis", -2, container)

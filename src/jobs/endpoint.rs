@@ -4,7 +4,7 @@ use percent_encoding::percent_decode_str;
 
 use super::hook;
 use crate::base::user::{Denied, Right, User};
-use crate::commands::access;
+use crate::commands::equivalents;
 
 /// Longest collection name or ID.
 const NAME_BYTES_MAX: usize = 200;
@@ -84,8 +84,8 @@ impl Endpoint {
     /// Checks the user's permissions. A collection is treated like a key of the same name.
     pub(crate) fn authorize(&self, user: &User, method: &str) -> Result<(), Denied> {
         match self.user_collection() {
-            Some(name) => access::key(user, name.as_bytes(), method != "GET"),
-            None if method == "GET" && matches!(self, Self::Keyspaces(_)) => user.needs(Right::Read),
+            Some(name) => equivalents::resource(user, name.as_bytes(), method),
+            None if method == "GET" && matches!(self, Self::Keyspaces(_)) => equivalents::status(user),
             None => user.needs(Right::Admin),
         }
     }

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use super::blob::UploadId;
 use super::history::Hash;
 use super::native::{decode_payload, encode_payload};
-use crate::base::user::{Denied, Right, User};
 
 /// The first bytes of an encoded request.
 pub(crate) const PREFIX: &[u8] = b"blob\n";
@@ -80,16 +79,4 @@ pub(crate) enum Action {
     Upload,
     List,
     Delete,
-}
-
-impl Action {
-    /// Blobs have no owner, so a user who is restricted to key prefixes may neither discover nor delete them.
-    pub(crate) fn authorize(self, user: &User) -> Result<(), Denied> {
-        match self {
-            Self::Read => user.needs(Right::Read),
-            Self::Upload => user.needs(Right::Write),
-            Self::List => user.needs(Right::Read).and(user.needs_all_keys()),
-            Self::Delete => user.needs(Right::Write).and(user.needs_all_keys()),
-        }
-    }
 }

@@ -10,7 +10,7 @@ use crate::commands::eval::Call;
 use crate::commands::request::Request;
 use crate::commands::session::SessionCommand;
 use crate::commands::session::subscriptions::PubSubCommand;
-use crate::commands::{Command, Context, Parsed, access, parse, sort};
+use crate::commands::{Command, Context, Parsed, access, parse, rules, sort};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 
@@ -42,8 +42,10 @@ impl<'a> Calls<'a> {
     }
 
     pub(crate) fn permits(&self, args: &mut Args) -> bool {
-        self.call.user.as_ref().is_none_or(|user| {
-            parse(args, &self.context).is_ok_and(|(command, parsed)| access::command(user, command, &parsed).is_ok())
+        self.call.user.as_ref().is_none_or(|user| match user.rules() {
+            Some(rules) => rules::command_of(args).is_some() && rules::refusal(&rules, args).is_none(),
+            None => parse(args, &self.context)
+                .is_ok_and(|(command, parsed)| access::command(user, command, &parsed).is_ok()),
         })
     }
 
@@ -68,6 +70,12 @@ impl<'a> Calls<'a> {
         if args.iter().any(|arg| arg.len() > self.context.value_bytes_max) {
             return Err(TOO_LONG.into());
         }
+        if let Some(user) = &self.call.user
+            && let Some((command, refusal)) = user.rules().and_then(|rules| rules::refusal(&rules, args))
+        {
+            let refused = refusal.text("ERR ACL failure in script:", user.name(), command);
+            return Err(if command.has_flag("noscript") { NOT_ALLOWED.into() } else { refused });
+        }
         let (command, mut parsed) = parse(args, &self.context).map_err(|error| match error.command {
             None => "ERR Unknown Redis command called from script".into(),
             Some(command) if !command.takes(count) => {
@@ -76,7 +84,7 @@ impl<'a> Calls<'a> {
             Some(command) if command.writes() && !self.may_write => READ_ONLY.into(),
             Some(_) => error.text,
         })?;
-        if let Some(user) = &self.call.user {
+        if let Some(user) = self.call.user.as_ref().filter(|user| !user.has_rules()) {
             access::command(user, command, &parsed)
                 .map_err(|denied| access::text(denied, command.name).into_owned())?;
         }

@@ -7,6 +7,7 @@ mod replicas;
 mod requests;
 mod sweep;
 mod upload;
+mod upload_id;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use crate::actors::ring::SetBlobState;
 use crate::actors::runtime::blob_state::{BlobState, TransferPermits};
 use crate::actors::runtime::task::spawn;
 use crate::actors::scheduler::records::Records;
+use crate::base::user::User;
 use crate::jobs::list::PAGE_MAX;
 pub use crate::protocol::blob::UploadId;
 use crate::protocol::blob::{Name, State};
@@ -72,6 +74,8 @@ type Result<T> = std::result::Result<T, BlobError>;
 pub struct Blobs {
     handles: Arc<Handles>,
     pub(super) state: Arc<BlobState>,
+    /// If set, only this user's uploads are accessible.
+    user: Option<Arc<User>>,
 }
 
 /// Enables the service and starts its background task.
@@ -84,11 +88,16 @@ impl Handles {
     #[doc(hidden)]
     pub fn blobs(&self) -> Blobs {
         let state = self.census.blobs.get().expect("set before the node serves").clone();
-        Blobs { handles: Arc::new(self.clone()), state }
+        Blobs { handles: Arc::new(self.clone()), state, user: None }
     }
 }
 
 impl Blobs {
+    /// Acts for a client. `user` is `None` if authentication is disabled.
+    pub(crate) fn for_user(self, user: Option<Arc<User>>) -> Self {
+        Self { user, ..self }
+    }
+
     /// Returns the size of a blob.
     pub async fn stat(&self, hash: Hash) -> Result<Option<u64>> {
         Ok(self.manifest(hash).await?.map(|manifest| manifest.size()))

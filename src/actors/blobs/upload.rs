@@ -13,9 +13,10 @@ use ring::digest::{Context, SHA256};
 use tokio::time::sleep;
 
 use super::download::PREFETCH_CHUNKS;
-use super::{BLOB_BYTES_MAX, BlobError, Blobs, Hash, Result, WAIT_MAX, admit, retry};
+use super::{BLOB_BYTES_MAX, BlobError, Blobs, Hash, Result, WAIT_MAX, admit, retry, upload_id};
 use crate::actors::runtime::blob_state::TransferPermits;
 use crate::base::mutex::lock;
+use crate::base::user::DEFAULT_USER;
 use crate::protocol::blob::{Name, State, Upload, UploadId};
 use crate::protocol::history::Hex;
 
@@ -148,21 +149,25 @@ impl Blobs {
         let (active_ms, identity) = (self.handles.clock.unix_ms(), &self.handles.identity);
         let sequence = self.state.next_upload.fetch_add(1, Ordering::Relaxed);
         let unique = Hash::of(format!("{} {} {active_ms} {sequence}", identity.node, identity.incarnation).as_bytes());
-        let mut id: UploadId = Hex(std::array::from_fn(|n| unique.0[n]));
-        // Later uploads get higher IDs.
-        id.0[..6].copy_from_slice(&active_ms.to_be_bytes()[2..]);
+        let id = upload_id::new(active_ms, &unique, self.user.as_ref().map_or(DEFAULT_USER, |user| user.name()));
         self.swap(id, None, Some(&Upload { state: State::Open { active_ms }, chunks: Vec::new() })).await?;
         Ok(id)
     }
 
     /// Returns the number of bytes that an upload has stored.
     pub async fn offset(&self, id: UploadId) -> Result<u64> {
-        let upload = self.upload(id).await?.filter(|upload| upload.state != State::Discarded);
+        let upload = self.own_upload(id).await?.filter(|upload| upload.state != State::Discarded);
         Ok(upload.ok_or(BlobError::UnknownUpload)?.size())
     }
 
+    /// Reads an upload. Another user's upload counts as absent.
+    async fn own_upload(&self, id: UploadId) -> Result<Option<Upload>> {
+        let is_own = self.user.as_ref().is_none_or(|user| upload_id::is_accessible_to(id, user.name()));
+        if is_own { self.upload(id).await } else { Ok(None) }
+    }
+
     async fn open_upload(&self, id: UploadId) -> Result<Upload> {
-        self.upload(id)
+        self.own_upload(id)
             .await?
             .filter(|upload| matches!(upload.state, State::Open { .. }))
             .ok_or(BlobError::UnknownUpload)
@@ -281,7 +286,7 @@ impl Blobs {
 
     /// Makes an upload a blob, and returns its hash and size. The call can be repeated.
     pub async fn finish(&self, id: UploadId, expected: Option<Hash>) -> Result<(Hash, u64)> {
-        let upload = self.upload(id).await?.ok_or(BlobError::UnknownUpload)?;
+        let upload = self.own_upload(id).await?.ok_or(BlobError::UnknownUpload)?;
         let hash = match upload.state {
             State::Open { .. } => self.content_hash(id, &upload).await?,
             State::Finished(hash) => hash,

@@ -1,19 +1,26 @@
 //! Authenticates connections and authorizes Redis commands. In every protocol, an unauthenticated client can only log
-//! in. The permission rules are in `commands::access`.
+//! in. The permission rules are in `commands::access` and `commands::rules`.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::{ConnectionContext, ConnectionState, Incoming};
+use crate::access::denial_log::Denial;
 use crate::actors::runtime::auth::{Authenticator, LoginError};
 use crate::base::counters::Counter;
 use crate::base::limits::BATCH_OPS_MAX;
-use crate::base::user::{DEFAULT_USER, User};
-use crate::commands::access::{self, TOO_MANY, WRONGPASS};
+use crate::base::mutex::lock;
+use crate::base::user::{DEFAULT_USER, Denied, User};
+use crate::commands::access::{TOO_MANY, WRONGPASS};
+use crate::commands::rules::{self, Refusal};
 use crate::commands::session::SessionCommand;
 use crate::commands::session::login::{Login, Unauthorized};
+use crate::commands::{Command, Context, ParseError, parse};
 use crate::net::Stream;
 use crate::net::tls::{USER, is_for};
 use crate::protocol::native::Answer;
+use crate::protocol::resp::Args;
 use crate::protocol::resp::decode::Decoder;
 use crate::protocol::resp::value::Value;
 
@@ -33,11 +40,9 @@ pub(super) async fn accept_tls(context: &ConnectionContext, entry: &ConnectionSt
     match tls.accept(stream).await {
         Ok(stream) => {
             // List the users only if there is a certificate; most clients present none.
-            if let Some(authenticator) = context.handles.identity.client_authenticator()
-                && let Some(certificate) = stream.peer_certificate()
-            {
-                let matches_certificate = |user: &Arc<User>| is_for(&certificate, &format!("{}.{USER}", user.name()));
-                let user = authenticator.users().into_iter().find(matches_certificate);
+            if let Some(certificate) = stream.peer_certificate() {
+                let names_user = |user: &User| is_for(&certificate, &format!("{}.{USER}", user.name()));
+                let user = context.handles.user_of_certificate(&names_user);
                 user.into_iter().for_each(|user| entry.session.borrow_mut().log_in(Login::User(user)));
             }
             Some(stream)
@@ -76,7 +81,70 @@ pub(super) fn audit_rejection(context: &ConnectionContext, entry: &ConnectionSta
     authenticator.audit_refusal(&context.handles.clock, session.address(), user, reason);
 }
 
-/// Replaces a command with an error if the user's permissions or subscriber mode forbid it.
+/// Adds an entry to the log that `ACL LOG` shows. `denied` is `None` for a failed login.
+fn log_denial(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    denied: Option<Denied>,
+    object: &[u8],
+    user: &[u8],
+) {
+    let reason = match denied {
+        Some(Denied::Command) => "command",
+        Some(Denied::Key) => "key",
+        Some(Denied::Channel) => "channel",
+        None => "auth",
+    };
+    let (session, now) = (entry.session.borrow(), context.now());
+    let (denial, client) = (Denial::new(reason, session.is_in_transaction(), object, user), session.line(now));
+    lock(&context.handles.census.denials).add(denial, &client, now);
+}
+
+/// Returns true if the connection's user is a run-time user.
+pub(super) fn has_rules(entry: &ConnectionState) -> bool {
+    entry.session.borrow().login().user().is_some_and(|user| user.has_rules())
+}
+
+/// Checks a command against the rules of a run-time user, and records a refusal.
+pub(super) fn refused_by_rules(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    args: &[Bytes],
+) -> Option<(&'static Command, Refusal)> {
+    let session = entry.session.borrow();
+    let user = session.login().user().filter(|user| !user.is_revoked())?;
+    let (command, refusal) = rules::refusal(&*user.rules()?, args)?;
+    count(context, Unauthorized::Denied(refusal.kind()));
+    audit_rejection(context, entry, None, &String::from_utf8_lossy(&refusal.text("NOPERM", user.name(), command)));
+    log_denial(context, entry, Some(refusal.kind()), refusal.object(command, args), user.name().as_bytes());
+    Some((command, refusal))
+}
+
+/// Like [`refused_by_rules`], but returns the error for the client.
+pub(super) fn check_rules(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    args: &[Bytes],
+) -> Result<(), ParseError> {
+    let Some((command, refusal)) = refused_by_rules(context, entry, args) else { return Ok(()) };
+    Err(refusal.to_error(entry.session.borrow().login().name(), command))
+}
+
+/// Parses and authorizes a command of a connection that has a user, needs one, or is subscribed.
+pub(super) fn parse_restricted(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    args: &mut Args,
+    parse_context: &Context,
+) -> Incoming {
+    if has_rules(entry) {
+        entry.transaction.borrow_mut().keep_arguments(args);
+        check_rules(context, entry, args)?;
+    }
+    permitted(context, entry, parse(args, parse_context))
+}
+
+/// Replaces a parsed command with an error if the user's right and prefixes, or subscriber mode, forbid it.
 pub(super) fn permitted(context: &ConnectionContext, entry: &ConnectionState, parsed: Incoming) -> Incoming {
     if !entry.session.borrow().is_restricted() {
         return parsed;
@@ -92,6 +160,10 @@ pub(super) fn permitted(context: &ConnectionContext, entry: &ConnectionState, pa
     if let Some((denial, refusal)) = denial {
         count(context, denial);
         audit_rejection(context, entry, None, &String::from_utf8_lossy(&refusal.text));
+        if let Unauthorized::Denied(denied) = denial {
+            let session = entry.session.borrow();
+            log_denial(context, entry, Some(denied), command.name.as_bytes(), session.login().name().as_bytes());
+        }
         return Err(refusal);
     }
     if command.is_audited()
@@ -103,7 +175,7 @@ pub(super) fn permitted(context: &ConnectionContext, entry: &ConnectionState, pa
     restricted(entry, parsed)
 }
 
-/// Verifies any credentials in the command, if client authentication is enabled.
+/// Verifies any credentials in the command, and changes the connection's user.
 ///
 /// # Errors
 /// Returns the error reply. The command must not be executed.
@@ -112,9 +184,31 @@ pub(super) async fn check_credentials(
     entry: &ConnectionState,
     request: &SessionCommand,
 ) -> Result<(), Value> {
-    let Some(authenticator) = context.handles.identity.client_authenticator() else { return Ok(()) };
-    let Some(credentials) = request.credentials() else { return Ok(()) };
-    log_in(context, entry, authenticator, credentials).await.map_err(Value::error)
+    let Some(credentials @ (name, password)) = request.credentials() else { return Ok(()) };
+    if let Some(authenticator) = context.handles.identity.client_authenticator() {
+        return log_in(context, entry, authenticator, credentials).await.map_err(Value::error);
+    }
+    // Any client has all rights here, so a password protects nothing and guesses are not throttled.
+    let login = if matches!(request, SessionCommand::Auth { user: None, .. }) {
+        return Err(Login::Open.authenticate(None));
+    } else if name == DEFAULT_USER.as_bytes() {
+        Login::Open
+    } else if let Some(user) = context.handles.census.users.verify(name, password) {
+        Login::User(user)
+    } else {
+        log_denial(context, entry, None, b"AUTH", name);
+        // Without a user, the session refuses the login itself, after `HELLO` has set the client's name.
+        return if has_rules(entry) { Err(Value::error(WRONGPASS)) } else { Ok(()) };
+    };
+    entry.session.borrow_mut().log_in(login);
+    Ok(())
+}
+
+/// On a node without authentication, `RESET` returns to the default user.
+pub(super) fn reset(context: &ConnectionContext, entry: &ConnectionState) {
+    if context.handles.identity.client_authenticator().is_none() {
+        entry.session.borrow_mut().log_in(Login::Open);
+    }
 }
 
 /// Verifies the credentials and logs the user in, or returns the error reply.
@@ -128,6 +222,7 @@ pub(super) async fn log_in(
     let user = found.map_err(|refused| {
         context.count(refused.counter());
         audit_rejection(context, entry, Some(credentials.0), &refused.to_string());
+        log_denial(context, entry, None, b"AUTH", credentials.0);
         match refused {
             LoginError::Wrong => WRONGPASS,
             LoginError::TooMany => TOO_MANY,
@@ -135,19 +230,6 @@ pub(super) async fn log_in(
     })?;
     entry.session.borrow_mut().log_in(Login::User(user));
     Ok(())
-}
-
-/// Builds the reply to `ACL LIST`, or to `ACL USERS` if `names` is set.
-pub(super) fn users(context: &ConnectionContext, names: bool) -> Value {
-    let Some(authenticator) = context.handles.identity.client_authenticator() else {
-        return Value::Array(vec![Value::bulk(if names {
-            DEFAULT_USER
-        } else {
-            "user default on nopass ~* &* +@all"
-        })]);
-    };
-    let line = |user: &User| if names { user.name().to_owned() } else { access::rules(user) };
-    Value::Array(authenticator.users().iter().map(|user| Value::Bulk(line(user).into())).collect())
 }
 
 pub(super) const MEMBERS_ONLY: Answer<'static> = Answer::Failed("ERR request restricted to cluster members");

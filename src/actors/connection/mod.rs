@@ -17,6 +17,7 @@ pub(super) mod push;
 pub(super) mod redis;
 pub(super) mod sentinel;
 mod tracker;
+mod users;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -176,6 +177,8 @@ struct ConnectionState {
     is_member: Cell<bool>,
     /// Whether the Sentinel port accepted it.
     is_sentinel: bool,
+    /// Set while the connection changes users, and afterwards if it must close for having lost its own access.
+    is_changing_users: Cell<bool>,
     task: RefCell<Option<AbortHandle>>,
 }
 
@@ -444,6 +447,7 @@ impl Handler<Serve> for Connections {
             from: stream.peer_address().map(|address| address.ip()),
             is_member: Cell::new(true),
             is_sentinel: service == Service::Sentinel,
+            is_changing_users: Cell::new(false),
             task: RefCell::new(None),
         });
         login::require_authentication(&self.context, &entry);

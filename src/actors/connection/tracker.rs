@@ -1,8 +1,8 @@
 //! Node-wide connection counts and limits. Clients and peers have separate pools, so neither can exhaust the other's.
 
 use std::cell::Cell;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::Semaphore;
 
@@ -15,6 +15,8 @@ use super::redis::recent_changes::RecentChanges;
 use super::redis::script_cache::ScriptCache;
 use super::redis::waiters::BlockedClients;
 use super::sentinel::SentinelState;
+use crate::access::denial_log::DenialLog;
+use crate::access::runtime_users::RuntimeUsers;
 use crate::actors::runtime::blob_state::BlobState;
 use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX, WATCHES_MAX};
 use crate::base::memory::NodeMemory;
@@ -57,6 +59,8 @@ pub struct ConnectionTracker {
     /// Held while a function library loads.
     pub(super) library_loading: Arc<tokio::sync::Mutex<()>>,
     pub(super) blocked: BlockedClients,
+    pub(super) users: Arc<RuntimeUsers>,
+    pub(super) denials: Mutex<DenialLog>,
     pub(super) tracking: Tracking,
     pub(super) monitors: Monitors,
     tickets: AtomicU64,
@@ -92,6 +96,8 @@ impl ConnectionTracker {
             library_changes: RecentChanges::default(),
             library_loading: Arc::default(),
             blocked: BlockedClients::default(),
+            users: Arc::default(),
+            denials: Mutex::default(),
             tracking: Tracking::default(),
             monitors: Monitors::default(),
             tickets: AtomicU64::new(0),

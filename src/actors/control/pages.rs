@@ -16,7 +16,7 @@ use crate::base::user::User;
 use crate::cluster::leave::waits_for;
 use crate::cluster::membership::MemberState;
 use crate::cluster::view::{Liveness, Peer, PeerIx, View};
-use crate::commands::access;
+use crate::commands::equivalents;
 use crate::disk::Room;
 use crate::jobs::endpoint::split_request;
 
@@ -199,7 +199,7 @@ fn ring(view: &View) -> Value {
 /// Versions are shown only to a user who may read the key.
 async fn replicas_of(handles: &Handles, user: Option<&User>, key: &[u8]) -> Value {
     let (view, slot) = (handles.view.load_full(), Slot::of(key));
-    let may_read = !is_system(key) && user.is_none_or(|user| access::key(user, key, false).is_ok());
+    let may_read = !is_system(key) && user.is_none_or(|user| equivalents::resource(user, key, "GET").is_ok());
     let replica = async |(ix, holds): (PeerIx, bool)| {
         let peer = view.peer(ix)?;
         let (copy, version) = if may_read { copy_on(handles, &view, ix, key).await } else { ("forbidden", None) };

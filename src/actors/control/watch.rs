@@ -21,6 +21,7 @@ use crate::base::counters::Counter;
 use crate::base::limits::{LINK_RETRY_AFTER, WATCHES_MAX};
 use crate::base::user::User;
 use crate::cluster::view::PeerIx;
+use crate::commands::equivalents;
 use crate::protocol::watch::{Cursor, Event, Gap, INVALIDATIONS, MemberCursor, PREFIX_BYTES_MAX, Page, Poll, Position};
 
 /// The interval of progress events on an idle stream.
@@ -59,7 +60,7 @@ impl Watcher {
         prefix: &[u8],
         cursor: &[u8],
     ) -> Result<Self, Error> {
-        if user.as_ref().is_some_and(|user| !user.has(prefix)) {
+        if user.as_ref().is_some_and(|user| equivalents::listing(user, prefix).is_err()) {
             handles.note(Counter::Denied);
             return Err(Error::new(403, "forbidden", "permission denied for this prefix"));
         }
@@ -83,7 +84,7 @@ impl Watcher {
         Ok(watcher)
     }
 
-    /// The events with their cursors. The stream ends when the node begins to stop or the user is changed.
+    /// The events with their cursors. The stream ends when the node begins to stop or the user loses access.
     pub(crate) fn into_stream(mut self) -> BoxStream<'static, (Event, String)> {
         self.emit(Event::Progress);
         stream::unfold(self, |mut watcher| async move { Some((watcher.next().await?, watcher)) }).fuse().boxed()
@@ -110,7 +111,8 @@ impl Watcher {
     }
 
     fn must_end(&self) -> bool {
-        self.handles.census.drain.has_begun() || self.user.as_ref().is_some_and(|user| user.is_revoked())
+        let has_lost_access = |user: &User| user.is_revoked() || equivalents::listing(user, &self.prefix).is_err();
+        self.handles.census.drain.has_begun() || self.user.as_deref().is_some_and(has_lost_access)
     }
 
     fn emit(&mut self, event: Event) {

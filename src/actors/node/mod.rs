@@ -302,6 +302,7 @@ async fn start_actors<T: Transport + 'static>(
         disk,
     };
     handles.census.groups.get_or_init(|| groups);
+    handles.follow_users();
     let blob_task = crate::actors::blobs::start(&handles, blobs);
     let listeners = [(Some(listener), Service::Main), (unix, Service::Main), (memcached, Service::Memcached)];
     let acceptors = serve(&handles, listeners, sentinel).await;

@@ -2,7 +2,7 @@
 //! the audit log. The rules are in `access`.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -13,6 +13,7 @@ use ttl_cache::TtlCache;
 use super::clock::Clock;
 use crate::access::budget::Budget;
 use crate::access::keys::{BadKeys, ClusterKeys};
+use crate::access::runtime_users::RuntimeUsers;
 use crate::access::throttle::{Origin, Throttle, TooMany};
 use crate::access::users::{BadUsers, Credentials, Token, Users};
 use crate::base::counters::Counter;
@@ -71,6 +72,8 @@ pub struct Authenticator {
     token_key: hmac::Key,
     requires_login: bool,
     users: ArcSwap<Users>,
+    /// A user in `users` hides the one with its name here.
+    runtime_users: OnceLock<Arc<RuntimeUsers>>,
     keys: ArcSwap<ClusterKeys>,
     /// Also keyed by origin, so that a cache hit cannot confirm a guess from another address without throttling.
     cached: Mutex<TtlCache<(Origin, Token), Arc<User>>>,
@@ -104,6 +107,7 @@ impl Authenticator {
         let token_key = hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>());
         let authenticator = Self {
             users: ArcSwap::from_pointee(Users::new(secrets, &token_key)?),
+            runtime_users: OnceLock::new(),
             keys: ArcSwap::from_pointee(ClusterKeys::new(secrets, cluster, rand::random())?),
             requires_login: secrets.requires_client_auth(),
             token_key,
@@ -128,6 +132,9 @@ impl Authenticator {
         let keys = ClusterKeys::given(secrets)?;
         let before = self.users.load_full();
         self.users.store(Arc::new(users.inherit_from(&before)));
+        if let Some(runtime_users) = self.runtime_users.get() {
+            self.users.load().all().for_each(|user| runtime_users.log_out(user.name()));
+        }
         let is_default = |user: &&Arc<User>| user.name() == DEFAULT_USER;
         if let Some(keys) = keys {
             self.keys.store(Arc::new(keys));
@@ -140,6 +147,11 @@ impl Authenticator {
         Ok(())
     }
 
+    /// Lets run-time users log in.
+    pub(crate) fn attach(&self, runtime_users: Arc<RuntimeUsers>) {
+        self.runtime_users.get_or_init(|| runtime_users);
+    }
+
     /// Returns true if clients must authenticate.
     pub fn requires_login(&self) -> bool {
         self.requires_login
@@ -150,7 +162,7 @@ impl Authenticator {
         self.keys.load_full()
     }
 
-    /// All users, by name.
+    /// The users from the files, by name.
     pub fn users(&self) -> Vec<Arc<User>> {
         self.users.load().all().cloned().collect()
     }
@@ -196,7 +208,10 @@ impl Authenticator {
     }
 
     fn cached(&self, from: Option<IpAddr>, credentials: &Credentials) -> Option<Arc<User>> {
-        lock(&self.cached).get(&(from.into(), credentials.token())).filter(|user| !user.is_revoked()).cloned()
+        let user = lock(&self.cached).get(&(from.into(), credentials.token()))?.clone();
+        // Removing a password or disabling a run-time user does not revoke it.
+        let is_valid = !user.is_revoked() && user.rules().is_none_or(|rules| rules.accepts(credentials.password()));
+        is_valid.then_some(user)
     }
 
     /// Verifies a password, which is slow, and updates the cache or the throttle.
@@ -206,14 +221,23 @@ impl Authenticator {
         from: Option<IpAddr>,
         clock: &Clock,
     ) -> Result<Arc<User>, LoginError> {
-        let users = self.users.load_full();
-        let found = credentials.and_then(|credentials| Some((credentials.token(), users.verify(credentials)?)));
+        let found = credentials.and_then(|credentials| Some((credentials.token(), self.find(credentials)?)));
         let Some((token, user)) = found.filter(|(_, user)| !user.is_revoked()) else {
             lock(&self.throttle).failed(from.into(), uptime_ms(clock));
             return Err(LoginError::Wrong);
         };
         lock(&self.cached).insert((from.into(), token), user.clone(), CACHE_TTL);
         Ok(user)
+    }
+
+    /// A wrong password of a run-time user takes as long as an unknown name.
+    fn find(&self, credentials: &Credentials) -> Option<Arc<User>> {
+        let name = credentials.name();
+        // This comes first, so that a concurrent reload either hides the user or revokes it.
+        let runtime_user =
+            self.runtime_users.get().and_then(|users| users.verify(name.as_bytes(), credentials.password()));
+        let users = self.users.load_full();
+        runtime_user.filter(|_| !users.contains(name)).or_else(|| users.verify(credentials))
     }
 
     /// Writes a refusal to the audit log. Lines are rate-limited, and each reports how many were omitted before it.

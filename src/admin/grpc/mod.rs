@@ -116,8 +116,7 @@ impl Server {
             stream = secured;
         }
         let certified = stream.peer_certificate().and_then(|certificate| {
-            let users = self.handles.identity.client_authenticator()?.users();
-            users.into_iter().find(|user| is_for(&certificate, &format!("{}.{USER}", user.name())))
+            self.handles.user_of_certificate(&|user| is_for(&certificate, &format!("{}.{USER}", user.name())))
         });
         let client = Rc::new(Client { address: stream.peer_address(), certified, has_authenticated: Cell::new(false) });
         let service = service_fn(|request| {

@@ -27,7 +27,7 @@ use crate::base::encoding::CollectionType;
 use crate::base::item::{ItemOpKind, ItemOptions, ItemOutcome};
 use crate::base::op::{Expiry, ExpiryTime, Op, OpKind};
 use crate::base::user::User;
-use crate::commands::access;
+use crate::commands::equivalents;
 use crate::jobs::endpoint::Endpoint;
 use crate::protocol::hook::EventKind;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -59,7 +59,7 @@ impl Service {
 
     async fn execute(&self, name: &'static str, op: Op, consistency: &str) -> Result<ReplyBuf, Status> {
         query::check_key(&op.key)?;
-        if self.user.as_ref().is_some_and(|user| access::key(user, &op.key, op.act.writes()).is_err()) {
+        if self.user.as_ref().is_some_and(|user| equivalents::operation(user, &op).is_err()) {
             self.handles.note(Counter::Denied);
             self.audit(true, name);
             return Err(Error::forbidden().into());

@@ -79,6 +79,8 @@ impl Login {
     ) -> Option<(Unauthorized, ParseError)> {
         let (reason, text) = match self {
             Self::Open => return None,
+            // Rules are checked before parsing, which consumes the arguments.
+            Self::User(user) if !user.is_revoked() && user.has_rules() => return None,
             Self::User(user) if !user.is_revoked() => {
                 let denied = access::command(user, command, parsed?).err()?;
                 (Unauthorized::Denied(denied), access::text(denied, command.name))

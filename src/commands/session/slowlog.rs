@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use crate::base::database;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 
@@ -45,9 +46,9 @@ impl CapturedArgs {
 
     /// Returns the arguments truncated and with passwords redacted. Copies them to avoid pinning the read buffer.
     pub(crate) fn shown(&self) -> Vec<Bytes> {
-        let secret_from = match self.args.first().map(|name| name.to_ascii_lowercase()) {
+        let secret_from = match self.args.first().map(|name| database::split(name).1.to_ascii_lowercase()) {
             Some(name) if name == b"auth" => 1,
-            Some(name) if name == b"hello" => 2,
+            Some(name) if name == b"hello" || name == b"acl" => 2,
             _ => usize::MAX,
         };
         let show = |(n, arg): (usize, &Bytes)| {
@@ -163,6 +164,7 @@ mod tests {
     #[test]
     fn passwords_are_not_shown() {
         assert_eq!(shown(&["AUTH", "bob", "secret"]), ["AUTH", "(redacted)", "(redacted)"]);
+        assert_eq!(shown(&["acl", "setuser", "bob", ">secret"]), ["acl", "setuser", "(redacted)", "(redacted)"]);
         assert_eq!(shown(&["hello", "3", "AUTH", "bob", "secret"])[..2], ["hello", "3"]);
         assert!(!shown(&["hello", "3", "AUTH", "bob", "secret"]).contains(&"secret".to_owned()));
     }

@@ -17,6 +17,7 @@ use crate::commands::request::Request;
 use crate::commands::scripting::may_write;
 use crate::commands::{Command, ParseError, Parsed, eval_listing, generic};
 use crate::protocol::keyspace::{Keyspaces, Scope};
+use crate::protocol::resp::Args;
 
 #[cfg(test)]
 mod tests;
@@ -69,6 +70,8 @@ pub struct Transaction {
     watched_bytes: usize,
     /// The database of the last queued `SELECT`, which applies to the commands queued after it.
     pub(crate) database: Option<u8>,
+    /// For a run-time user, the arguments of the queued commands by position, which `EXEC` checks again.
+    pub(crate) arguments: Vec<Args>,
 }
 
 /// A transaction ready for execution.
@@ -100,7 +103,8 @@ impl Transaction {
 
     /// Returns the memory held, in bytes.
     pub fn held_bytes(&self) -> usize {
-        self.bytes + self.watched_bytes + self.ops * size_of::<Op>() + self.queue.len() * size_of::<Queued>()
+        let queued = self.queue.len() * size_of::<Queued>() + self.arguments.len() * size_of::<Args>();
+        self.bytes + self.watched_bytes + self.ops * size_of::<Op>() + queued
     }
 
     /// `MULTI`.
@@ -148,10 +152,18 @@ impl Transaction {
         Ok(())
     }
 
+    /// Keeps the arguments of the command that is queued next. They replace those of a command that was not queued.
+    pub(crate) fn keep_arguments(&mut self, args: &Args) {
+        if self.is_open && !self.is_aborted {
+            self.arguments.truncate(self.queue.len());
+            self.arguments.push(args.clone());
+        }
+    }
+
     /// Marks the transaction as failed, so that `EXEC` aborts.
     pub fn mark_aborted(&mut self) {
         self.is_aborted = true;
-        self.queue = Vec::new();
+        (self.queue, self.arguments) = (Vec::new(), Vec::new());
         (self.ops, self.bytes) = (0, 0);
     }
 

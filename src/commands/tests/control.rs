@@ -217,7 +217,7 @@ fn monitoring_and_database_errors_match_redis() {
 }
 
 #[test]
-fn acl_is_read_only() {
+fn acl_subcommands_are_parsed() {
     assert_eq!(session("ACL WHOAMI"), SessionCommand::WhoAmI);
     assert_eq!(session("acl list"), SessionCommand::Users { names: false });
     assert_eq!(session("ACL USERS"), SessionCommand::Users { names: true });
@@ -227,10 +227,7 @@ fn acl_is_read_only() {
         ("ACL CAT nope", "ERR Unknown category 'nope'"),
         ("ACL cat x y", "ERR unknown subcommand or wrong number of arguments for 'cat'. Try ACL HELP."),
         ("ACL FOO", "ERR unknown subcommand 'FOO'. Try ACL HELP."),
-        (
-            "ACL SETUSER x on",
-            "ERR users are kept in the file that --users-file names: change it and send the node SIGHUP",
-        ),
+        ("ACL GENPASS 1 2", "ERR unknown subcommand or wrong number of arguments for 'GENPASS'. Try ACL HELP."),
     ]);
     assert!(answer("ACL CAT", Wire::Resp2).contains("$9\r\ndangerous\r\n"));
     assert!(answer("ACL CAT transaction", Wire::Resp2).contains("$7\r\nunwatch\r\n"));

@@ -1,17 +1,21 @@
 //! Authenticates native connections and authorizes their frames.
 
+use bytes::Bytes;
 use ring::digest;
 
 use crate::access::handshake::welcome_member;
 use crate::actors::connection::login::{audit_rejection, count, log_in};
 use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::base::counters::Counter;
+use crate::base::op::Op;
 use crate::base::user::{Denied, Right, User};
 use crate::commands::access::{self, NOAUTH};
+use crate::commands::equivalents;
 use crate::commands::session::login::{Login, Unauthorized};
 use crate::jobs::endpoint::{Endpoint, split_request};
 use crate::net::Stream;
 use crate::net::tls::{MEMBER, is_for};
+use crate::protocol::blob_request;
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{Ask, AuthMessage, Forward, Message, Nonce, Welcome};
 
@@ -76,6 +80,7 @@ pub(super) async fn authenticate_native<'a>(
 pub(super) fn frame_is_denied(
     context: &ConnectionContext,
     entry: &ConnectionState,
+    payload: &Bytes,
     message: &Message<'_>,
 ) -> Result<Option<String>, FrameError> {
     let session = entry.session.borrow();
@@ -93,7 +98,7 @@ pub(super) fn frame_is_denied(
         }
         (Message::Ask { ask: Ask::Routes(_), .. }, _) => return Ok(None),
         (Message::Forward { forward, .. } | Message::Relay { forward, .. }, user) => {
-            user.map_or(Ok(()), |user| authorize_forward(user, forward)).map_err(Unauthorized::Denied)
+            user.map_or(Ok(()), |user| authorize_forward(user, payload, forward)).map_err(Unauthorized::Denied)
         }
         (Message::Ask { ask: Ask::Admin(request), .. }, user) => user
             .map_or(Ok(()), |user| authorize_admin(context, session.address(), user, request))
@@ -138,7 +143,12 @@ pub(super) fn authorize_admin(
         endpoint.is_audited(method)
     } else {
         let changes = request.starts_with(b"POST ");
-        user.needs(if changes { Right::Admin } else { Right::Read })?;
+        // The handlers of blob and watch requests check permissions themselves.
+        if changes {
+            user.needs(Right::Admin)?;
+        } else if !request.starts_with(blob_request::PREFIX) && !request.starts_with(b"GET v1/watch") {
+            equivalents::status(user)?;
+        }
         changes
     };
     if let Some(authenticator) = context.handles.identity.guard.as_ref().filter(|_| is_audited) {
@@ -149,6 +159,12 @@ pub(super) fn authorize_admin(
     Ok(())
 }
 
-fn authorize_forward(user: &User, forward: &Forward<'_>) -> Result<(), Denied> {
-    forward.ops.iter().try_for_each(|(_, op)| access::key(user, op.key, op.act.writes()))
+fn authorize_forward(user: &User, payload: &Bytes, forward: &Forward<'_>) -> Result<(), Denied> {
+    forward.ops.iter().try_for_each(|(_, op)| {
+        if !user.has_rules() {
+            return access::key(user, op.key, op.act.writes());
+        }
+        let (key, value) = (frame::lend(payload, op.key), frame::lend(payload, op.value));
+        equivalents::operation(user, &Op { key, act: op.act, value })
+    })
 }

@@ -2,7 +2,7 @@
 
 use crate::actors::connection::{ConnectionContext, ConnectionState, login};
 use crate::base::counters::Counter;
-use crate::commands::access;
+use crate::commands::{access, equivalents};
 use crate::protocol::blob_request::Request;
 use crate::protocol::native::Answer;
 
@@ -13,14 +13,14 @@ pub(in crate::actors::connection) async fn answer(
     reply: &impl Fn(Answer<'_>),
 ) {
     let Some(request) = Request::decode(request) else { return reply(Answer::Failed("ERR invalid blob request")) };
-    let denied = entry.session.borrow().login().user().and_then(|user| request.action().authorize(user).err());
-    if let Some(denied) = denied {
+    let user = entry.session.borrow().login().user().cloned();
+    if let Some(denied) = user.as_ref().and_then(|user| equivalents::blob(user, request.action()).err()) {
         let text = access::text(denied, "blob");
         context.count(Counter::Denied);
         login::audit_rejection(context, entry, None, &text);
         return reply(Answer::Failed(&text));
     }
-    match context.handles.blobs().serve_client(request).await {
+    match context.handles.blobs().for_user(user).serve_client(request).await {
         Ok(result) => reply(Answer::Reply(&result)),
         Err(line) => reply(Answer::Failed(&line)),
     }

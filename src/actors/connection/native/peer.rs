@@ -62,7 +62,7 @@ pub(super) fn handle_frame(
     // frames.
     let work = answers.begin(if matches!(message, Message::Replicate { .. }) { payload.len() } else { 0 });
     if !entry.is_member.get()
-        && let Some(text) = auth::frame_is_denied(&context, entry, &message)?
+        && let Some(text) = auth::frame_is_denied(&context, entry, &payload, &message)?
     {
         return refuse(&work, &message, &text);
     }

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -14,6 +15,8 @@ use crate::base::channel::Kind;
 use crate::base::counters::Counter;
 use crate::base::limits::PUSH_BYTES_AHEAD;
 use crate::base::reply::{BUSY, ReplyKind, STOPPING};
+use crate::base::rules::Rules;
+use crate::base::user::User;
 use crate::cluster::pubsub::QueuedMessage;
 use crate::commands::Command;
 use crate::commands::session::control::Replies;
@@ -23,6 +26,7 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
 
 const NO_MESSAGES: &str = "ERR this connection does not support subscriptions, nothing was done";
+const NO_PERMISSION: &str = "NOPERM No permissions to access a channel";
 
 /// A connection's subscriptions and incoming messages.
 #[derive(Default)]
@@ -54,6 +58,12 @@ impl Subscriber {
         }
     }
 
+    /// Returns true if the rules allow all current subscriptions.
+    pub(in crate::actors::connection) fn is_allowed_by(&self, rules: &Rules) -> bool {
+        let subscriptions = self.subscriptions.borrow();
+        Kind::ALL.into_iter().all(|kind| are_allowed(rules, kind, &subscriptions.known(kind, &[])))
+    }
+
     /// Waits for the next message. Never completes without a subscription.
     pub(in crate::actors::connection) async fn next(&self) -> Pushed {
         match self.feed.get() {
@@ -61,6 +71,10 @@ impl Subscriber {
             None => std::future::pending().await,
         }
     }
+}
+
+fn are_allowed(rules: &Rules, kind: Kind, names: &[Bytes]) -> bool {
+    names.iter().all(|name| rules.allows_channel(name, kind == Kind::Pattern))
 }
 
 /// Appends pending messages until the output reaches `PUSH_BYTES_AHEAD`.
@@ -174,8 +188,13 @@ async fn subscribe(
     out: &mut ReplyBuf,
 ) {
     let subscriber = &entry.subscriber;
+    // The rules may have changed since the command was checked, when there was no subscription to end yet.
+    let has_lost_channel = |user: &Arc<User>| user.rules().is_some_and(|rules| !are_allowed(&rules, kind, names));
     let new_names = match subscriber.subscriptions.borrow().new_names(kind, names) {
         _ if !subscriber.is_allowed.get() => Err(NO_MESSAGES),
+        _ if !entry.is_sentinel && entry.session.borrow().login().user().is_some_and(has_lost_channel) => {
+            Err(NO_PERMISSION)
+        }
         new_names => new_names,
     };
     let new_names = match new_names {

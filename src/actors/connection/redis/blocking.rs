@@ -15,7 +15,7 @@ use super::batch::{self, PendingBatch};
 use super::waiters::{Signal, Waiter};
 use crate::actors::connection::flow::pause;
 use crate::actors::connection::push::{self, tracking};
-use crate::actors::connection::{ConnectionContext, ConnectionState, Incoming};
+use crate::actors::connection::{ConnectionContext, ConnectionState, Incoming, login};
 use crate::actors::runtime::admission::Share;
 use crate::base::limits::PUSH_BYTES_AHEAD;
 use crate::base::number;
@@ -153,7 +153,7 @@ impl Client<'_, '_> {
         let timeout = if is_capped { Some(NATIVE_WAIT_MAX) } else { command.timeout };
         let deadline = timeout.and_then(|timeout| handles.clock.monotonic().checked_add(timeout));
         let ticket = Ticket { arrived_us, sequence: handles.census.next_ticket() };
-        match self.block(&command, ticket, deadline).await {
+        match self.block(op, &command, ticket, deadline).await {
             Err(Interrupted::TimedOut) if is_capped => Err(Interrupted::Failed(NATIVE_TIMEOUT.into())),
             result => result,
         }
@@ -161,6 +161,7 @@ impl Client<'_, '_> {
 
     async fn block(
         &mut self,
+        original: &Op,
         command: &Blocking<'_>,
         ticket: Ticket,
         deadline: Option<Instant>,
@@ -183,6 +184,7 @@ impl Client<'_, '_> {
                 Signal::Unblocked { with_error: true } => return Err(Interrupted::Failed(UNBLOCKED.into())),
                 Signal::Unblocked { with_error: false } => return Err(Interrupted::TimedOut),
             };
+            self.check_rules(original)?;
             let op = command.attempt(n, ids[n].as_deref())?;
             if !pause::blocks(context, op.act.writes()) {
                 let reply = self.attempt(op).await;
@@ -205,6 +207,7 @@ impl Client<'_, '_> {
                 && op.act.writes()
                 && !pause::blocks(context, true)
             {
+                self.check_rules(original)?;
                 let reply = self.attempt(op).await;
                 if reply.kind(0) != Some(ReplyKind::Null) {
                     return Ok(reply);
@@ -212,6 +215,15 @@ impl Client<'_, '_> {
             }
         }
         Err(Interrupted::TimedOut)
+    }
+
+    /// Fails if the rules of a run-time user have stopped allowing the command during its wait.
+    fn check_rules(&self, op: &Op) -> Result<(), ErrorText> {
+        if !login::has_rules(self.entry) {
+            return Ok(());
+        }
+        let args: Vec<Bytes> = generic::args(op).into_iter().flatten().map(|arg| op.value.slice_ref(arg)).collect();
+        login::check_rules(self.context, self.entry, &args).map_err(|error| ErrorText(error.text))
     }
 
     async fn attempt(&self, op: Op) -> ReplyBuf {

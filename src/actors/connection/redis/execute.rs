@@ -185,7 +185,11 @@ fn parse_allowed(
 ) -> Incoming {
     let database = database::take(entry, args);
     let shown = is_monitored.then(|| Box::new(CapturedArgs::of(args)));
-    let mut parsed = login::permitted(context, entry, parse(args, parse_context));
+    let mut parsed = if entry.session.borrow().is_restricted() {
+        login::parse_restricted(context, entry, args, parse_context)
+    } else {
+        parse(args, parse_context)
+    };
     if let (Some(args), Ok((command, _))) = (shown, &parsed) {
         monitor::show(context, entry, command, database, &args);
     }

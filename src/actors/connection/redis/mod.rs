@@ -1,5 +1,6 @@
 //! Serves Redis clients. This file has the connection loop: read, decode, execute, write.
 
+mod acl;
 mod batch;
 mod blocking;
 pub(super) mod database;

@@ -77,10 +77,12 @@ pub(super) async fn kill(context: &ConnectionContext, kind: Kind) -> Result<Valu
     if was_here || answers.iter().any(Option::is_some) { Ok(Value::OK) } else { Err(NOT_BUSY.into()) }
 }
 
-/// Fails unless the user may write every key, because the command affects the scripts of all users.
+/// Fails unless a user from the file may write every key, because the command affects the scripts of all users. The
+/// rules of a run-time user name the command itself.
 pub(super) fn require_all_writes(entry: &ConnectionState, command: &'static str) -> Result<(), ErrorText> {
     let session = entry.session.borrow();
-    let allowed = session.login().user().map_or(Ok(()), |user| user.needs(Right::Write).and(user.needs_all_keys()));
+    let user = session.login().user().filter(|user| !user.has_rules());
+    let allowed = user.map_or(Ok(()), |user| user.needs(Right::Write).and(user.needs_all_keys()));
     allowed.map_err(|_| access::text(Denied::Command, command).into_owned().into())
 }
 

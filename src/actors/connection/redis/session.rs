@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::{observe, sentinel, statistics, topology};
+use super::{acl, observe, sentinel, statistics, topology};
 use crate::actors::connection::flow::order;
 use crate::actors::connection::push::{monitor, pubsub, tracking};
 use crate::actors::connection::{ConnectionContext, ConnectionState, local_reads, login};
@@ -35,6 +35,7 @@ pub(in crate::actors::connection) async fn session(
         entry.local_reads.set(context.handles.live.read_from);
         entry.order.set(context.handles.live.pipeline_order);
         monitor::stop(context, entry);
+        login::reset(context, entry);
     }
     if let Err(refusal) = login::check_credentials(context, entry, &action).await {
         context.count(Counter::CommandErrors);
@@ -43,7 +44,7 @@ pub(in crate::actors::connection) async fn session(
     }
     let outcome = session_outcome(context, entry, command, action).await;
     out.set_wire(entry.session.borrow().wire());
-    let mut open = true;
+    let mut open = !entry.is_changing_users.get();
     let before = out.replies();
     match outcome {
         Outcome::Reply(value) => out.push_value(&value),
@@ -67,7 +68,7 @@ pub(in crate::actors::connection) async fn session(
             }
             out.push_value(&Value::OK);
         }
-        Outcome::Users { names } => out.push_value(&login::users(context, names)),
+        Outcome::Users { names } => out.push_value(&acl::list(context, names)),
         Outcome::Kill(filter) => open = kill(context, entry, &filter, out).await,
         Outcome::Change(changes) => out.push_value(&observe::change(context, &changes).await),
         Outcome::ResetStatistics => out.push_value(&observe::reset_statistics(context).await),
@@ -102,7 +103,15 @@ async fn session_outcome(
         monitor::stop(context, entry);
         mailbox.post(|mail| mail.own.add_all());
     }
+    if let SessionCommand::ClientKill(filter) = &action
+        && filter.user.as_ref().is_some_and(|name| context.handles.census.users.get(name).is_some())
+    {
+        return Outcome::Kill(filter.clone());
+    }
     let reply = match command.name {
+        "acl|setuser" | "acl|deluser" | "acl|getuser" | "acl|dryrun" | "acl|genpass" | "acl|log" | "acl|save" => {
+            Box::pin(acl::execute(context, entry, &command.name["acl|".len()..], &arguments(&action))).await
+        }
         "client|tracking" => Box::pin(tracking::switch(context, entry, &arguments(&action))).await,
         "client|caching" | "client|getredir" | "client|trackinginfo" => {
             tracking::query(entry, command, &arguments(&action))

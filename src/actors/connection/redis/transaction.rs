@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes};
 use super::batch::{self, PendingBatch};
 use super::session;
 use crate::actors::connection::push::{pubsub, tracking};
-use crate::actors::connection::{ConnectionContext, ConnectionState, Incoming};
+use crate::actors::connection::{ConnectionContext, ConnectionState, Incoming, login};
 use crate::actors::runtime::admission::Share;
 use crate::base::counters::Counter;
 use crate::base::feature::Feature;
@@ -119,7 +119,14 @@ async fn dispatch(
             return Ok(true);
         }
         TransactionCommand::Exec => {
+            let arguments = std::mem::take(&mut entry.transaction.borrow_mut().arguments);
             let mut taken = entry.transaction.borrow_mut().take()?;
+            // The user's rules may have changed since a command was queued.
+            for (queued, args) in taken.queue.iter_mut().zip(&arguments).filter(|(queued, _)| queued.parsed.is_ok()) {
+                if let Some((command, refusal)) = login::refused_by_rules(context, entry, args) {
+                    queued.parsed = Err(refusal.to_error_at_exec(command));
+                }
+            }
             super::scripts::resolve_queued(context, entry, &mut taken).await?;
             taken
                 .confine_to_group(&context.handles.view.load().keyspaces)

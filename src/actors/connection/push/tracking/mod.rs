@@ -258,7 +258,7 @@ pub(in crate::actors::connection) fn deliver(
             None => stale.merge(&own),
         }
     }
-    let allowed = stale.keys.into_iter().filter(|key| session.login().user().is_none_or(|user| user.has(key)));
+    let allowed = stale.keys.into_iter().filter(|key| session.login().user().is_none_or(|user| user.may_track(key)));
     for keys in allowed.map(|key| Value::Array(vec![Value::Bulk(key)])).chain(stale.all.then_some(Value::Null)) {
         if is_resp3 {
             out.push_value(&Value::Push(vec![Value::bulk("invalidate"), keys]));
