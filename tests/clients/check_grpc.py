@@ -135,6 +135,22 @@ def security(folder):
         node.process.send_signal(signal.SIGHUP)
         fails("UNAVAILABLE", list, watch, "user has changed")
 
+        def set_user(*rules):
+            options = ["--tls-ca", certs / "ca.pem", "--password-file", folder / "password"]
+            cli(node.address, *options, "ACL", "SETUSER", "app", *rules)
+
+        cli("certs", "client", certs, "app")
+        set_user("on", "~shop:*", "+get", "+set", "+scan")
+        app = connect("ca.pem", "app-key.pem", "app.pem")
+        same(app.Put(put).created, False, "a run-time user's certificate")
+        fails("PERMISSION_DENIED", app.Delete, pb.KeyRequest(key=b"shop:1"))
+        fails("PERMISSION_DENIED", app.PutRoute, route)
+        watch = app.Watch(pb.WatchRequest(prefix=b"shop:"), timeout=30)
+        next(watch)
+        set_user("-@all")
+        fails("UNAVAILABLE", list, watch, "user has changed")
+        fails("PERMISSION_DENIED", app.Put, put)
+
 
 def main():
     receiver = HTTPServer(("127.0.0.1", 0), Receiver)

@@ -1,5 +1,6 @@
 //! Authentication and authorization with passwords, users and cluster keys. `docs/SECURITY.md` has the threat model.
 
+mod acl;
 mod keys;
 mod users;
 
