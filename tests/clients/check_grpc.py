@@ -96,6 +96,28 @@ def jobs(stub, url):
     same([stub.DeleteRoute(pb.RouteRequest(id="r")).deleted for _ in range(2)], [True, False], "deleted routes")
 
 
+SERVING, NOT_SERVING, SERVICE_UNKNOWN = (bytes([8, status]) for status in (1, 2, 3))
+
+
+def health(channel):
+    """The methods of grpc.health.v1, on encoded messages."""
+    return channel.unary_unary("/grpc.health.v1.Health/Check"), channel.unary_stream("/grpc.health.v1.Health/Watch")
+
+
+def readiness(folder):
+    (folder / "password").write_text("hunter2")
+    with cluster(1, "--grpc-port", "0", "--password-file", folder / "password") as [node]:
+        check, watch = health(grpc.insecure_channel(node.grpc))
+        eventually(lambda: check(b"") == SERVING, "the node is ready, and needs no login")
+        same(check(b"\n\x12trellis.v1.Trellis"), SERVING, "the service by name")
+        fails("NOT_FOUND", check, b"\n\x01x")
+        fails("INVALID_ARGUMENT", check, b"\n\x05x")
+        fails("INVALID_ARGUMENT", check, bytes(2000), "limit")
+        known, unknown = watch(b"", timeout=30), watch(b"\n\x01x", timeout=30)
+        same((next(known), next(unknown)), (SERVING, SERVICE_UNKNOWN), "the first status")
+        same((node.stop(), list(known), list(unknown)), (0, [NOT_SERVING], []), "a stop")
+
+
 def security(folder):
     def cli(*arguments):
         return subprocess.run([cli_bin(), *arguments], input=b"pw\n", capture_output=True, timeout=30, check=True).stdout
@@ -165,6 +187,7 @@ def main():
         fails("UNAVAILABLE", list, watch)
     with tempfile.TemporaryDirectory() as folder:
         security(Path(folder))
+        readiness(Path(folder))
     print(f"check_grpc: {passed()}")
 
 

@@ -1,5 +1,6 @@
 //! The gRPC endpoint: accepts HTTP/2 connections, and applies authentication and limits before a call is decoded.
 
+mod health;
 mod messages;
 mod service;
 
@@ -35,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tower_service::Service as _;
 
+use self::health::Health;
 use self::proto::trellis_server::TrellisServer;
 use self::service::Service;
 use super::body::BodyBudget;
@@ -58,10 +60,12 @@ const ACCEPT_TICK: Duration = Duration::from_millis(100);
 #[doc(hidden)]
 pub fn serve_grpc(listener: Listener, handles: Handles) -> io::Result<()> {
     std::thread::Builder::new().name("grpc".into()).spawn(move || {
+        let handles = Arc::new(handles);
+        let health = Health::new(handles.clone());
         let server =
-            Server { handles: handles.into(), budget: BodyBudget::default(), stopping: CancellationToken::new() };
+            Rc::new(Server { handles, health, budget: BodyBudget::default(), stopping: CancellationToken::new() });
         actix_web::rt::System::new().block_on(async {
-            Rc::new(server).accept(listener).await;
+            tokio::join!(server.clone().accept(listener), server.health.run());
             // Open connections finish their calls while the node stops.
             std::future::pending::<()>().await;
         });
@@ -80,6 +84,7 @@ impl<F: Future + 'static> hyper::rt::Executor<F> for LocalExecutor {
 
 struct Server {
     handles: Arc<Handles>,
+    health: Health,
     budget: BodyBudget,
     stopping: CancellationToken,
 }
@@ -146,6 +151,16 @@ impl Server {
     async fn call(&self, client: &Client, request: Request<Incoming>) -> Result<Response<tonic::body::Body>, Status> {
         let (handles, (head, body)) = (&self.handles, request.into_parts());
         let _in_flight = handles.census.drain.track_http_request();
+        let chunks = body.into_data_stream().map_err(|error| PayloadError::Io(io::Error::other(error)));
+        if let Some(method) = head.uri.path().strip_prefix(health::PATH) {
+            // A client that needs a login and has none cannot keep its connection.
+            if handles.identity.client_authenticator().is_none() || client.certified.is_some() {
+                client.has_authenticated.set(true);
+            }
+            let read = self.budget.read(chunks, None, health::REQUEST_BYTES_MAX, handles.clock.monotonic()).await;
+            let (body, _share) = keys::count_rejection(handles, read)?;
+            return self.health.call(method, &body).await;
+        }
         let header = head.headers.get("authorization").and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
         let user = match (handles.identity.client_authenticator(), &client.certified) {
             (None, _) => None,
@@ -157,7 +172,6 @@ impl Server {
         client.has_authenticated.set(true);
         // Every call has one request message, so the whole body can be read first.
         let bytes_max = BODY_BYTES_MAX.max(handles.settings.value_bytes_max + 2 * KEY_BYTES_MAX);
-        let chunks = body.into_data_stream().map_err(|error| PayloadError::Io(io::Error::other(error)));
         let read = self.budget.read(chunks, None, bytes_max, handles.clock.monotonic()).await;
         let (body, _share) = keys::count_rejection(handles, read)?;
         // The decoder allocates the length that a message announces, so it must not exceed what has arrived.

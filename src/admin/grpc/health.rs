@@ -1,0 +1,130 @@
+//! The standard health service, `grpc.health.v1.Health`. It follows `/health/ready` and needs no login.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{HeaderMap, Response};
+use prost::Message;
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::actors::connection::handles::Handles;
+
+pub(super) const PATH: &str = "/grpc.health.v1.Health/";
+pub(super) const REQUEST_BYTES_MAX: usize = 1024;
+/// The empty name stands for the whole server.
+const SERVICES: [&str; 2] = ["", super::proto::trellis_server::SERVICE_NAME];
+/// How often readiness is checked while a client watches it.
+const WATCH_TICK: Duration = Duration::from_millis(200);
+
+#[derive(Message)]
+struct HealthCheckRequest {
+    #[prost(string, tag = "1")]
+    service: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ServingStatus {
+    Serving = 1,
+    NotServing = 2,
+    ServiceUnknown = 3,
+}
+
+impl ServingStatus {
+    async fn of(handles: &Handles) -> Self {
+        let (not_ready, _) = handles.check_readiness(&handles.report().await).await;
+        if not_ready.is_none() { Self::Serving } else { Self::NotServing }
+    }
+
+    /// An uncompressed `HealthCheckResponse` of two bytes, whose field 1 is this status.
+    fn encode(self) -> Bytes {
+        vec![0, 0, 0, 0, 2, 1 << 3, self as u8].into()
+    }
+}
+
+pub(super) struct Health {
+    handles: Arc<Handles>,
+    /// What all watches read. `None` once the node is stopping.
+    status: watch::Sender<Option<ServingStatus>>,
+}
+
+impl Health {
+    pub(super) fn new(handles: Arc<Handles>) -> Self {
+        Self { handles, status: watch::Sender::new(Some(ServingStatus::NotServing)) }
+    }
+
+    /// Updates the watches until the node begins to stop, and then ends them.
+    pub(super) async fn run(&self) {
+        while !self.handles.census.drain.has_begun() {
+            if self.status.receiver_count() > 0 {
+                self.check().await;
+            }
+            tokio::time::sleep(WATCH_TICK).await;
+        }
+        self.status.send_replace(None);
+    }
+
+    async fn check(&self) -> ServingStatus {
+        let current = ServingStatus::of(&self.handles).await;
+        self.status
+            .send_if_modified(|known| known.as_mut().is_some_and(|it| std::mem::replace(it, current) != current));
+        current
+    }
+
+    /// Answers a call of `method`, whose request is `body`.
+    pub(super) async fn call(&self, method: &str, body: &[u8]) -> Result<Response<Body>, Status> {
+        let is_known = SERVICES.contains(&decode(body)?.service.as_str());
+        match method {
+            "Check" if is_known => Ok(respond(stream::iter([self.check().await]).boxed())),
+            "Check" => Err(Status::not_found("unknown service")),
+            "Watch" => {
+                self.check().await;
+                Ok(respond(changes(self.status.subscribe(), is_known)))
+            }
+            _ => Err(Status::unimplemented("the health service has the methods Check and Watch")),
+        }
+    }
+}
+
+fn decode(body: &[u8]) -> Result<HealthCheckRequest, Status> {
+    match body.split_first_chunk::<5>() {
+        Some(([0, length @ ..], message)) if u32::from_be_bytes(*length) as usize == message.len() => {
+            HealthCheckRequest::decode(message).map_err(|_| Status::invalid_argument("invalid health check request"))
+        }
+        _ => Err(Status::invalid_argument("the request must be one uncompressed message")),
+    }
+}
+
+/// The current status and each change of it, until the node stops.
+fn changes(status: watch::Receiver<Option<ServingStatus>>, is_known: bool) -> BoxStream<'static, ServingStatus> {
+    let next = move |(mut status, sent): (watch::Receiver<Option<ServingStatus>>, Option<ServingStatus>)| async move {
+        loop {
+            let latest = *status.borrow_and_update();
+            let current =
+                if is_known { latest.unwrap_or(ServingStatus::NotServing) } else { ServingStatus::ServiceUnknown };
+            if sent != Some(current) {
+                return Some((current, (status, Some(current))));
+            }
+            if latest.is_none() || status.changed().await.is_err() {
+                return None;
+            }
+        }
+    };
+    stream::unfold((status, None), next).boxed()
+}
+
+fn respond(statuses: BoxStream<'static, ServingStatus>) -> Response<Body> {
+    let mut trailers = HeaderMap::new();
+    trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+    let frames = statuses.map(|status| Frame::data(status.encode())).chain(stream::iter([Frame::trailers(trailers)]));
+    let mut response = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}
