@@ -51,11 +51,12 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} refuses writes: out of memory"}
       - alert: TrellisMemoryNearLimit
-        # A node that evicts keys or moves values to disk is always near its limit.
+        # A node that evicts keys or moves values to disk is always near its limit, so only its other data counts.
         expr: >-
           trellis_memory_bytes / (trellis_memory_max_bytes > 0) > 0.9
           unless increase(trellis_evicted_keys_total[1h]) > 0
           unless trellis_offloading_enabled == 1
+          or trellis_unevictable_bytes / (trellis_memory_max_bytes > 0) > 0.9
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its memory"}

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::base::eviction::Eviction;
+use crate::base::eviction::{Eviction, Policy};
 use crate::base::id::{ClusterName, NodeId, Zone};
 use crate::base::level::Level;
 use crate::base::limits;
@@ -127,7 +127,7 @@ pub struct Config {
     pub consistency: Level,
     /// Memory limit of the store, split evenly among threads (at least 1 MiB each). Default: `None`, unlimited.
     pub memory_bytes_max: Option<u64>,
-    /// Policy at the memory limit. Default: LRU.
+    /// Policy at the memory limit, unless [`Services::eviction`] selects another. Default: LRU.
     pub eviction: Eviction,
     /// Memory limit for hints, split evenly among threads; 0 disables them. Default: 64 MiB, about 500,000 keys.
     pub hints_bytes_max: u64,
@@ -292,7 +292,7 @@ impl Config {
             consistency: parse_or("consistency", &s.consistency, Level::One, "one, quorum or all", |t| t.parse().ok())?,
             memory_bytes_max,
             eviction: parse_or("eviction", &s.eviction, Eviction::Lru, EVICTION, |t| {
-                Eviction::named(&t.to_ascii_lowercase())
+                Policy::named(t).map(Policy::to_eviction)
             })?,
             hints_bytes_max: parse_or("max-hints", &s.max_hints, hints_bytes, SIZE, parse_size)?,
             value_bytes_max: value_bytes_max(s.max_value_size.as_deref())?,
@@ -378,7 +378,7 @@ const HINTS_SHARE: u64 = 8;
 
 const NAME: &str = "a name: 1 to 64 of a-z A-Z 0-9 . _ -";
 const SIZE: &str = "a size: bytes, or a number with kb, mb, gb or tb (1024s), k, m or g (1000s), such as 1.5gb";
-const EVICTION: &str = "lru, lfu, none or disk, by Redis's names allkeys-lru, allkeys-lfu or noeviction";
+const EVICTION: &str = "lru, lfu, none or disk, nor a Redis policy such as volatile-lru, volatile-lfu or volatile-ttl";
 const CLASSES: &str = "letters of Ag$lshzxeKEtmdn";
 const REPLICATION: &str = "a number of copies from 1 to 255, or `all`";
 

@@ -100,8 +100,9 @@ struct Flags {
     /// Memory limit for all data of the node, at least 1mb per thread; 0 is unlimited [default: 0]
     #[arg(long, value_name = "SIZE", env = "TRELLIS_MAX_MEMORY")]
     max_memory: Option<String>,
-    /// Policy at the memory limit: `lru` or `lfu` evicts the least recently or least frequently used keys, `none`
-    /// rejects writes, `disk` offloads cold values to disk [default: lru]
+    /// Policy at the memory limit: `lru` or `lfu` evicts the least recently or least frequently used keys,
+    /// `volatile-lru`, `volatile-lfu` or `volatile-ttl` only keys with a TTL, `none` rejects writes, `disk` offloads
+    /// cold values to disk [default: lru]
     #[arg(long, value_name = "POLICY", env = "TRELLIS_EVICTION")]
     eviction: Option<String>,
     /// Memory limit for hinted handoff, split evenly among threads; 0 disables hints [default: 64mb, or an eighth of
@@ -343,7 +344,10 @@ fn from_flags(mut flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Res
         warnings.push("fsync has no effect without data-dir: this node keeps nothing on disk".into());
     }
     warnings.extend(secrets::warnings(&config.guard.secrets));
-    let services = Services::new(services, &config)?;
+    let mut services = Services::new(services, &config)?;
+    if let Some(policy) = &settings.eviction {
+        services = services.eviction(policy)?;
+    }
     Ok((config, services))
 }
 

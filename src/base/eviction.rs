@@ -55,9 +55,84 @@ impl Eviction {
     }
 }
 
+/// Which key a cache evicts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// The least recently or least frequently used.
+    Use,
+    /// The one that expires first.
+    Expiry,
+    Random,
+}
+
+/// A complete policy. [`Eviction`] is a released type, and has no variants for most of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Policy {
+    pub(crate) eviction: Eviction,
+    /// Only keys with a TTL are evicted.
+    pub(crate) is_volatile: bool,
+    pub(crate) order: Order,
+}
+
+/// The policies that have no variant in [`Eviction`], with their Redis names.
+const POLICIES: [(Policy, &str); 5] = [
+    (Policy { eviction: Eviction::Lru, is_volatile: true, order: Order::Use }, "volatile-lru"),
+    (Policy { eviction: Eviction::Lfu, is_volatile: true, order: Order::Use }, "volatile-lfu"),
+    (Policy { eviction: Eviction::Lru, is_volatile: true, order: Order::Random }, "volatile-random"),
+    (Policy { eviction: Eviction::Lru, is_volatile: true, order: Order::Expiry }, "volatile-ttl"),
+    (Policy { eviction: Eviction::Lru, is_volatile: false, order: Order::Random }, "allkeys-random"),
+];
+
+impl From<Eviction> for Policy {
+    fn from(eviction: Eviction) -> Self {
+        Self { eviction, is_volatile: false, order: Order::Use }
+    }
+}
+
+impl Policy {
+    /// Looks up a policy by its Trellis or Redis name, ignoring case.
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        Eviction::named(&name.to_ascii_lowercase()).map(Self::from).or_else(|| Self::redis_named(name.as_bytes()))
+    }
+
+    /// Looks up a policy by its Redis name, ignoring case.
+    pub(crate) fn redis_named(name: &[u8]) -> Option<Self> {
+        let found = POLICIES.iter().find(|(_, known)| name.eq_ignore_ascii_case(known.as_bytes()));
+        found.map(|(policy, _)| *policy).or_else(|| Eviction::redis_named(name).map(Self::from))
+    }
+
+    pub(crate) fn redis_name(self) -> &'static str {
+        POLICIES.iter().find(|(policy, _)| *policy == self).map_or(self.eviction.redis_name(), |(_, name)| name)
+    }
+
+    /// Like [`Self::redis_name`], but tells `disk` from `noeviction`.
+    pub(crate) fn name(self) -> &'static str {
+        if self.eviction == Eviction::Disk { "disk" } else { self.redis_name() }
+    }
+
+    /// The closest [`Eviction`] that keeps every key that this policy keeps.
+    pub(crate) fn to_eviction(self) -> Eviction {
+        if self.is_volatile { Eviction::Refuse } else { self.eviction }
+    }
+
+    /// See [`Eviction::changed_to`].
+    pub(crate) fn changed_to(self, other: Self) -> Self {
+        Self { eviction: self.eviction.changed_to(other.eviction), ..other }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_redis_policy_keeps_its_name() {
+        for name in POLICIES.map(|(_, name)| name).into_iter().chain(["allkeys-lru", "allkeys-lfu", "noeviction"]) {
+            let policy = Policy::named(&name.to_uppercase()).unwrap();
+            assert_eq!((policy.redis_name(), policy.is_volatile), (name, name.starts_with("volatile")));
+            assert_eq!(policy.to_eviction().evicts(), name.starts_with("allkeys"));
+        }
+    }
 
     #[test]
     fn each_policy_has_two_names() {

@@ -16,6 +16,8 @@ pub(crate) enum Feature {
     Catalog = 10,
     /// The statuses from which members choose the master for Sentinel clients.
     Sentinel = 11,
+    /// Horizons that apply only to values with a TTL, and the request that tells repair which values have none.
+    VolatileHorizons = 12,
 }
 
 impl Feature {
@@ -26,6 +28,7 @@ impl Feature {
         (Self::Conversion, "conversion"),
         (Self::Catalog, "catalog"),
         (Self::Sentinel, "sentinel"),
+        (Self::VolatileHorizons, "volatile-horizons"),
     ];
 }
 

@@ -23,6 +23,7 @@ pub(crate) struct MemoryUse {
     /// Strong data, Raft logs and blob chunks.
     pub(crate) outside_stores: usize,
     pub(crate) raft_logs: usize,
+    pub(crate) tombstones: usize,
     pub(crate) evictable_keys: usize,
 }
 
@@ -32,12 +33,14 @@ impl MemoryUse {
         Self { bytes, unevictable: bytes, outside_stores: bytes, ..Self::default() }
     }
 
-    fn to_array(self) -> [usize; 6] {
-        [self.bytes, self.unevictable, self.system, self.outside_stores, self.raft_logs, self.evictable_keys]
+    fn to_array(self) -> [usize; 7] {
+        let Self { bytes, unevictable, system, outside_stores, raft_logs, tombstones, evictable_keys } = self;
+        [bytes, unevictable, system, outside_stores, raft_logs, tombstones, evictable_keys]
     }
 
-    fn from_array([bytes, unevictable, system, outside_stores, raft_logs, evictable_keys]: [usize; 6]) -> Self {
-        Self { bytes, unevictable, system, outside_stores, raft_logs, evictable_keys }
+    fn from_array(values: [usize; 7]) -> Self {
+        let [bytes, unevictable, system, outside_stores, raft_logs, tombstones, evictable_keys] = values;
+        Self { bytes, unevictable, system, outside_stores, raft_logs, tombstones, evictable_keys }
     }
 }
 
@@ -53,7 +56,8 @@ pub(crate) fn step_bytes(limit: usize) -> usize {
 
 #[derive(Default)]
 pub(crate) struct NodeMemory {
-    totals: [AtomicUsize; 6],
+    totals: [AtomicUsize; 7],
+    peak_bytes: AtomicUsize,
     /// 0 for none.
     limit: AtomicUsize,
     /// The policy evicts or offloads.
@@ -85,6 +89,12 @@ impl NodeMemory {
 
     pub(crate) fn total(&self) -> MemoryUse {
         MemoryUse::from_array(self.totals.each_ref().map(|total| total.load(Relaxed)))
+    }
+
+    /// Records the node's current use, and returns the highest so far.
+    pub(crate) fn update_peak(&self, bytes: usize) -> usize {
+        let peak = self.peak_bytes.load(Relaxed);
+        if bytes > peak { self.peak_bytes.fetch_max(bytes, Relaxed).max(bytes) } else { peak }
     }
 
     /// Sets what to call when an account takes the node above its limit. Idle stores may have to evict for it.
@@ -138,6 +148,7 @@ impl Account {
             }
         }));
         if own.bytes > old.bytes {
+            self.node.update_peak(own.bytes + others.bytes);
             self.node.wake_if_above_limit(own.bytes + others.bytes);
         }
         others

@@ -12,6 +12,7 @@ use crate::base::limits::{CLOCK_AHEAD_MAX, LARGE_VALUE_BYTES, RECENT_REQUEST_TTL
 use crate::base::outcome::Outcome;
 use crate::base::system_key::is_system;
 use crate::protocol::causal::set::join_entries;
+use crate::protocol::retention::decode_horizon;
 
 #[cfg(test)]
 mod tests;
@@ -32,11 +33,16 @@ fn state(entry: Option<&Entry>) -> State {
     entry.map_or((Version::ZERO, false), |entry| (entry.version, entry.body == Body::Tombstone))
 }
 
-/// Separates the tombstone that reports a replica's horizon from a real entry.
-fn split_horizon(entry: Option<Entry>) -> (Option<Entry>, Version) {
+/// Separates a real entry from the report of a replica's horizons: that for all values, and that for those with a TTL.
+fn split_horizons(entry: Option<Entry>) -> (Option<Entry>, Version, Version) {
+    let (entry, volatile) = match entry.as_ref().and_then(decode_horizon) {
+        Some((horizon, Version::ZERO)) => (None, horizon),
+        Some((horizon, version)) => (Some(Entry { version, body: Body::Tombstone }), horizon),
+        None => (entry, Version::ZERO),
+    };
     match entry {
-        Some(Entry { version, body: Body::Tombstone }) if version.is_horizon() => (None, version),
-        entry => (entry, Version::ZERO),
+        Some(Entry { version, body: Body::Tombstone }) if version.is_horizon() => (None, version, volatile),
+        entry => (entry, Version::ZERO, volatile),
     }
 }
 
@@ -71,6 +77,8 @@ pub struct KeyRead {
     declined: bool,
     /// The highest horizon of the replicas that lack the key.
     horizon: Version,
+    /// The same, for the horizons that apply only to values with a TTL.
+    volatile_horizon: Version,
 }
 
 impl KeyRead {
@@ -80,8 +88,20 @@ impl KeyRead {
         tally.acknowledge(me);
         let (newer, theirs) = (None, BTreeMap::new());
         let (remembered, known) = (BTreeMap::new(), Vec::new());
-        let (ours, horizon) = split_horizon(ours);
-        Self { now, required, tally, ours, newer, theirs, remembered, known, declined: false, horizon }
+        let (ours, horizon, volatile_horizon) = split_horizons(ours);
+        Self {
+            now,
+            required,
+            tally,
+            ours,
+            newer,
+            theirs,
+            remembered,
+            known,
+            declined: false,
+            horizon,
+            volatile_horizon,
+        }
     }
 
     /// The local entry.
@@ -111,7 +131,8 @@ impl KeyRead {
 
     /// Records a replica's entry. An entry expired by the local clock becomes a tombstone.
     pub fn holds(&mut self, peer: PeerIx, entry: Option<Entry>) {
-        let (entry, horizon) = split_horizon(entry);
+        let (entry, horizon, volatile_horizon) = split_horizons(entry);
+        self.volatile_horizon = self.volatile_horizon.max(volatile_horizon);
         self.horizon = self.horizon.max(horizon);
         self.tally.acknowledge(peer);
         self.theirs.insert(peer, state(entry.as_ref()));
@@ -126,8 +147,12 @@ impl KeyRead {
 
     /// Deletes the newest value if a replica may have dropped a later write. Call it after the last reply.
     pub(crate) fn apply_horizon(&mut self) {
-        if let Some(stale) = self.newest().filter(|entry| entry.body != Body::Tombstone && entry.version < self.horizon)
-        {
+        let is_stale = |entry: &&Entry| match entry.body {
+            Body::Live { deadline: Some(_), .. } => entry.version < self.horizon.max(self.volatile_horizon),
+            Body::Live { deadline: None, .. } => entry.version < self.horizon,
+            Body::Tombstone => false,
+        };
+        if let Some(stale) = self.newest().filter(is_stale) {
             self.newer = Some(Entry { version: stale.version.successor(), body: Body::Tombstone });
         }
     }

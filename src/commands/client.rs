@@ -197,19 +197,30 @@ fn client_list(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     for_session(SessionCommand::ClientList(filter))
 }
 
-fn client_kill(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+fn client_kill(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     if args.len() == 3 {
         let addr = Some(take(args, 2));
         return for_session(SessionCommand::ClientKill(KillFilter { addr, by_address: true, ..KillFilter::default() }));
     }
-    let mut filter = KillFilter { skip_me: true, ..KillFilter::default() };
-    let mut at = 2;
-    while at < args.len() {
-        if at + 1 == args.len() {
-            return Err(SYNTAX.into());
-        }
-        let value = take(args, at + 1);
-        match &args[at].to_ascii_lowercase()[..] {
+    match kill_options(&args[2..])? {
+        (filter, None) => for_session(SessionCommand::ClientKill(filter)),
+        // `KillFilter` is a released type and has no age, so the connection parses the options again.
+        (_, Some(_)) => defer(args, context),
+    }
+}
+
+/// Parses the options of `CLIENT KILL` into a filter and the seconds of `MAXAGE`.
+pub(crate) fn kill_options(options: &[Bytes]) -> Result<(KillFilter, Option<u64>), ErrorText> {
+    let (mut filter, mut age_s) = (KillFilter { skip_me: true, ..KillFilter::default() }, None);
+    for option in options.chunks(2) {
+        let [name, value] = option else { return Err(SYNTAX.into()) };
+        let value = value.clone();
+        match &name.to_ascii_lowercase()[..] {
+            b"maxage" => {
+                let seconds = number::integer(&value).ok_or("ERR maxage is not an integer or out of range")?;
+                let seconds = u64::try_from(seconds).ok().filter(|seconds| *seconds > 0);
+                age_s = Some(seconds.ok_or("ERR maxage should be greater than 0")?);
+            }
             b"id" => {
                 let id = number::integer(&value).and_then(|id| u64::try_from(id).ok()).filter(|id| *id > 0);
                 filter.id = Some(id.ok_or("ERR client-id should be greater than 0")?);
@@ -222,9 +233,8 @@ fn client_kill(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
             b"skipme" if is(&value, "no") => filter.skip_me = false,
             _ => return Err(SYNTAX.into()),
         }
-        at += 2;
     }
-    for_session(SessionCommand::ClientKill(filter))
+    Ok((filter, age_s))
 }
 
 fn kind(name: &[u8]) -> Result<ClientKind, ErrorText> {
@@ -324,6 +334,8 @@ fn client_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
             "      Kill connections authenticated by <username>.",
             "    * SKIPME (YES|NO)",
             "      Skip killing current connection (default: yes).",
+            "    * MAXAGE <seconds>",
+            "      Kill connections that are at least this old.",
             "LIST [options ...]",
             "    Return information about client connections. Options:",
             "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",

@@ -25,7 +25,7 @@ pub(crate) mod acl;
 pub(crate) mod bits;
 pub(crate) mod blocking;
 pub(crate) mod causal;
-mod client;
+pub(crate) mod client;
 mod cluster;
 pub(crate) mod conditions;
 mod connection;

@@ -6,6 +6,7 @@ use super::restore::{self, BAD_PAYLOAD};
 use super::session::SessionCommand;
 use super::store::{Access, CommandResult, Reply, Transaction};
 use super::table::Command;
+use super::tracking::defer;
 use super::{Context, ErrorText, Parsed, SYNTAX, container, integer, introspect, is, one, take};
 use crate::base::eviction::Eviction;
 use crate::base::op::{Aspect, Expiry, Op, OpKind, SetReply, When};
@@ -115,11 +116,11 @@ pub(super) const COMMANDS: &[Command] =
                     "O(1)",
                     "Refused: see INFO memory",
                 ),
-                Command::new("memory|stats", 2, memory_of_node).flags("", "@slow").about(
+                Command::new("memory|stats", 2, defer).flags("", "@slow").tips("nondeterministic_output").about(
                     "server",
                     "4.0.0",
                     "O(1)",
-                    "Refused: see INFO memory",
+                    "Show the memory usage of this node",
                 ),
             ]),
     ];
@@ -216,6 +217,8 @@ fn memory_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Ok(Parsed::Session(SessionCommand::Answer(introspect::help(
         "MEMORY",
         &[
+            "STATS",
+            "    Return information about the memory usage of this node.",
             "USAGE <key> [SAMPLES <count>]",
             "    Return memory in bytes used by <key> and its value. Nested values are",
             "    sampled up to <count> times (default: 5, 0 means sample all).",

@@ -23,7 +23,7 @@ pub(crate) struct Options {
     pub(crate) opt_in: bool,
     pub(crate) opt_out: bool,
     pub(crate) no_loop: bool,
-    prefixes: BTreeSet<Bytes>,
+    pub(crate) prefixes: BTreeSet<Bytes>,
 }
 
 impl Options {

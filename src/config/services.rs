@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::address_policy::{AddressPolicy, Allowed};
 use super::quantity::parse_duration;
-use super::{AdminPort, Config, ConfigError, Sentinel, SentinelSettings, bad, number};
+use super::{AdminPort, Config, ConfigError, EVICTION, Sentinel, SentinelSettings, bad, number};
+use crate::base::eviction::Policy;
 use crate::base::limits::SCRIPT_TIME_MAX;
 
 const ALLOWED: &str = "a host name, *.domain, IP address or network such as 10.0.0.0/8, without a scheme or port";
@@ -96,6 +97,8 @@ pub struct Services {
     /// How long a script may run, if not the default of 10 s.
     pub script_time_limit: Option<Duration>,
     pub(crate) sentinel: Option<Sentinel>,
+    /// Replaces `Config::eviction`, which cannot express this policy.
+    pub(crate) policy: Option<Policy>,
     webhook_allow: Vec<Allowed>,
     pub(crate) commands: Commands,
     /// The name and JSON definition of each keyspace that the node creates if it is missing.
@@ -155,6 +158,17 @@ impl Services {
             services = services.allow_webhooks(&lists.join(","))?;
         }
         settings.commands.into_iter().try_fold(services, |services, (name, argv)| services.command(name, argv))
+    }
+
+    /// Selects a policy that [`Config::eviction`] cannot express, such as `volatile-lru`. The other names that
+    /// `--eviction` accepts leave that field in effect.
+    ///
+    /// # Errors
+    /// No policy has this name.
+    pub fn eviction(mut self, name: &str) -> Result<Self, ConfigError> {
+        let policy = Policy::named(name).ok_or_else(|| bad("eviction", name, EVICTION))?;
+        self.policy = Some(policy).filter(|policy| *policy != policy.eviction.into());
+        Ok(self)
     }
 
     /// Adds comma-separated hosts and networks to those that HTTP routes may call, like `--webhook-allow`.

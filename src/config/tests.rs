@@ -174,8 +174,8 @@ fn parses_enumerated_values() {
     for (name, policy) in [("lfu", Eviction::Lfu), ("allkeys-lru", Eviction::Lru), ("noeviction", Eviction::Refuse)] {
         assert_eq!(with(|s| s.eviction = text(name)).unwrap().eviction, policy);
     }
-    let message = with(|s| s.eviction = text("volatile-lru")).unwrap_err().to_string();
-    assert!(message.starts_with("eviction: `volatile-lru` is not lru, lfu, none or disk"), "{message}");
+    let message = with(|s| s.eviction = text("volatile")).unwrap_err().to_string();
+    assert!(message.starts_with("eviction: `volatile` is not lru, lfu, none or disk"), "{message}");
     assert!(with(|s| s.log_format = text("xml")).is_err());
     assert!(with(|s| s.consistency = text("two")).is_err());
 }

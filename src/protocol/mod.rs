@@ -36,6 +36,7 @@ pub(crate) mod patch;
 pub mod rdb;
 pub(crate) mod record;
 pub mod resp;
+pub(crate) mod retention;
 #[cfg(feature = "server")]
 pub(crate) mod strong;
 pub(crate) mod waiters;

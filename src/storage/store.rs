@@ -16,7 +16,7 @@ use super::jobs::SystemChanges;
 use super::memory::budget::Sharing;
 use super::memory::cold::Cold;
 use super::memory::evicted::EvictionGuard;
-use super::memory::eviction::{EntryLocation, Evictor};
+use super::memory::eviction::{EntryLocation, Evictor, Victims};
 use super::memory::free_queue::FreeQueue;
 use super::memory::protected::Protection;
 use super::memory::reads::ReadLog;
@@ -36,7 +36,7 @@ use crate::base::counters::{Counter, Counters};
 use crate::base::database::is_reserved;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
-use crate::base::eviction::Eviction;
+use crate::base::eviction::{Eviction, Order};
 use crate::base::hlc::{Hlc, UnixMs, Version};
 use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::notify::Classes;
@@ -48,6 +48,8 @@ use crate::protocol::keyspace::Keyspaces;
 const EVICTED_PER_WRITE: usize = 200;
 /// A growing value must leave 1/32 of the limit free, or the next write to another key would evict it.
 const HEADROOM_SHARE: usize = 32;
+/// The access clock runs faster when few keys have a TTL, up to this factor, because each tick visits some of all keys.
+const CLOCK_SPEEDUP_MAX: usize = 32;
 
 /// Configuration of a [`Store`].
 #[derive(Clone, Copy, Debug)]
@@ -97,6 +99,11 @@ pub struct Store {
     pub(super) hash: KeyHash,
     pub(super) uses: AccessClock,
     pub(super) evictor: Evictor,
+    /// Only keys with a TTL are evicted. This field and the next complete `config.eviction`.
+    pub(super) is_volatile: bool,
+    pub(super) order: Order,
+    /// Every member understands a horizon that applies only to values with a TTL.
+    pub(crate) has_volatile_horizons: bool,
     pub(super) guard: EvictionGuard,
     pub(super) protection: Protection,
     /// The number of leading tables that still count by earlier rules than `protection`.
@@ -168,6 +175,9 @@ impl Store {
             counters: Counters::default(),
             hash,
             uses: AccessClock::new(config.eviction),
+            is_volatile: false,
+            order: Order::Use,
+            has_volatile_horizons: false,
             guard: EvictionGuard::default(),
             protection: Protection::default(),
             uncounted_tables: 0,
@@ -300,9 +310,15 @@ impl Store {
 
     /// Advances the access clock if a stamp changed.
     pub(super) fn count_use(&mut self, stamp_changed: bool) {
-        if stamp_changed && self.evicting() && self.uses.count(self.usage.live) {
+        if stamp_changed && self.evicting() && self.uses.count(self.turnover_keys()) {
             self.evictor.bound_ages(&mut self.tables, self.uses.youngest());
         }
+    }
+
+    /// The number of keys whose ages the access clock must tell apart.
+    fn turnover_keys(&self) -> usize {
+        let Usage { live, with_deadline, .. } = self.usage;
+        if self.is_volatile { with_deadline.max(live / CLOCK_SPEEDUP_MAX) } else { live }
     }
 
     /// Removes a value, leaving a tombstone if another replica may still need it.
@@ -422,9 +438,7 @@ impl Store {
         } else if effective.body == BodyRef::Tombstone && entry.version <= self.tables[table].gc.up_to {
             // The key is already absent, and no replica needs the tombstone.
             return Some(Applied::Same);
-        } else if check_fence
-            && entry.version <= self.tables[table].gc.write_fence_for(self.keyspaces.protects(key.bytes))
-        {
+        } else if check_fence && self.is_fenced(table, key.bytes, effective) {
             self.counters.inc(Counter::EntriesOutlived);
             return Some(Applied::Stale(self.tables[table].gc.write_fence));
         }
@@ -457,6 +471,17 @@ impl Store {
             BodyRef::Live { .. } | BodyRef::Tombstone => self.tables[table].remove_key(key, &mut self.usage),
         }
         Some(Applied::Newer)
+    }
+
+    /// Returns true if a write to an absent key is too late. Evictions fence only what they may have dropped.
+    #[inline]
+    fn is_fenced(&self, table: usize, key: &[u8], entry: EntryRef<'_>) -> bool {
+        let gc = &self.tables[table].gc;
+        let is_protected = || {
+            self.keyspaces.protects(key)
+                || !self.is_allkeys_cache() && !matches!(entry.body, BodyRef::Live { deadline: Some(_), .. })
+        };
+        entry.version <= gc.write_fence && entry.version <= gc.write_fence_for(is_protected())
     }
 
     /// Stores a value that already has a version.
@@ -531,7 +556,7 @@ impl Store {
         }
         let needed = Segment::bytes_of(key.bytes, body);
         if self.config.eviction.evicts() {
-            if self.keyspaces.protects(key.bytes) {
+            if self.is_volatile || self.keyspaces.protects(key.bytes) {
                 return self.has_protected_room(table, key, needed);
             }
             let tombstones = self.usage.evictable_tombstone_bytes().min(self.trimmed_bytes_max());
@@ -556,6 +581,10 @@ impl Store {
             _ if max == 0 => true,
             Eviction::Disk => !self.cold.is_full,
             policy if policy.evicts() && self.keyspaces.protects(key.bytes) => bytes <= self.unevictable_room(),
+            _ if self.is_volatile && self.is_evictable(table, key) => {
+                self.entry_bytes(table, key) + bytes <= self.unevictable_room()
+            }
+            _ if self.is_volatile => bytes <= self.unevictable_room(),
             policy if policy.evicts() => {
                 let grown = self.tables[table].peek(key).map_or(0, PackedRef::memory) + bytes;
                 grown + self.unevictable_bytes() <= max - max / HEADROOM_SHARE
@@ -595,7 +624,7 @@ impl Store {
 
     /// Returns approximately the oldest entry.
     pub(super) fn oldest(&mut self) -> Option<EntryLocation> {
-        self.evictor.next(&self.tables, self.uses.youngest(), EntryLocation::NOWHERE, None)
+        self.evictor.next(&self.tables, self.uses.youngest(), EntryLocation::NOWHERE, Victims::OLDEST)
     }
 
     /// Drops excess tombstones, or else evicts one entry, but not that at `spared`. False if there is none.
@@ -603,7 +632,7 @@ impl Store {
         if self.trim_tombstones(self.trimmed_bytes_max()) {
             return true;
         }
-        if !self.usage.has_evictable() {
+        if !self.usage.has_evictable() || self.is_volatile && self.usage.with_deadline == 0 {
             // Unevictable data fills the memory. A search would visit every partition on each write.
             return false;
         }

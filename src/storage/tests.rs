@@ -34,6 +34,7 @@ mod notices;
 mod replicas;
 mod steps;
 mod time;
+mod volatile;
 
 /// The clock's start in these tests.
 const T0: UnixMs = 1_700_000_000_000;

@@ -236,11 +236,45 @@ def budget(node):
     client.flushall()
 
 
+def tools(node):
+    """The fields and commands that dashboards and queue libraries read."""
+    client = redis.Redis(node.host, node.port)
+    same(client.info()["maxmemory_policy"], "noeviction", "a node without a limit evicts nothing")
+    client.set("large", "x" * 8_000_000)
+    used = client.info()["used_memory"]
+    client.delete("large")
+    client.set("small", "x")
+    info, stats = client.info(), client.memory_stats()
+    same(info["used_memory"] < 8_000_000 < used <= info["used_memory_peak"], True, "the peak stays")
+    same(info["used_memory_peak_human"], f"{info['used_memory_peak'] / 2**20:.2f}M", "the peak as text")
+    same((stats["peak.allocated"], stats["keys.count"]), (info["used_memory_peak"], 1), "MEMORY STATS")
+    same(stats["dataset.bytes"] + stats["overhead.total"], stats["total.allocated"], "its parts")
+    same(info["rdb_last_save_time"], client.execute_command("LASTSAVE").timestamp(), "the last save")
+    eventually(lambda: client.info()["instantaneous_ops_per_sec"] > 0, "commands have a rate")
+
+    first, second, broadcast = (redis.Redis(node.host, node.port, single_connection_client=True) for _ in range(3))
+    for reader, keys in ((first, ["a", "b"]), (second, ["b"])):
+        reader.client_tracking_on()
+        reader.mget(keys)
+    broadcast.client_tracking_on(bcast=True, prefix=["x", "y"])
+
+    def tracked():
+        return [client.info()[f"tracking_total_{name}"] for name in ("keys", "items", "prefixes")]
+
+    same(tracked(), [2, 3, 2], "tracked keys")
+    client.set("b", "1")
+    eventually(lambda: tracked() == [1, 1, 2], "a changed key is no longer tracked")
+
+    same(client.client_kill_filter(maxage=3600), 0, "no client is that old")
+    old = first.client_id()
+    eventually(lambda: client.execute_command("CLIENT KILL", "ID", old, "MAXAGE", 1) == 1, "an old client is killed")
+
+
 def main():
     node = Node()
     try:
         like_redis(node)
-        for part in (killing, pausing, muting, slow, counting, budget):
+        for part in (killing, pausing, muting, slow, counting, budget, tools):
             part(node)
     finally:
         node.kill()

@@ -41,7 +41,7 @@ EXCLUDED = {
     "config": "describes the server", "client": "describes the connection", "command": "describes the server, whose commands are fewer",
     "cluster": "describes the server", "slowlog": "describes the server", "latency": "describes the server", "debug": "is off",
     "acl": "describes the server", "module": "describes the server", "function": "is in differential_functions.py",
-    "memory|doctor": "is refused", "memory|stats": "is refused", "memory|purge": "is refused", "memory|malloc-stats": "is refused",
+    "memory|doctor": "is refused", "memory|stats": "describes the server", "memory|purge": "is refused", "memory|malloc-stats": "is refused",
     "memory|help": "lists what there is",
     "monitor": "never ends", "sync": "never ends", "psync": "never ends", "shutdown": "ends the server", "replicaof": "makes a replica",
     "slaveof": "makes a replica", "failover": "needs a replica", "save": "writes a file", "bgsave": "writes a file", "bgrewriteaof": "writes a file",

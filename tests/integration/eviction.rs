@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use tempfile::TempDir;
 
-use crate::running::{Client, Node, until};
+use crate::running::{Client, Node, command, until};
 
 const KEYS: usize = 200;
 /// Values of 4 kB that replace the whole contents of a cache.
@@ -81,6 +81,13 @@ impl Cluster {
 
     fn fill(&mut self, count: usize) {
         self.run(0, "quorum", &format!("SET page# {}", "x".repeat(4_000)), self.written..self.written + count);
+        self.written += count;
+    }
+
+    /// Like [`Self::fill`], with a TTL, and with keys so long that their tombstones exceed the bound.
+    fn fill_with_ttl(&mut self, count: usize) {
+        let set = format!("SET {}# {} EX 3600", "p".repeat(900), "x".repeat(3_000));
+        self.run(0, "quorum", &set, self.written..self.written + count);
         self.written += count;
     }
 
@@ -219,4 +226,107 @@ fn invalidating_an_evicted_key_removes_the_copy_of_an_absent_replica() {
     for (prefix, command) in commands {
         assert_eq!(cluster.count(2, "all", prefix, "old"), 0, "{command}");
     }
+}
+
+/// Node 2 misses writes with and without a TTL while the others overflow, and then has to serve them alone.
+fn queue_survives_beside_a_cache(policy: &str, durable: bool) {
+    let mut cluster = Cluster::new(&format!("--eviction {policy} --max-hints 0"), durable);
+    cluster.run(0, "all", "RPUSH queue #", 0..KEYS);
+    cluster.run(0, "all", "SET key# old", 0..KEYS / 2);
+    cluster.run(0, "all", "SET key# old EX 600", KEYS / 2..KEYS);
+    cluster.run(0, "all", "SET kept# v EX 600", 0..KEYS);
+    cluster.take_down(2, "TERM");
+    cluster.run(0, "quorum", "RPUSH queue #", KEYS..2 * KEYS);
+    cluster.run(0, "quorum", "SET job# v", 0..KEYS);
+    cluster.run(0, "quorum", "PERSIST kept#", 0..KEYS);
+    cluster.run(0, "quorum", "SET key# new EX 600", KEYS / 4..KEYS);
+    cluster.run(0, "quorum", "DEL key#", 0..KEYS / 4);
+    cluster.fill_with_ttl(4 * TURNOVER);
+    assert!(cluster.count(0, "one", "key", "new") < KEYS / 4, "most of the new values were evicted");
+    cluster.restart(2, 0);
+    cluster.assert_nothing_old(&["quorum"]);
+    cluster.fill_with_ttl(TURNOVER);
+    cluster.await_complete();
+    for n in [0, 1] {
+        let status = cluster.nodes[n].json("/v1/status");
+        assert!(status["eviction"] == policy && status["memory_bytes"].as_u64() < Some(2_200_000), "{status}");
+        cluster.nodes[n].signal("KILL");
+    }
+    cluster.run(2, "one", "GET key#", 0..KEYS).iter().for_each(|reply| assert_ne!(reply, "old"));
+    assert_eq!((cluster.count(2, "one", "job", "v"), cluster.count(2, "one", "kept", "v")), (KEYS, KEYS));
+    let queue: Vec<_> = (0..2 * KEYS).map(|n| n.to_string()).collect();
+    assert_eq!(cluster.run(2, "one", "LINDEX queue #", 0..2 * KEYS), queue);
+}
+
+#[test]
+fn a_queue_survives_beside_a_cache_through_a_restart_from_disk() {
+    queue_survives_beside_a_cache("volatile-lru", true);
+}
+
+#[test]
+fn a_queue_survives_beside_a_cache_through_a_restart_in_memory() {
+    queue_survives_beside_a_cache("volatile-ttl", false);
+}
+
+#[test]
+fn a_key_that_one_replica_has_without_a_ttl_is_copied_below_the_horizon_of_the_others() {
+    let mut cluster = Cluster::new("--eviction volatile-lru --max-hints 0", true);
+    for n in [0, 1] {
+        cluster.nodes[n].signal("TERM");
+        cluster.nodes[n].wait();
+    }
+    cluster.run(2, "one", "SET job# v", 0..KEYS);
+    cluster.nodes[2].signal("TERM");
+    cluster.nodes[2].wait();
+    cluster.nodes[0] = cluster.start(0, None);
+    cluster.restart(1, 0);
+    cluster.fill_with_ttl(4 * TURNOVER);
+    cluster.restart(2, 0);
+    assert_eq!(cluster.count(0, "all", "job", "v"), KEYS);
+    cluster.await_complete();
+    assert_eq!(cluster.count(1, "one", "job", "v"), KEYS);
+}
+
+#[test]
+fn the_policy_changes_at_run_time_and_is_reported_only_while_it_can_evict() {
+    let node = Node::start(&["0", "--threads", "2"]);
+    let reported = |name: &str| {
+        assert!(command(&node, "INFO memory").contains(&format!("maxmemory_policy:{name}\r\n")));
+        assert_eq!(node.json("/v1/status")["eviction"], name);
+        assert!(node.http("GET", "/metrics").1.contains(&format!("trellis_eviction_policy{{policy=\"{name}\"}} 1")));
+    };
+    for name in ["allkeys-random", "volatile-random", "volatile-ttl", "volatile-lfu"] {
+        assert_eq!(command(&node, &format!("CONFIG SET maxmemory-policy {name}")), "+OK");
+        assert_eq!(command(&node, "CONFIG GET maxmemory-policy"), format!("[maxmemory-policy {name}]"));
+        reported("noeviction");
+    }
+    let (mut client, value) = (Client::of(&node.main), "x".repeat(10_000));
+    for n in 0..300 {
+        let writes = [format!("SET job{n} {value}"), format!("SET page{n} {value} EX 600")];
+        assert_eq!(client.pipeline(&[&writes[0], &writes[1]]), ["+OK"; 2]);
+    }
+    assert_eq!(client.ask("CONFIG SET maxmemory 2mb"), "+OK");
+    reported("volatile-lfu");
+    until("the pages are evicted", || client.ask("INFO keyspace").contains("keys=300,expires=0,").then_some(()));
+    for write in ["SET new v", "SET new v EX 600", "RPUSH new v", "MSET a 1 b 2"] {
+        assert!(client.ask(write).starts_with("-OOM"), "{write}");
+    }
+    assert_eq!(client.ask("CONFIG SET maxmemory-policy allkeys-random"), "+OK");
+    until("any key is evicted", || (node.json("/v1/status")["memory_bytes"].as_u64()? <= 2 << 20).then_some(()));
+    assert_eq!(client.ask("SET new v"), "+OK");
+}
+
+#[test]
+fn a_replica_without_a_limit_does_not_refill_the_caches_for_ever() {
+    let cluster = Cluster::new("--eviction volatile-lru", false);
+    assert_eq!(command(&cluster.nodes[2], "CONFIG SET maxmemory 0"), "+OK");
+    cluster.run(0, "all", "SET job# v", 0..KEYS);
+    cluster.take_down(2, "STOP");
+    cluster.run(0, "quorum", "SET late# v", 0..KEYS);
+    cluster.nodes[2].signal("CONT");
+    cluster.run(0, "all", &format!("SET page# {} EX 3600", "x".repeat(4_000)), 0..2 * TURNOVER);
+    until("the GC watermark passes the evictions", || {
+        (cluster.nodes[0].json("/v1/status")["tombstones"] == 0).then_some(())
+    });
+    assert_eq!((cluster.count(2, "all", "job", "v"), cluster.count(2, "all", "late", "v")), (KEYS, KEYS));
 }

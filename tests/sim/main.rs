@@ -57,6 +57,7 @@ scenarios! {
     combined_faults_lose_no_quorum_writes => Combined,
     restarts_without_seeds_lose_nothing => Seedless,
     full_caches_never_return_overwritten_values => Cache,
+    volatile_caches_lose_no_key_without_a_ttl => Volatile,
     a_node_catches_up_after_an_outage => Outage,
     jobs_and_hook_events_survive_faults => Jobs,
     collections_lose_no_elements => Collections,

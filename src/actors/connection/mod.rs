@@ -43,6 +43,7 @@ use crate::actors::router::{Router, RouterHandle};
 use crate::actors::runtime::admission::{Admission, Budget};
 use crate::actors::runtime::latency::Latencies;
 use crate::actors::runtime::query::ask;
+use crate::actors::runtime::rates::RateSampler;
 use crate::actors::runtime::task::spawn;
 use crate::base::counters::{Counter, Counters};
 use crate::base::hlc::UnixMs;
@@ -112,6 +113,11 @@ pub struct ListClients(pub Option<ClientKind>);
 #[derive(Message)]
 #[rtype(result = "u64")]
 pub struct KillClients(pub KillFilter, pub u64);
+
+/// Like [`KillClients`], for the clients that connected at or before a time.
+#[derive(Message)]
+#[rtype(result = "u64")]
+struct KillClientsUntil(KillClients, UnixMs);
 
 /// Requests this actor's statistics.
 #[derive(Message)]
@@ -391,7 +397,11 @@ impl Actor for Connections {
         ctx.set_mailbox_capacity(super::MAILBOX);
         ctx.run_interval(TIMEOUT_CHECK_INTERVAL, |actor, _| enforce_timeouts(&actor.context));
         ctx.run_interval(waiters::RENEW_EVERY, |actor, _| waiters::renew(&actor.context));
-        ctx.run_interval(Backlog::TICK, |actor, _| enforce_reply_budget(&actor.context));
+        let mut rates = RateSampler::default();
+        ctx.run_interval(Backlog::TICK, move |actor, _| {
+            enforce_reply_budget(&actor.context);
+            statistics::sample_rates(&actor.context, &mut rates);
+        });
     }
 }
 
@@ -483,11 +493,20 @@ impl Handler<ListClients> for Connections {
 impl Handler<KillClients> for Connections {
     type Result = u64;
 
-    fn handle(&mut self, KillClients(filter, except_id): KillClients, _: &mut Self::Context) -> u64 {
+    fn handle(&mut self, kill: KillClients, ctx: &mut Self::Context) -> u64 {
+        self.handle(KillClientsUntil(kill, UnixMs::MAX), ctx)
+    }
+}
+
+impl Handler<KillClientsUntil> for Connections {
+    type Result = u64;
+
+    fn handle(&mut self, kill: KillClientsUntil, _: &mut Self::Context) -> u64 {
+        let KillClientsUntil(KillClients(filter, except_id), until) = kill;
         let clients = self.context.clients.borrow();
         let is_match = |entry: &Rc<ConnectionState>| {
             let session = entry.session.borrow();
-            !entry.is_peer() && session.id() != except_id && session.fits(&filter)
+            !entry.is_peer() && session.id() != except_id && session.fits(&filter) && session.created <= until
         };
         let mut killed = 0;
         for entry in clients.values().filter(|entry| is_match(entry)) {

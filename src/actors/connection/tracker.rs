@@ -18,6 +18,7 @@ use super::sentinel::SentinelState;
 use crate::access::denial_log::DenialLog;
 use crate::access::runtime_users::RuntimeUsers;
 use crate::actors::runtime::blob_state::BlobState;
+use crate::actors::runtime::rates::NodeRates;
 use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX, WATCHES_MAX};
 use crate::base::memory::NodeMemory;
 
@@ -50,6 +51,7 @@ pub struct ConnectionTracker {
     pub(crate) sentinel: SentinelState,
     /// Replies that clients have not read yet.
     pub(crate) replies: Arc<ReplyBudget>,
+    pub(crate) rates: NodeRates,
     /// A permit per watch stream.
     pub(crate) watches: Arc<Semaphore>,
     /// The client pause state.
@@ -90,6 +92,7 @@ impl ConnectionTracker {
             blobs: Default::default(),
             sentinel: SentinelState::default(),
             replies: Arc::default(),
+            rates: NodeRates::default(),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
             pause_state: PauseState::default(),
             scripts: ScriptCache::default(),

@@ -109,6 +109,8 @@ async fn status(handles: &Handles, report: &Report) -> Value {
         "members": members(&report.view),
         "keys": report.store.keys,
         "memory_bytes": report.store.memory_bytes,
+        "memory_max_bytes": handles.live.memory_bytes_max(),
+        "eviction": handles.live.effective_policy().name(),
         "tombstones": report.store.tombstones,
         "hints_pending": report.replication.hints_pending,
         "partitions_syncing": report.sync.syncing,

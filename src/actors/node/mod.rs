@@ -70,7 +70,7 @@ use crate::storage::{Leases, Store};
 pub use disk::DiskError;
 use disk::Recovered;
 #[cfg(feature = "sim")]
-pub use receiver::{Delivered, start_with_receiver};
+pub use receiver::{Delivered, start_simulated, start_with_receiver};
 use scheduler::RunningScheduler;
 use sentinel::BoundSentinel;
 

@@ -30,7 +30,18 @@ pub async fn start_with_receiver<F: Future<Output = u16> + 'static>(
     admin_port: Option<u16>,
     receiver: impl Fn(Delivered) -> F + Send + 'static,
 ) -> Result<Node, StartError> {
-    let mut services = Services::default();
+    start_simulated(bound, (config, Services::default()), world, admin_port, receiver).await
+}
+
+/// Like [`start_with_receiver`], with further settings.
+#[doc(hidden)]
+pub async fn start_simulated<F: Future<Output = u16> + 'static>(
+    bound: Bound,
+    (config, mut services): (&Config, Services),
+    world: World,
+    admin_port: Option<u16>,
+    receiver: impl Fn(Delivered) -> F + Send + 'static,
+) -> Result<Node, StartError> {
     services.require_join = config.data_dir.is_some();
     start_actors(bound, config, world, admin_port, services, |_| Receiver(receiver)).await
 }

@@ -58,6 +58,7 @@ pub(super) fn live(config: &Config, services: Services, address: SocketAddr) -> 
     let fixed = fixed.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
     let mut live =
         RuntimeSettings::new(config.client_timeout, config.memory_bytes_max.unwrap_or(0), config.eviction, fixed);
+    live.set_policy(services.policy.unwrap_or(config.eviction.into()));
     live.address_policy = services.address_policy(config);
     live.commands = services.commands;
     live.declared_keyspaces = services.keyspaces;
@@ -133,6 +134,7 @@ pub(super) fn stores(
         );
         let mut store = Store::new(core, hlc);
         store.share_memory(live.memory.clone());
+        store.set_policy(core.memory_bytes_max, live.policy());
         store.scripts.control = live.scripts.clone();
         store
     };

@@ -229,6 +229,7 @@ impl SyncActor {
                     clock: self.clock,
                     local: self.local.clone(),
                     evicts: self.is_cache(),
+                    is_volatile: self.live.policy().is_volatile,
                     foreign: self.planner.foreign(),
                     holds: self.view.held_by(peer),
                     route_fingerprint: self.view.marks(&partitions),

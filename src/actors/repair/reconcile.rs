@@ -47,11 +47,11 @@ struct Plan {
 }
 
 impl Plan {
-    fn of(differing: Vec<Differing>, rules: RepairRules, keyspaces: &Keyspaces) -> Self {
+    fn of(differing: Vec<Differing>, protected: &[bool], rules: RepairRules, keyspaces: &Keyspaces) -> Self {
         let mut plan = Self::default();
-        for Differing { key, ours, theirs } in differing {
+        for (Differing { key, ours, theirs }, is_protected) in differing.into_iter().zip(protected) {
             let own = ours.unwrap_or(Version::ZERO);
-            let rules = if keyspaces.protects(&key) { rules.without_eviction() } else { rules };
+            let rules = if *is_protected { rules.without_eviction() } else { rules };
             match rules.difference(ours, theirs) {
                 // Either set may have siblings that the other lacks.
                 _ if ours.is_some() && theirs.is_some() && keyspaces.is_causal(&key) => {
@@ -84,17 +84,21 @@ pub(super) struct Reconciler<'s> {
 }
 
 impl Reconciler<'_> {
-    /// Reconciles these keys with the peer.
-    pub(super) async fn reconcile(&self, differing: Vec<Differing>) -> Result<Compared, RepairAborted> {
+    /// Reconciles these keys with the peer. `protected` marks those that neither replica can have evicted.
+    pub(super) async fn reconcile(
+        &self,
+        differing: Vec<Differing>,
+        protected: &[bool],
+    ) -> Result<Compared, RepairAborted> {
         // Full caches keep evicting different keys. Counting those would prevent them from ever being in sync.
         let is_conflict = |key: &Differing| {
-            self.keyspaces.protects(&key.key)
-                || key.ours.is_some()
-                    && key.theirs.is_some()
-                    && self.rules.difference(key.ours, key.theirs) != Difference::Left
+            key.ours.is_some()
+                && key.theirs.is_some()
+                && self.rules.difference(key.ours, key.theirs) != Difference::Left
         };
-        let only_evictions = self.rules.standing.evicts && !self.rules.backfills && !differing.iter().any(is_conflict);
-        let plan = Plan::of(differing, self.rules, self.keyspaces);
+        let has_conflicts = protected.contains(&true) || differing.iter().any(is_conflict);
+        let only_evictions = self.rules.standing.evicts && !self.rules.backfills && !has_conflicts;
+        let plan = Plan::of(differing, protected, self.rules, self.keyspaces);
         let now = self.clock.unix_ms();
         let is_old = |version: Version| version.unix_ms() + IN_FLIGHT_MS < now;
         let mut outcome = Compared {

@@ -48,6 +48,8 @@ pub(super) struct Session {
     pub(super) local: Local,
     /// Whether this node evicts keys.
     pub(super) evicts: bool,
+    /// It evicts only keys with a TTL.
+    pub(super) is_volatile: bool,
     /// Partitions whose local data has a different bootstrap ID.
     pub(super) foreign: PartitionSet,
     /// Partitions that the peer holds.
@@ -315,9 +317,11 @@ impl Session {
             match job {
                 Job::Sums(ranges) => self.compare_sums(partition, scope, &ranges, &mut walk).await?,
                 Job::List(ranges, from) => {
-                    let differing = self.compare_page((partition, scope), ranges, from, &mut walk).await?;
+                    let mut differing = self.compare_page((partition, scope), ranges, from, &mut walk).await?;
+                    self.skip_evicted_at_peer(partition, &mut differing).await?;
                     let copies = differing.iter().filter_map(|key| Some((key.key.clone(), key.theirs?))).collect();
-                    outcome.add(reconciler.reconcile(differing).await?);
+                    let protected = self.protected(partition, reconciler.rules.standing, &differing).await?;
+                    outcome.add(reconciler.reconcile(differing, &protected).await?);
                     outcome.incomplete |= !self.discard_at_peer(partition, copies, agreed).await?;
                 }
             }

@@ -55,7 +55,8 @@ impl<'v> KeyReplies<'v> {
 
     /// The version of the local value, or [`Version::ZERO`] if there is none.
     pub(super) fn live_version(&self) -> Version {
-        self.ours.as_ref().filter(|entry| entry.body != Body::Tombstone).map_or(Version::ZERO, |entry| entry.version)
+        let is_value = |entry: &&Entry| entry.body != Body::Tombstone && !entry.version.is_horizon();
+        self.ours.as_ref().filter(is_value).map_or(Version::ZERO, |entry| entry.version)
     }
 
     pub(super) fn newest(&self) -> Option<&Entry> {

@@ -12,6 +12,7 @@ pub mod latency;
 pub mod lazy_free;
 pub mod process;
 pub(crate) mod query;
+pub(crate) mod rates;
 pub mod settings;
 pub(crate) mod task;
 pub mod view;

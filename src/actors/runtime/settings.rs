@@ -11,7 +11,7 @@ use super::job_metrics::JobMetrics;
 use super::keyspace_state::KeyspaceState;
 use super::latency::Latencies;
 use crate::base::counters::Counters;
-use crate::base::eviction::Eviction;
+use crate::base::eviction::{Eviction, Policy};
 use crate::base::memory::NodeMemory;
 use crate::commands::session::settings::Change;
 use crate::config::address_policy::AddressPolicy;
@@ -47,7 +47,7 @@ pub struct RuntimeSettings {
     shown: ArcSwap<Vec<(String, String)>>,
     client_timeout_ms: AtomicU64,
     memory_bytes_max: AtomicU64,
-    eviction: ArcSwap<Eviction>,
+    policy: ArcSwap<Policy>,
     slower_than_us: AtomicI64,
     slowlog_len: AtomicU64,
     slow_commands: AtomicU64,
@@ -83,7 +83,7 @@ impl RuntimeSettings {
             shown: ArcSwap::from_pointee(shown),
             client_timeout_ms: AtomicU64::new(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)),
             memory_bytes_max: AtomicU64::new(memory_bytes_max),
-            eviction: ArcSwap::from_pointee(eviction),
+            policy: ArcSwap::from_pointee(eviction.into()),
             slower_than_us: AtomicI64::new(SLOWER_THAN_US),
             slowlog_len: AtomicU64::new(SLOWLOG_LEN),
             slow_commands: AtomicU64::new(0),
@@ -134,12 +134,7 @@ impl RuntimeSettings {
                 self.memory.set_limit(bytes, self.eviction());
                 self.show("maxmemory", bytes);
             }
-            Change::Eviction(eviction) => {
-                let eviction = self.eviction().changed_to(eviction);
-                self.eviction.store(eviction.into());
-                self.memory.set_limit(self.memory_bytes_max(), eviction);
-                self.show("maxmemory-policy", eviction.redis_name());
-            }
+            Change::Eviction(eviction) => self.set_policy(eviction.into()),
             Change::Timeout(seconds) => {
                 self.client_timeout_ms.store(seconds.saturating_mul(1000), Ordering::Relaxed);
                 self.show("timeout", seconds);
@@ -154,6 +149,14 @@ impl RuntimeSettings {
                 self.show("slowlog-max-len", len);
             }
         }
+    }
+
+    /// Like [`Change::Eviction`], for any policy.
+    pub(crate) fn set_policy(&self, policy: Policy) {
+        let policy = self.policy().changed_to(policy);
+        self.policy.store(policy.into());
+        self.memory.set_limit(self.memory_bytes_max(), policy.eviction);
+        self.show("maxmemory-policy", policy.redis_name());
     }
 
     /// Settings as `CONFIG GET` shows them, in order of name.
@@ -171,9 +174,18 @@ impl RuntimeSettings {
         self.memory_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// The eviction policy.
+    /// The eviction policy, whether it applies to all keys or only to those with a TTL.
     pub fn eviction(&self) -> Eviction {
-        **self.eviction.load()
+        self.policy().eviction
+    }
+
+    pub(crate) fn policy(&self) -> Policy {
+        **self.policy.load()
+    }
+
+    /// The policy in effect. Without a memory limit, nothing is evicted.
+    pub(crate) fn effective_policy(&self) -> Policy {
+        if self.memory_bytes_max() == 0 { Eviction::Refuse.into() } else { self.policy() }
     }
 
     /// Returns true if the policy evicts keys at the memory limit.

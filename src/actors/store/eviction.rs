@@ -10,22 +10,35 @@ use bytes::Bytes;
 use super::{Merge, Merged, StoreActor};
 use crate::actors::replication::CallPeer;
 use crate::base::entry::{Body, Entry};
+use crate::base::eviction::Policy;
+use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 use crate::cluster::view::PeerIx;
 use crate::cluster::watermark::is_witness;
 use crate::protocol::native::frame::Call;
 use crate::protocol::native::{Ask, Key};
+use crate::protocol::retention::{Retention, encode_horizon};
 
 /// How often reads are reported, and the allowance of the read log is renewed.
 pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Leaves time for requests between the steps of [`MakeRoom`].
 const MAKE_ROOM_PAUSE: Duration = Duration::from_millis(1);
 
-/// Selects the copies of a peer that this store's horizon invalidates.
+/// Selects the copies of a peer that this store's horizon invalidates. The flag is that of [`Discard::deleted`].
 #[derive(Message)]
-#[rtype(result = "Vec<(Bytes, Version)>")]
+#[rtype(result = "Vec<(Bytes, Version, bool)>")]
 pub(crate) struct Superseded(pub(crate) Vec<(Bytes, Version)>);
+
+/// Asks for the retention of each key.
+#[derive(Message)]
+#[rtype(result = "Vec<Retention>")]
+pub(crate) struct AskRetention(pub(crate) Vec<Bytes>);
+
+/// Changes the memory limit, which is 0 for none, and the policy.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct SetPolicy(pub(crate) usize, pub(crate) Policy);
 
 /// Drops entries that a peer's horizon invalidates.
 #[derive(Message)]
@@ -77,6 +90,7 @@ impl StoreActor {
         self.share_reads();
         self.core.open_read_log(self.replicated && !injected_bug!(UnsharedReads));
         self.core.set_eviction_tombstones(self.replicated);
+        self.core.has_volatile_horizons = self.view.load().supports(Feature::VolatileHorizons);
     }
 
     /// Reports logged reads now if the replicas could evict their keys before the next tick.
@@ -106,18 +120,38 @@ impl StoreActor {
     pub(super) fn absent(&self, key: &[u8]) -> Option<Entry> {
         let (partition, horizon, view) = (Partition::of(key), self.core.horizon_for(key), self.view.load());
         let floor = self.core.flush_version_for(key);
-        let version =
-            if horizon > floor && is_witness(&view, partition, view.me) { horizon.to_horizon() } else { floor };
+        let counts = horizon > floor && is_witness(&view, partition, view.me);
+        let general = if self.core.is_volatile_cache() { self.core.gc_horizon(partition) } else { horizon };
+        let version = if counts && general > floor { general.to_horizon() } else { floor };
+        if counts && horizon > general && view.supports(Feature::VolatileHorizons) {
+            return Some(encode_horizon(horizon, version));
+        }
         (version > Version::ZERO).then_some(Entry { version, body: Body::Tombstone })
     }
 }
 
 impl Handler<Superseded> for StoreActor {
-    type Result = Vec<(Bytes, Version)>;
+    type Result = Vec<(Bytes, Version, bool)>;
 
-    fn handle(&mut self, Superseded(mut keys): Superseded, _: &mut Self::Context) -> Self::Result {
-        keys.retain(|(key, version)| self.core.supersedes(key, *version));
-        keys
+    fn handle(&mut self, Superseded(keys): Superseded, _: &mut Self::Context) -> Self::Result {
+        let stale = keys.iter().filter(|(key, version)| self.core.supersedes(key, *version));
+        stale.map(|(key, version)| (key.clone(), *version, self.core.was_deleted(key, *version))).collect()
+    }
+}
+
+impl Handler<AskRetention> for StoreActor {
+    type Result = Vec<Retention>;
+
+    fn handle(&mut self, AskRetention(keys): AskRetention, _: &mut Self::Context) -> Self::Result {
+        keys.iter().map(|key| self.core.retention(key)).collect()
+    }
+}
+
+impl Handler<SetPolicy> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, SetPolicy(bytes_max, policy): SetPolicy, _: &mut Self::Context) {
+        self.core.set_policy(bytes_max, policy);
     }
 }
 

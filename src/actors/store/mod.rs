@@ -78,7 +78,8 @@ use defrag::Defrag;
 pub use defrag::enable_defrag;
 pub use events::{EventSink, KeyspaceEvents, Notify};
 pub(crate) use eviction::{
-    Ages, ApplyReads, Backfill, Discard, MakeRoom, NeedingGc, RaiseHorizon, SetAges, Superseded,
+    Ages, ApplyReads, AskRetention, Backfill, Discard, MakeRoom, NeedingGc, RaiseHorizon, SetAges, SetPolicy,
+    Superseded,
 };
 pub(crate) use merge_frame::MergeFrame;
 pub use messages::*;

@@ -169,3 +169,24 @@ proptest! {
         prop_assert_eq!(subject.is_settled(ME, |_| None), have >= 1);
     }
 }
+
+#[test]
+fn a_volatile_horizon_deletes_only_values_with_a_ttl() {
+    for (deadline, floor, is_deleted) in [
+        (Some(2 * BEGUN), Version::ZERO, true),
+        (None, Version::ZERO, false),
+        (None, at(4).to_horizon(), false),
+        (None, at(6).to_horizon(), true),
+        (None, at(6), true),
+    ] {
+        let body = Body::Live { value: Bytes::new(), deadline, marks: ItemMetadata::default() };
+        let (value, absent) =
+            (Entry { version: at(5), body }, crate::protocol::retention::encode_horizon(at(9), floor));
+        for (ours, theirs) in [(&value, &absent), (&absent, &value)] {
+            let mut read = KeyRead::new(quorum(), ME, Some(ours.clone()), BEGUN);
+            read.holds(PeerIx(1), Some(theirs.clone()));
+            read.apply_horizon();
+            assert_eq!(read.newest() != Some(&value), is_deleted, "{deadline:?} {floor:?}");
+        }
+    }
+}

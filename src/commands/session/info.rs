@@ -1,4 +1,4 @@
-//! Renders `INFO`, with section selection as in Redis 7.
+//! Renders `INFO`, with section selection as in Redis 7, and `MEMORY STATS`.
 
 use std::fmt::Write as _;
 
@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::REDIS_VERSION;
 use crate::base::database::KeyCount;
+use crate::protocol::resp::value::Value;
 
 /// The values reported by `INFO`, in Redis's units.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -38,13 +39,13 @@ pub struct InfoFacts {
     pub used_memory: u64,
     /// Resident bytes of the process.
     pub used_memory_rss: u64,
-    /// Peak resident bytes. Redis reports the peak of `used_memory`, which Trellis does not track.
+    /// Peak resident bytes.
     pub used_memory_rss_peak: u64,
     /// System memory in bytes.
     pub total_system_memory: u64,
     /// The store's budget; 0 = none.
     pub maxmemory: u64,
-    /// `allkeys-lru`, `allkeys-lfu` or `noeviction`.
+    /// Redis's name of the policy in effect, which is `noeviction` without a limit.
     pub maxmemory_policy: &'static str,
     /// Connections accepted.
     pub total_connections_received: u64,
@@ -88,8 +89,48 @@ pub struct InfoFacts {
     pub expires: u64,
 }
 
+/// The values that the released [`InfoFacts`] has no fields for.
+#[derive(Default)]
+pub(crate) struct Details {
+    /// Changes when the node restarts.
+    pub(crate) run_id: String,
+    pub(crate) blocked_clients: usize,
+    pub(crate) pubsub_clients: usize,
+    pub(crate) tracking: TrackingSizes,
+    /// The highest `used_memory`.
+    pub(crate) peak_bytes: u64,
+    /// The part of `used_memory` in tombstones and Raft logs.
+    pub(crate) overhead_bytes: u64,
+    /// The reply to `LASTSAVE`.
+    pub(crate) last_save_s: u64,
+    /// The size of the data directory, if there is one.
+    pub(crate) disk_bytes: Option<u64>,
+    pub(crate) input_bytes_per_s: u64,
+    pub(crate) output_bytes_per_s: u64,
+    pub(crate) output_limit_disconnections: u64,
+    pub(crate) failed_logins: u64,
+    /// Replaces the totals of [`InfoFacts`], unless it is empty.
+    pub(crate) databases: Vec<KeyCount>,
+}
+
+impl Details {
+    fn dataset_bytes(&self, facts: &InfoFacts) -> u64 {
+        facts.used_memory.saturating_sub(self.overhead_bytes)
+    }
+}
+
+/// What a node tracks for client-side caching.
+#[derive(Default)]
+pub(crate) struct TrackingSizes {
+    pub(crate) clients: usize,
+    pub(crate) keys: usize,
+    /// Pairs of key and client.
+    pub(crate) items: usize,
+    pub(crate) prefixes: usize,
+}
+
 /// Appends one section.
-type Section = fn(&InfoFacts, &mut String);
+type Section = fn(&InfoFacts, &Details, &mut String);
 
 /// Sections in output order. All are included by default.
 const SECTIONS: [(&str, Section); 9] = [
@@ -131,13 +172,18 @@ impl Sections {
 
 /// Renders the sections, separated by empty lines.
 pub fn render(facts: &InfoFacts, sections: Sections) -> String {
+    render_all(facts, &Details::default(), sections)
+}
+
+/// Like [`render`], which reports zero for the `details`.
+pub(crate) fn render_all(facts: &InfoFacts, details: &Details, sections: Sections) -> String {
     let mut out = String::new();
     for ((_, section), wanted) in SECTIONS.iter().zip(sections.standard) {
         if wanted {
             if !out.is_empty() {
                 out.push_str("\r\n");
             }
-            section(facts, &mut out);
+            section(facts, details, &mut out);
         }
     }
     out
@@ -151,7 +197,7 @@ macro_rules! lines {
     };
 }
 
-fn server(facts: &InfoFacts, out: &mut String) {
+fn server(facts: &InfoFacts, details: &Details, out: &mut String) {
     lines!(out, "Server",
         "redis_version" => REDIS_VERSION,
         "redis_mode" => "standalone",
@@ -162,6 +208,7 @@ fn server(facts: &InfoFacts, out: &mut String) {
         "os" => facts.os,
         "arch_bits" => usize::BITS,
         "process_id" => facts.process_id,
+        "run_id" => details.run_id,
         "tcp_port" => facts.tcp_port,
         "server_time_usec" => facts.server_time_us,
         "uptime_in_seconds" => facts.uptime_s,
@@ -170,17 +217,19 @@ fn server(facts: &InfoFacts, out: &mut String) {
     );
 }
 
-fn clients(facts: &InfoFacts, out: &mut String) {
+fn clients(facts: &InfoFacts, details: &Details, out: &mut String) {
     lines!(out, "Clients",
         "connected_clients" => facts.connected_clients,
         "cluster_connections" => 0,
         "maxclients" => facts.maxclients,
-        "blocked_clients" => 0,
+        "blocked_clients" => details.blocked_clients,
+        "tracking_clients" => details.tracking.clients,
+        "pubsub_clients" => details.pubsub_clients,
     );
 }
 
-fn memory(facts: &InfoFacts, out: &mut String) {
-    let ratio = facts.used_memory_rss as f64 / facts.used_memory.max(1) as f64;
+fn memory(facts: &InfoFacts, details: &Details, out: &mut String) {
+    let (used, dataset) = (facts.used_memory, details.dataset_bytes(facts));
     lines!(out, "Memory",
         "used_memory" => facts.used_memory,
         "used_memory_human" => human(facts.used_memory),
@@ -188,36 +237,49 @@ fn memory(facts: &InfoFacts, out: &mut String) {
         "used_memory_rss_human" => human(facts.used_memory_rss),
         "used_memory_rss_peak" => facts.used_memory_rss_peak,
         "used_memory_rss_peak_human" => human(facts.used_memory_rss_peak),
+        "used_memory_peak" => details.peak_bytes,
+        "used_memory_peak_human" => human(details.peak_bytes),
+        "used_memory_peak_perc" => format_args!("{:.2}%", 100.0 * ratio(used, details.peak_bytes)),
+        "used_memory_overhead" => used - dataset,
+        "used_memory_dataset" => dataset,
+        "used_memory_dataset_perc" => format_args!("{:.2}%", 100.0 * ratio(dataset, used)),
         "total_system_memory" => facts.total_system_memory,
         "total_system_memory_human" => human(facts.total_system_memory),
         "maxmemory" => facts.maxmemory,
         "maxmemory_human" => human(facts.maxmemory),
         "maxmemory_policy" => facts.maxmemory_policy,
-        "mem_fragmentation_ratio" => format_args!("{ratio:.2}"),
+        "mem_fragmentation_ratio" => format_args!("{:.2}", ratio(facts.used_memory_rss, used)),
+        "mem_fragmentation_bytes" => fragmentation_bytes(facts),
         "mem_allocator" => "mimalloc",
     );
 }
 
-fn persistence(facts: &InfoFacts, out: &mut String) {
+fn persistence(facts: &InfoFacts, details: &Details, out: &mut String) {
     lines!(out, "Persistence",
         "loading" => 0,
         "async_loading" => 0,
         "rdb_changes_since_last_save" => 0,
         "rdb_bgsave_in_progress" => 0,
+        "rdb_last_save_time" => details.last_save_s,
         "rdb_last_bgsave_status" => "ok",
         "aof_enabled" => u8::from(facts.aof_enabled),
         "aof_rewrite_in_progress" => 0,
         "aof_last_write_status" => if facts.aof_last_write_ok { "ok" } else { "err" },
     );
+    if let Some(bytes) = details.disk_bytes {
+        write!(out, "aof_current_size:{bytes}\r\n").expect("writing to a String cannot fail");
+    }
 }
 
-fn stats(facts: &InfoFacts, out: &mut String) {
+fn stats(facts: &InfoFacts, details: &Details, out: &mut String) {
     lines!(out, "Stats",
         "total_connections_received" => facts.total_connections_received,
         "total_commands_processed" => facts.total_commands_processed,
         "instantaneous_ops_per_sec" => facts.instantaneous_ops_per_sec,
         "total_net_input_bytes" => facts.total_net_input_bytes,
         "total_net_output_bytes" => facts.total_net_output_bytes,
+        "instantaneous_input_kbps" => format_args!("{:.2}", ratio(details.input_bytes_per_s, 1024)),
+        "instantaneous_output_kbps" => format_args!("{:.2}", ratio(details.output_bytes_per_s, 1024)),
         "rejected_connections" => facts.rejected_connections,
         "expired_keys" => facts.expired_keys,
         "evicted_keys" => facts.evicted_keys,
@@ -226,11 +288,16 @@ fn stats(facts: &InfoFacts, out: &mut String) {
         "pubsub_channels" => facts.pubsub_channels,
         "pubsub_patterns" => facts.pubsub_patterns,
         "pubsubshard_channels" => facts.pubsub_shard_channels,
+        "tracking_total_keys" => details.tracking.keys,
+        "tracking_total_items" => details.tracking.items,
+        "tracking_total_prefixes" => details.tracking.prefixes,
         "total_error_replies" => facts.total_error_replies,
+        "client_output_buffer_limit_disconnections" => details.output_limit_disconnections,
+        "acl_access_denied_auth" => details.failed_logins,
     );
 }
 
-fn replication(_: &InfoFacts, out: &mut String) {
+fn replication(_: &InfoFacts, _: &Details, out: &mut String) {
     lines!(out, "Replication",
         "role" => "master",
         "connected_slaves" => 0,
@@ -241,7 +308,7 @@ fn replication(_: &InfoFacts, out: &mut String) {
     );
 }
 
-fn cpu(facts: &InfoFacts, out: &mut String) {
+fn cpu(facts: &InfoFacts, _: &Details, out: &mut String) {
     lines!(out, "CPU",
         "used_cpu_sys" => format_args!("{:.6}", facts.used_cpu_sys),
         "used_cpu_user" => format_args!("{:.6}", facts.used_cpu_user),
@@ -250,30 +317,45 @@ fn cpu(facts: &InfoFacts, out: &mut String) {
 
 /// Reports cluster mode as disabled although `CLUSTER` works, because Redis Cluster's restrictions do not apply
 /// (docs/COMPATIBILITY.md).
-fn cluster(_: &InfoFacts, out: &mut String) {
+fn cluster(_: &InfoFacts, _: &Details, out: &mut String) {
     lines!(out, "Cluster", "cluster_enabled" => 0,);
 }
 
-/// Like [`render`], with the blocked clients, and the size of each database in place of the totals in `facts`.
-pub(crate) fn render_with_databases(
-    facts: InfoFacts,
-    databases: &[KeyCount],
-    blocked_clients: usize,
-    sections: Sections,
-) -> String {
-    const HEADING: &str = "# Keyspace\r\n";
-    let mut section = HEADING.to_owned();
-    for (database, count) in databases.iter().enumerate() {
-        database_line(database, count.keys as u64, count.expiring as u64, &mut section);
+fn keyspace(facts: &InfoFacts, details: &Details, out: &mut String) {
+    lines!(out, "Keyspace",);
+    if details.databases.is_empty() {
+        database_line(0, facts.keys, facts.expires, out);
     }
-    render(&InfoFacts { keys: 0, ..facts }, sections)
-        .replace(HEADING, &section)
-        .replace("\nblocked_clients:0", &format!("\nblocked_clients:{blocked_clients}"))
+    for (database, count) in details.databases.iter().enumerate() {
+        database_line(database, count.keys as u64, count.expiring as u64, out);
+    }
 }
 
-fn keyspace(facts: &InfoFacts, out: &mut String) {
-    lines!(out, "Keyspace",);
-    database_line(0, facts.keys, facts.expires, out);
+/// The reply to `MEMORY STATS`, with those of Redis's fields that have a counterpart.
+pub(crate) fn memory_stats(facts: &InfoFacts, details: &Details) -> Value {
+    let int = |number: u64| Value::Int(i64::try_from(number).unwrap_or(i64::MAX));
+    let (used, dataset) = (facts.used_memory, details.dataset_bytes(facts));
+    let fields = [
+        ("peak.allocated", int(details.peak_bytes)),
+        ("total.allocated", int(used)),
+        ("overhead.total", int(used - dataset)),
+        ("keys.count", int(facts.keys)),
+        ("keys.bytes-per-key", int(used.checked_div(facts.keys).unwrap_or(0))),
+        ("dataset.bytes", int(dataset)),
+        ("dataset.percentage", Value::Double(100.0 * ratio(dataset, used))),
+        ("peak.percentage", Value::Double(100.0 * ratio(used, details.peak_bytes))),
+        ("fragmentation", Value::Double(ratio(facts.used_memory_rss, used))),
+        ("fragmentation.bytes", Value::Int(fragmentation_bytes(facts))),
+    ];
+    Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
+}
+
+fn ratio(part: u64, whole: u64) -> f64 {
+    part as f64 / whole.max(1) as f64
+}
+
+fn fragmentation_bytes(facts: &InfoFacts) -> i64 {
+    facts.used_memory_rss.wrapping_sub(facts.used_memory).cast_signed()
 }
 
 /// An empty database is omitted, as in Redis.

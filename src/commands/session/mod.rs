@@ -196,7 +196,7 @@ pub struct Session {
     /// The client has chosen `level`, so it overrides the levels of keyspaces.
     pub(crate) names_level: bool,
     database: u8,
-    created: UnixMs,
+    pub(crate) created: UnixMs,
     last_active: UnixMs,
     last_command: &'static str,
     pub(crate) is_blocked: bool,

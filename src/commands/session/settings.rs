@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::slowlog::SLOWLOG_LEN_MAX;
-use crate::base::eviction::Eviction;
+use crate::base::eviction::{Eviction, Policy};
 use crate::base::glob;
 use crate::base::notify::Classes;
 use crate::protocol::resp::number;
@@ -12,12 +12,15 @@ use crate::protocol::resp::value::Value;
 /// Longest `timeout`, in seconds: Redis's own bound.
 const TIMEOUT_S_MAX: i64 = i32::MAX as i64;
 
+const BAD_POLICY: &str = "argument(s) must be one of the following: volatile-lru, volatile-lfu, volatile-random, \
+                          volatile-ttl, allkeys-lru, allkeys-lfu, allkeys-random, noeviction";
+
 /// One change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// `maxmemory`, in bytes; 0 for no limit.
     MaxMemory(u64),
-    /// `maxmemory-policy`.
+    /// `maxmemory-policy`. The volatile policies appear as [`Eviction::Refuse`], and `allkeys-random` as LRU.
     Eviction(Eviction),
     /// `timeout`, in seconds; 0 for never.
     Timeout(u64),
@@ -35,8 +38,7 @@ type Parse = fn(&[u8]) -> Result<Change, String>;
 const MUTABLE_SETTINGS: [(&str, Parse); 6] = [
     ("maxmemory", |text| memory(text).map(Change::MaxMemory).ok_or_else(|| "argument must be a memory value".into())),
     ("maxmemory-policy", |text| {
-        let refusal = "argument(s) must be one of the following: allkeys-lru, allkeys-lfu, noeviction";
-        Eviction::redis_named(text).map(Change::Eviction).ok_or_else(|| refusal.into())
+        Policy::redis_named(text).map(|policy| Change::Eviction(policy.to_eviction())).ok_or_else(|| BAD_POLICY.into())
     }),
     ("timeout", |text| within(text, 0, TIMEOUT_S_MAX).map(|seconds| Change::Timeout(seconds.unsigned_abs()))),
     ("notify-keyspace-events", |text| {
@@ -92,6 +94,12 @@ pub fn changes(pairs: &[(Bytes, Bytes)], known: &[(String, String)]) -> Result<V
         found.push((setting, value, *parse));
     }
     found.into_iter().map(|(name, value, parse)| parse(value).map_err(|reason| failed(name, &reason))).collect()
+}
+
+/// The policy that `pairs` ask for, which [`Change::Eviction`] may only approximate.
+pub(crate) fn requested_policy(pairs: &[(Bytes, Bytes)]) -> Option<Policy> {
+    let (_, value) = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(b"maxmemory-policy"))?;
+    Policy::redis_named(value)
 }
 
 fn failed(name: &str, reason: &str) -> Value {
@@ -182,13 +190,7 @@ mod tests {
                 failed("notify-keyspace-events", "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
             ),
             ("slowlog-max-len -1", failed("slowlog-max-len", "argument must be between 0 and 10000 inclusive")),
-            (
-                "maxmemory-policy volatile-lru",
-                failed(
-                    "maxmemory-policy",
-                    "argument(s) must be one of the following: allkeys-lru, allkeys-lfu, noeviction",
-                ),
-            ),
+            ("maxmemory-policy lru", failed("maxmemory-policy", BAD_POLICY)),
         ] {
             assert_eq!(parse_changes(words), expected, "{words}");
         }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::eviction::EntryLocation;
-use crate::base::eviction::Eviction;
+use crate::base::eviction::{Eviction, Policy};
 use crate::base::memory::{Account, MemoryUse, NodeMemory, step_bytes};
 use crate::storage::store::Store;
 
@@ -54,6 +54,7 @@ impl Store {
             bytes,
             unevictable: if can_free { self.own_unevictable_bytes() } else { bytes },
             system: self.usage.system_bytes,
+            tombstones: self.usage.tombstone_bytes,
             evictable_keys: self.evictable_keys(),
             ..MemoryUse::default()
         };
@@ -132,9 +133,21 @@ impl Store {
     /// Sets the memory limit (0 for none) and eviction policy. Eviction down to a lower limit runs in the background,
     /// so that it does not block a write.
     pub fn set_budget(&mut self, bytes_max: usize, eviction: Eviction) {
-        self.config.eviction = self.config.eviction.changed_to(eviction);
+        self.set_policy(bytes_max, eviction.into());
+    }
+
+    pub(in crate::storage) fn policy(&self) -> Policy {
+        Policy { eviction: self.config.eviction, is_volatile: self.is_volatile, order: self.order }
+    }
+
+    /// Like [`Self::set_budget`], for any policy.
+    pub(crate) fn set_policy(&mut self, bytes_max: usize, policy: Policy) {
+        Policy { eviction: self.config.eviction, is_volatile: self.is_volatile, order: self.order } =
+            self.policy().changed_to(policy);
         self.uses.set_order(self.config.eviction);
+        self.evictor.clear_pool();
         self.budget = bytes_max;
+        self.count_protected();
         self.report_memory();
         self.config.memory_bytes_max = if self.is_above_budget() { self.node_bytes() } else { bytes_max };
     }

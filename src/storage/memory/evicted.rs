@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use foldhash::fast::FixedState;
 use lru::LruCache;
 
-use super::eviction::EntryLocation;
+use super::eviction::{EntryLocation, Victims};
 use crate::base::counters::Counter;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
@@ -63,8 +63,9 @@ impl Store {
     /// Picks the entry to evict, avoiding pinned ones.
     pub(in crate::storage) fn pick_victim(&mut self, spared: EntryLocation) -> Option<EntryLocation> {
         let rules = Some(&*self.keyspaces).filter(|rules| !rules.is_empty());
+        let victims = Victims { rules, is_volatile: self.is_volatile, order: self.order };
         for skipped in 0..=SKIPPED_MAX {
-            let victim = self.evictor.next(&self.tables, self.uses.youngest(), spared, rules)?;
+            let victim = self.evictor.next(&self.tables, self.uses.youngest(), spared, victims)?;
             let at = (victim.segment, victim.slot);
             let entry = self.tables[victim.table].at(at)?;
             let hash = || self.hash.of(entry.key()).hash;

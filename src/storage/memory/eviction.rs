@@ -3,10 +3,15 @@
 //! As in Redis, each eviction samples a few entries and keeps the best candidates in a pool. Here the unit of sampling
 //! is a cache line of eight slots, chosen uniformly across all partitions and prefetched during the previous eviction.
 //! Stamps are stored in the slots, so only the victim's entry is dereferenced.
+//!
+//! A slot also shows whether its entry has a TTL. A volatile policy chooses segments by their number of such entries,
+//! and scans from a random line to the next one. That takes at most one segment, however rare they are.
 
+use crate::base::eviction::Order;
 use crate::protocol::keyspace::Keyspaces;
 use crate::storage::table::Table;
 use crate::storage::table::packed::{Slot, Stamp};
+use crate::storage::table::segment::Segment;
 
 /// Ages are clamped to this many ticks: about seven cache turnovers with `lru` and sixty with `lfu`.
 pub(super) const AGE_MAX: u16 = Stamp::COUNT / 2;
@@ -16,6 +21,8 @@ const LINES_DRAWN: usize = 2;
 const SAMPLE: usize = 12;
 /// Maximum lines sampled per eviction.
 const LINES_MAX: usize = 24;
+/// Sampling ends after skipping this many lines without a TTL, in a few microseconds.
+const SKIPPED_LINES_MAX: usize = 512;
 /// Minimum sampling rounds between rebuilds of the segment list.
 const DRAWS_MIN: usize = 16;
 /// Size of the candidate pool.
@@ -41,14 +48,49 @@ impl EntryLocation {
     }
 }
 
+/// The entries that may be evicted, and their order.
+#[derive(Clone, Copy)]
+pub(in crate::storage) struct Victims<'a> {
+    pub(in crate::storage) rules: Option<&'a Keyspaces>,
+    pub(in crate::storage) is_volatile: bool,
+    pub(in crate::storage) order: Order,
+}
+
+impl Victims<'_> {
+    /// Any entry, by age.
+    pub(in crate::storage) const OLDEST: Self = Self { rules: None, is_volatile: false, order: Order::Use };
+
+    #[inline]
+    fn includes(self, slot: &Slot) -> bool {
+        (!self.is_volatile || slot.has_expiry())
+            && self.rules.is_none_or(|rules| slot.get().is_some_and(|entry| !rules.protects(entry.key())))
+    }
+
+    /// The segment's share of the samples, which is 0 if it has no victim.
+    fn weight(self, segment: &Segment) -> usize {
+        match segment.usage() {
+            usage if !usage.has_evictable() => 0,
+            usage if self.is_volatile => usage.with_deadline,
+            _ => segment.live().lines(),
+        }
+    }
+}
+
 /// An eviction candidate. The stamp detects whether the slot was used after it was sampled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Candidate {
     location: EntryLocation,
     stamp: Stamp,
+    /// Takes precedence over the age, in the orders that ignore use.
+    priority: u64,
 }
 
 impl Candidate {
+    /// The highest rank is evicted first.
+    fn rank(&self, now: Stamp) -> (u64, u16) {
+        (self.priority, self.stamp.age(now))
+    }
+
     fn slot<'t>(&self, tables: &'t [Table]) -> Option<&'t Slot> {
         let EntryLocation { table, segment, slot } = self.location;
         let slot = tables.get(table)?.segment(segment)?.live().slot(slot)?;
@@ -59,7 +101,7 @@ impl Candidate {
 /// A segment in the sampling list.
 #[derive(Clone, Copy, Debug)]
 struct WeightedSegment {
-    /// Cumulative line count, including this segment.
+    /// Cumulative weight, including this segment.
     up_to: u64,
     table: usize,
     segment: usize,
@@ -83,7 +125,7 @@ pub(in crate::storage) struct Evictor {
     draws_left: usize,
     /// Prefetched lines for the next sample.
     drawn: [SampledLine; LINES_DRAWN],
-    /// From the youngest to the oldest.
+    /// In order of rank.
     pool: Vec<Candidate>,
     /// Table and segment whose ages are clamped next.
     aging: (usize, usize),
@@ -106,88 +148,106 @@ impl Evictor {
         }
     }
 
-    /// Picks a victim that is neither `spared` nor protected by `rules`.
+    /// Forgets the candidates and the segment list of another policy.
+    pub(in crate::storage) fn clear_pool(&mut self) {
+        self.pool.clear();
+        self.draws_left = 0;
+    }
+
+    /// Picks one of `victims` other than `spared`.
     pub(in crate::storage) fn next(
         &mut self,
         tables: &[Table],
         now: Stamp,
         spared: EntryLocation,
-        rules: Option<&Keyspaces>,
+        victims: Victims<'_>,
     ) -> Option<EntryLocation> {
         for _ in 0..2 {
-            self.sample(tables, now, rules);
-            if let Some(oldest) = self.take_oldest(tables, spared, rules) {
-                return Some(oldest);
+            self.sample(tables, now, victims);
+            if let Some(best) = self.take_best(tables, spared, victims) {
+                return Some(best);
             }
             // The segment list is stale. Force a rebuild.
             self.draws_left = 0;
         }
-        any_entry(tables, spared, rules)
+        any_entry(tables, spared, victims)
     }
 
-    fn take_oldest(
-        &mut self,
-        tables: &[Table],
-        spared: EntryLocation,
-        rules: Option<&Keyspaces>,
-    ) -> Option<EntryLocation> {
-        while let Some(oldest) = self.pool.pop() {
-            if oldest.slot(tables).is_some_and(|slot| is_evictable(slot, rules)) && oldest.location != spared {
+    fn take_best(&mut self, tables: &[Table], spared: EntryLocation, victims: Victims<'_>) -> Option<EntryLocation> {
+        while let Some(best) = self.pool.pop() {
+            let is_current = |slot: &Slot| victims.order != Order::Expiry || expiry_priority(slot) == best.priority;
+            if best.slot(tables).is_some_and(|slot| victims.includes(slot) && is_current(slot))
+                && best.location != spared
+            {
                 // Prefetch the likely next victim.
                 if let Some(slot) = self.pool.last().and_then(|next| next.slot(tables)) {
                     slot.prefetch();
                 }
-                return Some(oldest.location);
+                return Some(best.location);
             }
         }
         None
     }
 
     /// Samples the prefetched lines and selects their replacements.
-    fn sample(&mut self, tables: &[Table], now: Stamp, rules: Option<&Keyspaces>) {
+    fn sample(&mut self, tables: &[Table], now: Stamp, victims: Victims<'_>) {
         if self.draws_left == 0 {
-            self.list_segments(tables);
+            self.list_segments(tables, victims);
         }
         self.draws_left -= 1;
-        let mut seen = 0;
+        let (mut seen, mut skipped) = (0, 0);
         for n in 0..LINES_MAX {
-            if n >= LINES_DRAWN && seen >= SAMPLE {
+            if n >= LINES_DRAWN && (seen >= SAMPLE || seen > 0 && skipped >= SKIPPED_LINES_MAX) {
                 break;
             }
-            let Some(drawn) = self.draw(tables) else { break };
-            let SampledLine { table, segment, line } = std::mem::replace(&mut self.drawn[n % LINES_DRAWN], drawn);
+            let Some(drawn) = self.draw(tables, victims) else { break };
+            let SampledLine { table, segment, mut line } = std::mem::replace(&mut self.drawn[n % LINES_DRAWN], drawn);
             let Some(sampled) = tables.get(table).and_then(|table| table.segment(segment)) else { continue };
+            if victims.is_volatile {
+                let Some(distance) = lines_to_expiry(sampled, line) else { continue };
+                (line, skipped) = ((line + distance) % sampled.live().lines(), skipped + distance);
+            }
             // Reading a key costs a cache miss.
-            let rules = rules.filter(|_| sampled.usage().protected > 0);
-            for (slot, full) in sampled.live().line(line).filter(|(_, full)| is_evictable(full, rules)) {
+            let victims = Victims { rules: victims.rules.filter(|_| sampled.usage().protected > 0), ..victims };
+            for (slot, full) in sampled.live().line(line).filter(|(_, full)| victims.includes(full)) {
                 seen += 1;
+                let priority = match victims.order {
+                    Order::Use => 0,
+                    Order::Expiry => expiry_priority(full),
+                    Order::Random => self.random_below(u64::MAX),
+                };
                 let location = EntryLocation { table, segment, slot };
-                self.consider(Candidate { location, stamp: full.stamp() }, now);
+                self.consider(Candidate { location, stamp: full.stamp(), priority }, now);
             }
         }
     }
 
-    /// Selects a random line and prefetches it.
-    fn draw(&mut self, tables: &[Table]) -> Option<SampledLine> {
-        let lines = self.list.last()?.up_to;
+    fn random_below(&mut self, end: u64) -> u64 {
         self.rng ^= self.rng << 13;
         self.rng ^= self.rng >> 7;
         self.rng ^= self.rng << 17;
-        let drawn = ((u128::from(self.rng) * u128::from(lines)) >> u64::BITS) as u64;
+        ((u128::from(self.rng) * u128::from(end)) >> u64::BITS) as u64
+    }
+
+    /// Selects a random line and prefetches it.
+    fn draw(&mut self, tables: &[Table], victims: Victims<'_>) -> Option<SampledLine> {
+        let drawn = self.random_below(self.list.last()?.up_to);
         let WeightedSegment { up_to, table, segment } =
             self.list[self.list.partition_point(|listed| listed.up_to <= drawn)];
-        let line = (up_to - 1 - drawn) as usize;
-        tables[table].segment(segment)?.live().prefetch_slots(line);
-        Some(SampledLine { table, segment, line })
+        let entries = tables[table].segment(segment)?.live();
+        let line = if victims.is_volatile { self.random_below(entries.lines() as u64) } else { up_to - 1 - drawn };
+        entries.prefetch_slots(line as usize);
+        Some(SampledLine { table, segment, line: line as usize })
     }
 
     /// Lists the segments with evictable entries. The cost is amortised to four segments per eviction.
-    fn list_segments(&mut self, tables: &[Table]) {
+    fn list_segments(&mut self, tables: &[Table], victims: Victims<'_>) {
         self.list.clear();
         let mut up_to = 0;
         for (n, table) in tables.iter().enumerate().filter(|(_, table)| !table.is_empty()) {
-            for (segment, listed) in table.segments().iter().enumerate().filter(|(_, s)| s.usage().has_evictable()) {
-                up_to += listed.live().lines() as u64;
+            let weights = table.segments().iter().map(|segment| victims.weight(segment)).enumerate();
+            for (segment, weight) in weights.filter(|(_, weight)| *weight > 0) {
+                up_to += weight as u64;
                 self.list.push(WeightedSegment { up_to, table: n, segment });
             }
         }
@@ -195,15 +255,15 @@ impl Evictor {
     }
 
     fn consider(&mut self, candidate: Candidate, now: Stamp) {
-        let age = candidate.stamp.age(now);
+        let rank = candidate.rank(now);
         let full = self.pool.len() == POOL;
-        if full && age <= self.pool[0].stamp.age(now) || self.pool.contains(&candidate) {
+        if full && rank <= self.pool[0].rank(now) || self.pool.contains(&candidate) {
             return;
         }
         if full {
             self.pool.remove(0);
         }
-        let at = self.pool.partition_point(|pooled| pooled.stamp.age(now) <= age);
+        let at = self.pool.partition_point(|pooled| pooled.rank(now) <= rank);
         self.pool.insert(at, candidate);
     }
 
@@ -228,18 +288,26 @@ impl Evictor {
     }
 }
 
-#[inline]
-fn is_evictable(slot: &Slot, rules: Option<&Keyspaces>) -> bool {
-    rules.is_none_or(|rules| slot.get().is_some_and(|entry| !rules.protects(entry.key())))
+/// The earlier an entry expires, the higher its priority.
+fn expiry_priority(slot: &Slot) -> u64 {
+    slot.get().and_then(|entry| entry.deadline()).map_or(0, |deadline| u64::MAX - deadline)
 }
 
-/// Returns any evictable entry other than `spared`. The fallback when sampling finds none.
-fn any_entry(tables: &[Table], spared: EntryLocation, rules: Option<&Keyspaces>) -> Option<EntryLocation> {
+/// The distance from line `from` to the next that has an entry with a TTL, wrapping around.
+fn lines_to_expiry(segment: &Segment, from: usize) -> Option<usize> {
+    let entries = segment.live();
+    let lines = if segment.usage().with_deadline > 0 { entries.lines() } else { 0 };
+    let from = from.checked_rem(lines)?;
+    (from..lines).chain(0..from).position(|line| entries.line(line).any(|(_, slot)| slot.has_expiry()))
+}
+
+/// Returns any of `victims` other than `spared`. The fallback when sampling finds none.
+fn any_entry(tables: &[Table], spared: EntryLocation, victims: Victims<'_>) -> Option<EntryLocation> {
     let filled = tables.iter().enumerate().filter(|(_, table)| !table.is_empty());
     let mut locations = filled.flat_map(|(n, table)| {
-        let segments = table.segments().iter().enumerate().filter(|(_, s)| s.usage().has_evictable());
+        let segments = table.segments().iter().enumerate().filter(move |(_, s)| victims.weight(s) > 0);
         segments.flat_map(move |(segment, s)| {
-            let may_go = move |slot: &usize| s.live().slot(*slot).is_some_and(|slot| is_evictable(slot, rules));
+            let may_go = move |slot: &usize| s.live().slot(*slot).is_some_and(|slot| victims.includes(slot));
             s.live().indices().filter(may_go).map(move |slot| EntryLocation { table: n, segment, slot })
         })
     });

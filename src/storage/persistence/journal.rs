@@ -199,7 +199,7 @@ impl Store {
         self.finish_recovery();
         self.expire_replayed(self.journal.replayed_at);
         while self.collect() {}
-        self.set_budget(self.budget, self.config.eviction);
+        self.set_policy(self.budget, self.policy());
     }
 
     /// Returns the encoded [`Change`]s since the last call.

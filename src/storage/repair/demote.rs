@@ -55,7 +55,8 @@ impl Store {
     /// cluster's GC watermark so that any later write wins. A cache drops the key, since the peer may have evicted it.
     pub(crate) fn adopt_demoted(&mut self, key: &[u8], version: Version, now: UnixMs) -> Option<Entry> {
         let mut entry = self.whole_entry(key).filter(|entry| entry.version == version)?;
-        if self.may_evict(key) {
+        let deadline = if let Body::Live { deadline, .. } = entry.body { deadline } else { None };
+        if self.may_evict_value(key, deadline) {
             self.purge_stale(key, version);
             return None;
         }

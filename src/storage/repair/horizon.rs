@@ -4,6 +4,9 @@
 //! Evicting a value above the GC watermark leaves a tombstone just below its version. When tombstones exceed their
 //! bound, the oldest are replaced by one version per partition, the *horizon*: if a key is absent here, a copy below
 //! the horizon may have been overwritten or deleted, and must be discarded.
+//!
+//! Under a volatile policy, the horizon applies only to copies with a TTL. It therefore replaces only the tombstones of
+//! keys that always had one. The others wait for the GC watermark, as in a store that does not evict.
 
 use crate::base::counters::Counter;
 use crate::base::entry::{BodyRef, EntryRef};
@@ -11,7 +14,9 @@ use crate::base::hlc::Version;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
+use crate::protocol::retention::Retention;
 use crate::storage::memory::eviction::EntryLocation;
+use crate::storage::memory::protected::may_lack_ttl;
 use crate::storage::store::Store;
 use crate::storage::table::packed::PackedRef;
 use crate::storage::table::segment::Segment;
@@ -43,7 +48,7 @@ impl Store {
     }
 
     /// The GC watermark if it was set without one of the replicas, and otherwise [`Version::ZERO`].
-    fn gc_horizon(&self, partition: Partition) -> Version {
+    pub(crate) fn gc_horizon(&self, partition: Partition) -> Version {
         let watermark = self.gc_watermark(partition);
         if watermark.is_horizon() { watermark } else { Version::ZERO }
     }
@@ -60,6 +65,20 @@ impl Store {
         copy < self.horizon_for(key) && self.peek(key).is_none()
     }
 
+    /// Returns true if a copy that this store supersedes was deleted, and not merely evicted.
+    pub(crate) fn was_deleted(&self, key: &[u8], copy: Version) -> bool {
+        (!self.is_allkeys_cache() || self.keyspaces.protects(key)) && copy < self.gc_horizon(Partition::of(key))
+    }
+
+    /// Tells repair whether an eviction can explain that `key` differs between replicas.
+    pub(crate) fn retention(&self, key: &[u8]) -> Retention {
+        match self.peek(key).map(|entry| entry.body) {
+            Some(BodyRef::Live { deadline: None, .. }) => Retention::HasNoTtl,
+            Some(BodyRef::Tombstone) | None if !self.is_allkeys_cache() => Retention::WouldKeep,
+            _ => Retention::Evictable,
+        }
+    }
+
     /// Evicts `key` if it still has a version that another replica supersedes. Only a cache does so.
     #[doc(hidden)]
     pub fn discard(&mut self, key: &[u8], version: Version) {
@@ -67,6 +86,14 @@ impl Store {
             // The other replica cannot have evicted it, so it was deleted.
             self.purge_stale(key, version);
         } else if self.may_evict(key) && self.version(key) == version {
+            let (table, found) = self.find(key);
+            let Some(entry) = self.tables[table].packed(found) else { return };
+            if self.is_volatile && may_lack_ttl(entry) {
+                return;
+            }
+            if self.is_volatile && !entry.is_volatile() && version > self.tables[table].gc.up_to {
+                return self.replace_with_tombstone(table, key, version);
+            }
             self.raise_horizon(Partition::of(key), version);
             self.purge_stale(key, version);
         }
@@ -88,17 +115,23 @@ impl Store {
         if !self.eviction_tombstones || injected_bug!(StaleAfterEviction) {
             return false;
         }
-        let table = &mut self.tables[place.table];
-        let covered = table.gc.up_to.max(table.gc.evicted);
-        let Some(entry) = table.at((place.segment, place.slot)).filter(|entry| entry.version() > covered) else {
+        let table = &self.tables[place.table];
+        let Some(entry) = table.at((place.segment, place.slot)) else { return false };
+        let (version, has_horizon) = (entry.version(), !self.is_volatile || entry.is_volatile());
+        if version <= table.gc.up_to || has_horizon && version <= table.gc.evicted {
             return false;
-        };
-        let (key, version) = (entry.key().to_vec(), entry.version().predecessor());
-        table.insert_tombstone(self.hash.of(&key), version, &mut self.usage);
-        self.journal.entry(&key, EntryRef { version, body: BodyRef::Tombstone });
+        }
+        let key = entry.key().to_vec();
+        self.replace_with_tombstone(place.table, &key, version);
         self.notices.record(Classes::EVICTED, "evicted", &key);
         self.counters.inc(Counter::Evicted);
         true
+    }
+
+    fn replace_with_tombstone(&mut self, table: usize, key: &[u8], evicted: Version) {
+        let version = evicted.predecessor();
+        self.tables[table].insert_tombstone(self.hash.of(key), version, &mut self.usage);
+        self.journal.entry(key, EntryRef { version, body: BodyRef::Tombstone });
     }
 
     pub(super) fn tombstone_bytes_max(&self) -> usize {
@@ -150,7 +183,9 @@ impl Store {
         if self.usage.evictable_tombstone_bytes() <= bytes_max {
             return false;
         }
-        let is_evictable = |tombstone: &PackedRef<'_>| !self.keyspaces.protects(tombstone.key());
+        let is_evictable = |tombstone: &PackedRef<'_>| {
+            !self.keyspaces.protects(tombstone.key()) && (!self.is_volatile || tombstone.is_volatile())
+        };
         for _ in 0..self.tables.len() {
             self.trim_cursor = (self.trim_cursor + 1) % self.tables.len();
             let table = &mut self.tables[self.trim_cursor];

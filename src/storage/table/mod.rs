@@ -201,6 +201,11 @@ impl Table {
         self.segments[self.segment_of(key)].part(key).peek(key)
     }
 
+    /// Like [`Self::entry`], as stored.
+    pub(super) fn packed(&self, key: Key<'_>) -> Option<PackedRef<'_>> {
+        self.segments[self.segment_of(key)].part(key).find(key)
+    }
+
     /// The value or tombstone of `key`.
     pub(super) fn entry(&self, key: Key<'_>) -> Option<EntryRef<'_>> {
         let segment = self.segments[self.segment_of(key)].part(key);
@@ -332,7 +337,7 @@ impl Table {
             on_expired(entry, entry.deadline().map_or(0, |deadline| now - deadline));
             if keep && entry.version() > self.gc.up_to {
                 let key = self.hash.of(entry.key());
-                self.change(segment, usage, |s| s.insert_tombstone(key, entry.version()));
+                self.change(segment, usage, |s| s.add_tombstone(key, entry.version(), entry.is_volatile()));
             } else {
                 self.remove_from_digest(entry);
             }

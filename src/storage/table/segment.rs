@@ -198,7 +198,7 @@ impl Segment {
             return;
         }
         let count = |table: &Entries| {
-            let covered = table.iter().filter(|entry| protection.covers(entry.key()));
+            let covered = table.iter().filter(|entry| protection.covers(*entry));
             covered.fold((0, 0), |(count, bytes), entry| (count + 1, bytes + entry.memory()))
         };
         (self.usage.protected, self.usage.protected_bytes) = count(&self.live);
@@ -240,6 +240,11 @@ impl Segment {
     /// The live entry under `key`.
     pub(in crate::storage) fn peek(&self, key: Key<'_>) -> Option<PackedRef<'_>> {
         self.live.get(self.live.find(key)?)
+    }
+
+    /// The value or tombstone of `key`.
+    pub(in crate::storage) fn find(&self, key: Key<'_>) -> Option<PackedRef<'_>> {
+        self.peek(key).or_else(|| self.tombstone_entries.get(self.tombstone_entries.find(key)?))
     }
 
     /// Records an access to a slot. Returns true if its stamp changed.
@@ -289,13 +294,17 @@ impl Segment {
             });
             return Put { old: Some(old), version, stamp_changed: slot.stamp_with(used.repeat_access(slot.stamp())) };
         }
+        let is_volatile = self.protection.marks_volatile && self.find(key).is_none_or(PackedRef::is_volatile);
         let old = self.remove_tombstone(key);
         let version = stamp(old.unwrap_or(Version::ZERO));
-        let packed = Packed::new(key.bytes, &Content { version, body });
+        let mut packed = Packed::new(key.bytes, &Content { version, body });
+        if is_volatile {
+            packed.mark_volatile();
+        }
         self.usage.live_bytes += packed.get().memory();
         self.usage.with_deadline += usize::from(packed.get().deadline().is_some());
         self.databases.add(packed.get());
-        if self.protection.covers(key.bytes) {
+        if self.protection.covers(packed.get()) {
             self.usage.protected += 1;
             self.usage.protected_bytes += packed.get().memory();
         }
@@ -319,7 +328,7 @@ impl Segment {
         edit: impl FnOnce(&mut Collection) -> Option<Version>,
     ) {
         let Some(slot) = self.live.slot_mut(place) else { return };
-        let is_protected = slot.get().is_some_and(|entry| self.protection.covers(entry.key()));
+        let is_protected = slot.get().is_some_and(|entry| self.protection.covers(entry));
         slot.edit_collection(|collection| {
             let before = collection.memory();
             let version = edit(collection);
@@ -345,14 +354,23 @@ impl Segment {
 
     /// Inserts a tombstone and returns the version that it replaces.
     pub(in crate::storage) fn insert_tombstone(&mut self, key: Key<'_>, version: Version) -> Option<Version> {
+        let is_volatile = self.protection.marks_volatile && self.find(key).is_some_and(PackedRef::is_volatile);
         let old = self.remove_key(key);
-        let tombstone = Packed::new(key.bytes, &Content { version, body: ContentBody::Tombstone });
+        self.add_tombstone(key, version, is_volatile);
+        old
+    }
+
+    /// Inserts a tombstone for a key that has no entry.
+    pub(super) fn add_tombstone(&mut self, key: Key<'_>, version: Version, is_volatile: bool) {
+        let mut tombstone = Packed::new(key.bytes, &Content { version, body: ContentBody::Tombstone });
+        if is_volatile {
+            tombstone.mark_volatile();
+        }
         self.usage.tombstone_bytes += tombstone.get().memory();
-        if self.protection.covers(key.bytes) {
+        if self.protection.covers(tombstone.get()) {
             self.usage.protected_tombstone_bytes += tombstone.get().memory();
         }
         self.tombstone_entries.insert(&self.hash, key, tombstone, Stamp::default());
-        old
     }
 
     /// Removes the value or tombstone of `key` and returns its version.
@@ -477,7 +495,7 @@ impl Segment {
     fn account_removal(&mut self, entry: PackedRef<'_>) {
         self.usage.live_bytes -= entry.memory();
         self.databases.remove(entry);
-        if self.protection.covers(entry.key()) {
+        if self.protection.covers(entry) {
             self.usage.protected -= 1;
             self.usage.protected_bytes -= entry.memory();
         }
@@ -486,7 +504,7 @@ impl Segment {
 
     fn account_tombstone_removal(&mut self, tombstone: PackedRef<'_>) {
         self.usage.tombstone_bytes -= tombstone.memory();
-        if self.protection.covers(tombstone.key()) {
+        if self.protection.covers(tombstone) {
             self.usage.protected_tombstone_bytes -= tombstone.memory();
         }
     }
@@ -502,7 +520,14 @@ impl Segment {
     /// Recomputes usage from scratch.
     #[cfg(test)]
     pub(in crate::storage) fn recount(&self) -> Usage {
+        let protected = |table: &Entries| {
+            let bytes: usize = table.iter().filter(|entry| self.protection.covers(*entry)).map(PackedRef::memory).sum();
+            if bytes > 0 { bytes + table.bytes() } else { 0 }
+        };
         Usage {
+            protected: self.iter().filter(|entry| self.protection.covers(*entry)).count(),
+            protected_bytes: protected(&self.live),
+            protected_tombstone_bytes: protected(&self.tombstone_entries),
             live: self.iter().count(),
             system_bytes: 0,
             with_deadline: self.iter().filter(|entry| entry.deadline().is_some()).count(),
@@ -510,7 +535,6 @@ impl Segment {
             live_bytes: self.iter().map(PackedRef::memory).sum::<usize>() + self.live.bytes(),
             tombstone_bytes: self.iter_tombstones().map(PackedRef::memory).sum::<usize>()
                 + self.tombstone_entries.bytes(),
-            ..self.usage()
         }
     }
 }
@@ -529,12 +553,21 @@ fn update_slot(
 ) {
     let weigh = |slot: &Slot| (slot.get().map_or(0, PackedRef::memory), usize::from(slot.has_expiry()));
     let before = weigh(slot);
-    change(slot);
+    if protection.is_empty() {
+        change(slot);
+    } else {
+        let is_protected = |slot: &Slot| slot.get().is_some_and(|entry| protection.covers(entry));
+        let (was_protected, was_volatile) = (is_protected(slot), slot.get().is_some_and(PackedRef::is_volatile));
+        change(slot);
+        if was_volatile {
+            slot.mark_volatile();
+        }
+        let (old, new) = (usize::from(was_protected), usize::from(is_protected(slot)));
+        usage.protected = usage.protected - old + new;
+        usage.protected_bytes = usage.protected_bytes - old * before.0 + new * weigh(slot).0;
+    }
     let after = weigh(slot);
     usage.live_bytes = usage.live_bytes - before.0 + after.0;
-    if before.0 != after.0 && slot.get().is_some_and(|entry| protection.covers(entry.key())) {
-        usage.protected_bytes = usage.protected_bytes - before.0 + after.0;
-    }
     usage.with_deadline = usage.with_deadline - before.1 + after.1;
     if before.1 != after.1
         && let Some(count) = slot.get().and_then(|entry| databases.of(entry))

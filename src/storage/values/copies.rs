@@ -84,7 +84,9 @@ impl Store {
     /// did, in which case the caller must call [`Self::drop_kept`]. An offloaded value is copied on its next read.
     pub(crate) fn keep_for_commit(&mut self, key: &Bytes, now: UnixMs) -> bool {
         let (table, found) = self.find(key);
-        let may_vanish = |entry: &PackedRef<'_>| self.may_evict(key) || entry.expired(now + TRANSACTION_MS_MAX);
+        let may_vanish = |entry: &PackedRef<'_>| {
+            self.may_evict_value(key, entry.deadline()) || entry.expired(now + TRANSACTION_MS_MAX)
+        };
         let keeps = self.tables[table].peek(found).as_ref().is_some_and(may_vanish);
         if keeps {
             self.kept.insert(key.clone(), self.copy_value(key));
@@ -107,7 +109,8 @@ impl Store {
             _ => [max.saturating_sub(self.node_bytes()); 2],
         }
         .map(|bytes| bytes as u64);
-        let (evicts, has_full_disk) = (self.config.eviction.evicts(), self.is_disk_full);
+        // Keys without a TTL do not make room for each other.
+        let (evicts, has_full_disk) = (self.config.eviction.evicts() && !self.is_volatile, self.is_disk_full);
         Capacity { bytes, protected_bytes, evicts, has_failed_disk, has_full_disk }
     }
 

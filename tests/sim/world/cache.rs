@@ -86,7 +86,7 @@ impl Run {
         let (writer, mut reader) =
             (self.worker(Level::All, self.plan.steady_node), self.worker(Level::One, self.plan.steady_node));
         let load = self.load.clone();
-        self.spawn(churn(load.clone(), reader.node));
+        self.spawn(churn(load.clone(), reader.node, self.plan.volatile.is_some()));
         self.spawn(async move {
             writer.write_all(keys("ho", HOT_KEYS)).await;
             for key in keys("ho", HOT_KEYS).into_iter().cycle().take_while(|_| !load.stopped.get()) {
@@ -121,14 +121,15 @@ fn keys(prefix: &str, count: usize) -> Vec<String> {
 }
 
 /// Writes large values and short-lived keys under ever new names. They are not recorded in the history.
-pub(super) async fn churn(load: Rc<Workload>, node: Option<std::net::SocketAddr>) {
+pub(super) async fn churn(load: Rc<Workload>, node: Option<std::net::SocketAddr>, pages_expire: bool) {
     let (mut rng, page) = (SimRng::new(load.seed, "churn"), "x".repeat(PAGE_BYTES));
     while !load.stopped.get() {
         let to = node.unwrap_or_else(|| rng.pick(&load.targets.borrow()));
         let burst = async {
             let mut connection = Connection::open(to, Level::One).await?;
             for _ in 0..10 {
-                connection.call(&["SET", &format!("page{}", load.history.next_id()), &page]).await?;
+                let set = ["SET", &format!("page{}", load.history.next_id()), &page, "EX", "3600"];
+                connection.call(if pages_expire { &set[..] } else { &set[..3] }).await?;
                 for _ in 0..2 {
                     connection
                         .call(&[

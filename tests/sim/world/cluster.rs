@@ -23,7 +23,7 @@ use trellis::base::entry::{Body, Entry};
 use trellis::base::eviction::Eviction;
 use trellis::base::slot::Partition;
 use trellis::cluster::view::{Liveness, PeerIx, View};
-use trellis::config::{Advertise, Config, Fsync, Replication};
+use trellis::config::{Advertise, Config, Fsync, Replication, Services};
 use trellis::net::Net;
 
 use super::rng::SimRng;
@@ -112,6 +112,7 @@ pub(crate) struct Host {
     /// See [`Plan::rounds`].
     pub(crate) rounds: bool,
     memory: Option<(u64, Eviction)>,
+    volatile: Option<&'static str>,
     has_disk: bool,
     seed: u64,
     frozen: Cell<bool>,
@@ -151,6 +152,7 @@ impl Host {
             hints_bytes_max: plan.hints_bytes_max,
             rounds: plan.periodic_repair,
             memory: plan.memory,
+            volatile: plan.volatile,
             has_disk: plan.is_strong || plan.has_objects,
             seed,
             frozen: Cell::new(false),
@@ -244,7 +246,8 @@ impl Host {
             threads: false,
         };
         let bound = node::bind(&config, world.net).await?;
-        let node = node::start_with_receiver(bound, &config, world, None, super::jobs::receive).await?;
+        let services = self.volatile.into_iter().try_fold(Services::default(), Services::eviction)?;
+        let node = node::start_simulated(bound, (&config, services), world, None, super::jobs::receive).await?;
         *self.handles.borrow_mut() = Some(node.handles.clone());
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;

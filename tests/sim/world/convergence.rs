@@ -133,8 +133,8 @@ impl Run {
                 |held: &[&(_, Inspection)]| held.iter().map(|h| format!("{:?}", h.1.entries[k])).collect::<Vec<_>>();
             // Replicas with a memory limit evict independently.
             let all: Vec<_> = owners.iter().map(|(_, held)| &held.entries[k]).collect();
-            let copies: Vec<_> =
-                all.iter().filter(|copy| self.plan.memory.is_none() || !cache::is_evicted(copy, &all)).collect();
+            let may_evict = self.plan.memory.is_some() && (self.plan.volatile.is_none() || key.starts_with('e'));
+            let copies: Vec<_> = all.iter().filter(|copy| !may_evict || !cache::is_evicted(copy, &all)).collect();
             if copies.iter().any(|copy| *copy != copies[0]) {
                 return Some(format!("replicas of {key} differ: {:?}", line(&owners)));
             }
@@ -186,10 +186,12 @@ impl Run {
             ("pq", &checks::deletes),
         ];
         // Expiry times come from the coordinator's clock, so they can be checked only if clocks agree (ADR 0004).
-        if self.plan.clocks_agree {
+        if self.plan.volatile.is_some() {
+            checkers.push(("eq", &cache::never_stale));
+        } else if self.plan.clocks_agree {
             checkers.push(("eq", &checks::expiry));
         }
-        if self.plan.memory.is_some() {
+        if self.plan.memory.is_some() && self.plan.volatile.is_none() {
             // Any key may have been evicted, which resets counters too.
             checkers = ["rq", "dq", "eq", "pq"].map(|prefix| (prefix, &cache::never_stale as _)).into();
             self.failures.extend(self.plan.steady_node.and_then(|_| cache::hot_keys_stay(&events)));

@@ -66,10 +66,12 @@ pub(crate) enum Scenario {
     Transactions,
     /// Every kind of data under a memory limit, while an operator restarts, replaces, adds and removes nodes.
     Operations,
+    /// As `Cache`, with a policy that evicts only keys with a TTL. The other keys are checked as in `Combined`.
+    Volatile,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 22] = [
+    pub(crate) const ALL: [Self; 23] = [
         Self::Calm,
         Self::Form,
         Self::Crash,
@@ -92,6 +94,7 @@ impl Scenario {
         Self::Objects,
         Self::Transactions,
         Self::Operations,
+        Self::Volatile,
     ];
 
     /// Returns the name used by `--scenario`.
@@ -217,6 +220,8 @@ pub(crate) struct Plan {
     pub(crate) clocks_agree: bool,
     /// Each node's memory limit and eviction policy.
     pub(crate) memory: Option<(u64, Eviction)>,
+    /// A volatile policy that replaces that of `memory`.
+    pub(crate) volatile: Option<&'static str>,
     /// Nodes restart without seeds, as the first node of the quick start does.
     pub(crate) seedless: bool,
     /// A node that no fault affects. The cache's clients use it, and must keep their hot keys.
@@ -268,6 +273,10 @@ impl Plan {
                 plan.seedless = true;
             }
             Scenario::Cache => plan.cache(seed, &mut rng),
+            Scenario::Volatile => {
+                plan.cache(seed, &mut rng);
+                plan.volatile = Some(rng.pick(&["volatile-lru", "volatile-lfu", "volatile-ttl"]));
+            }
             Scenario::Outage => plan.outage(&mut rng),
             Scenario::Jobs => plan.jobs(&mut rng),
             Scenario::Collections => plan.collections(&mut rng),
@@ -324,6 +333,7 @@ impl Plan {
             forget_after: Some(Duration::from_secs(600)),
             clocks_agree: true,
             memory: None,
+            volatile: None,
             seedless: false,
             steady_node: None,
             has_jobs: false,

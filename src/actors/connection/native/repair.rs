@@ -9,7 +9,7 @@ use crate::actors::repair::LockForRepair;
 use crate::actors::router::Refill;
 use crate::actors::store::shards::{Gone, Local};
 use crate::actors::store::{
-    Ages, ApplyReads, AskRangeDigests, Discard, Match, Peek, ReadChunk, ReleaseTokens, SliceKeys,
+    Ages, ApplyReads, AskRangeDigests, AskRetention, Discard, Match, Peek, ReadChunk, ReleaseTokens, SliceKeys,
 };
 use crate::base::hlc::Version;
 use crate::base::limits::{CLOCK_AHEAD_MAX, SLICE_ENTRIES_MAX, SYNC_ENTRIES_PER_FRAME};
@@ -21,6 +21,7 @@ use crate::protocol::native::{
     Answer, Ask, Digests, EntryFingerprints, Key, PartitionDigest, RangeDigests, Roots, SUM_BYTES, decode_payload,
     divergent_indices,
 };
+use crate::protocol::retention;
 use crate::storage::{Ranges, position};
 
 const NOT_RANGES: Answer<'static> = Answer::Failed("ERR invalid partition ranges");
@@ -54,7 +55,10 @@ pub(in crate::actors::connection) async fn answer(
             let partitions = local_reads::delivered(&context.handles, node).await.unwrap_or_default();
             return reply(Answer::Partitions(&partitions.to_bytes()));
         }
-        Ask::Chunk(request) => chunk(local, request, reply).await,
+        Ask::Chunk(request) => match retention::decode_request(request) {
+            Some(keys) => retentions(local, &keys, payload, reply).await,
+            None => chunk(local, request, reply).await,
+        },
         Ask::Release(request) => match decode_payload::<ReleaseTokens>(request) {
             Ok(request) => local.ask_all(|| request.clone()).await.map(|_| reply(Answer::Done)),
             Err(_) => refused(reply, Answer::Failed("ERR invalid request for write tokens")),
@@ -194,6 +198,17 @@ async fn chunk(local: &Local, request: &[u8], reply: &impl Fn(Answer<'_>)) -> Re
         Ok(Some(chunk)) => reply(Answer::Reply(&chunk)),
         Ok(None) | Err(_) => reply(Answer::Failed("ERR the value is not available")),
     }
+    Ok(())
+}
+
+async fn retentions(local: &Local, keys: &[Key<'_>], payload: &Bytes, reply: &impl Fn(Answer<'_>)) -> Result<(), Gone> {
+    let partition = keys.first().map(|key| Partition::of(key.0));
+    let Some(partition) = partition.filter(|first| keys.iter().all(|key| Partition::of(key.0) == *first)) else {
+        return refused(reply, Answer::Failed("ERR the keys must have one partition"));
+    };
+    let keys = keys.iter().map(|key| payload.slice_ref(key.0)).collect();
+    let found = local.store_of(partition).send(AskRetention(keys)).await?;
+    reply(Answer::Counts(found.into_iter().map(|retention| retention as u64).collect()));
     Ok(())
 }
 

@@ -12,7 +12,8 @@ use crate::actors::pubsub::SetClasses;
 use crate::actors::runtime::latency::{BUCKETS, Histogram, Latencies};
 use crate::actors::runtime::query::ask;
 use crate::actors::runtime::settings::Baseline;
-use crate::actors::store::SetBudget;
+use crate::actors::store::SetPolicy;
+use crate::base::eviction::Policy;
 use crate::commands::session::settings::Change;
 use crate::commands::session::slowlog::{CapturedArgs, SlowEntry, SlowLogCommand, newest};
 use crate::protocol::resp::value::Value;
@@ -122,13 +123,23 @@ fn distribution(histogram: &Histogram) -> Value {
     Value::Map(vec![(Value::bulk("calls"), int(calls)), (Value::bulk("histogram_usec"), Value::Map(buckets))])
 }
 
-/// Applies `CONFIG SET` changes.
-pub(in crate::actors::connection) async fn change(context: &ConnectionContext, changes: &[Change]) -> Value {
+/// Applies `CONFIG SET` changes. `policy` replaces a [`Change::Eviction`].
+pub(in crate::actors::connection) async fn change(
+    context: &ConnectionContext,
+    changes: &[Change],
+    policy: Option<Policy>,
+) -> Value {
     let (handles, live) = (&context.handles, &context.handles.live);
-    changes.iter().for_each(|change| live.apply(*change));
+    // The policy comes first, so that a new limit never applies under the old policy.
+    if let Some(policy) = policy {
+        live.set_policy(policy);
+        tracing::info!(policy = policy.redis_name(), "eviction policy changed by a client");
+    }
+    let others = changes.iter().filter(|change| !matches!(change, Change::Eviction(_)));
+    others.clone().for_each(|change| live.apply(*change));
     if changes.iter().any(|change| matches!(change, Change::MaxMemory(_) | Change::Eviction(_))) {
         let bytes_max = live.memory.limit().unwrap_or(0);
-        ask(&handles.local.stores, || SetBudget { bytes_max, eviction: live.eviction() }).await;
+        ask(&handles.local.stores, || SetPolicy(bytes_max, live.policy())).await;
     }
     for change in changes {
         if let Change::Notify(classes) = change {
@@ -136,7 +147,7 @@ pub(in crate::actors::connection) async fn change(context: &ConnectionContext, c
             let _ = handles.hub.send(SetClasses(*classes)).await;
         }
     }
-    for change in changes {
+    for change in others {
         tracing::info!(?change, "setting changed by a client");
     }
     Value::OK

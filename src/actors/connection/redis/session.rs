@@ -7,12 +7,18 @@ use bytes::Bytes;
 use super::{acl, observe, sentinel, statistics, topology};
 use crate::actors::connection::flow::order;
 use crate::actors::connection::push::{monitor, pubsub, tracking};
-use crate::actors::connection::{ConnectionContext, ConnectionState, local_reads, login};
+use crate::actors::connection::{
+    ConnectionContext, ConnectionState, KillClients, KillClientsUntil, local_reads, login,
+};
+use crate::actors::runtime::query::ask;
 use crate::base::counters::Counter;
+use crate::base::hlc::UnixMs;
 use crate::base::reply::ReplyKind;
 use crate::commands::Command;
+use crate::commands::client::kill_options;
 use crate::commands::database::selected;
 use crate::commands::session::control::{ClientFilter, KillFilter};
+use crate::commands::session::settings::requested_policy;
 use crate::commands::session::{Facts, Outcome, SessionCommand};
 use crate::commands::tracking::arguments;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -42,6 +48,8 @@ pub(in crate::actors::connection) async fn session(
         out.push_value(&refusal);
         return true;
     }
+    let policy = if let SessionCommand::ConfigSet(pairs) = &action { requested_policy(pairs) } else { None };
+    let (action, connected_until) = resolve_max_age(context, command, action);
     let outcome = session_outcome(context, entry, command, action).await;
     out.set_wire(entry.session.borrow().wire());
     let mut open = !entry.is_changing_users.get();
@@ -69,8 +77,8 @@ pub(in crate::actors::connection) async fn session(
             out.push_value(&Value::OK);
         }
         Outcome::Users { names } => out.push_value(&acl::list(context, names)),
-        Outcome::Kill(filter) => open = kill(context, entry, &filter, out).await,
-        Outcome::Change(changes) => out.push_value(&observe::change(context, &changes).await),
+        Outcome::Kill(filter) => open = kill(context, entry, (&filter, connected_until), out).await,
+        Outcome::Change(changes) => out.push_value(&observe::change(context, &changes, policy).await),
         Outcome::ResetStatistics => out.push_value(&observe::reset_statistics(context).await),
         Outcome::SlowLog(ask) => out.push_value(&observe::slow_log(context, ask).await),
         Outcome::Histograms(names) => out.push_value(&observe::histograms(context, &names).await),
@@ -118,6 +126,7 @@ async fn session_outcome(
         }
         "trellis|readfrom" => local_reads::read_from(entry, &arguments(&action)),
         "trellis|order" => order::show_or_set(entry, &arguments(&action)),
+        "memory|stats" => Ok(statistics::memory_stats(context).await),
         "monitor" => monitor::start(context, entry),
         "lastsave" => Ok(statistics::last_save(context).await),
         _ => {
@@ -129,13 +138,29 @@ async fn session_outcome(
     Outcome::Reply(reply.unwrap_or_else(|error| Value::error(error.0)))
 }
 
+/// Turns `CLIENT KILL` with `MAXAGE` into its filter and the latest time at which a matching client connected.
+fn resolve_max_age(context: &ConnectionContext, command: &Command, action: SessionCommand) -> (SessionCommand, UnixMs) {
+    match (command.name == "client|kill").then(|| kill_options(&arguments(&action))) {
+        Some(Ok((filter, Some(age_s)))) => {
+            (SessionCommand::ClientKill(filter), context.now().saturating_sub(age_s.saturating_mul(1000)))
+        }
+        _ => (action, UnixMs::MAX),
+    }
+}
+
 /// Executes `CLIENT KILL`. Returns false if the calling connection is among those killed.
-async fn kill(context: &ConnectionContext, entry: &ConnectionState, filter: &KillFilter, out: &mut ReplyBuf) -> bool {
+async fn kill(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    (filter, until): (&KillFilter, UnixMs),
+    out: &mut ReplyBuf,
+) -> bool {
     let (me, kills_self) = {
         let session = entry.session.borrow();
-        (session.id(), !filter.skip_me && session.fits(filter))
+        (session.id(), !filter.skip_me && session.fits(filter) && session.created <= until)
     };
-    let killed = context.handles.kill_clients(filter, me).await + u64::from(kills_self);
+    let others = ask(context.actors(), || KillClientsUntil(KillClients(filter.clone(), me), until)).await;
+    let killed = others.into_iter().sum::<u64>() + u64::from(kills_self);
     if kills_self {
         context.count(Counter::ConnectionsKilled);
     }

@@ -1,15 +1,20 @@
-//! Counts errors by command and code, and answers `INFO` and `LASTSAVE`.
+//! Counts errors by command and code, and answers `INFO`, `MEMORY STATS` and `LASTSAVE`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
 
+use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{ConnectionContext, Connections};
 use crate::actors::runtime::latency::Latencies;
 use crate::actors::runtime::query::ask;
+use crate::actors::runtime::rates::RateSampler;
+use crate::base::counters::Counter;
 use crate::base::reply::ReplyKind;
-use crate::commands::session::info::{self, Sections};
+use crate::commands::eval::sha1_hex;
+use crate::commands::session::info::{self, Details, InfoFacts, Sections};
 use crate::commands::{Command, ParseError};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
@@ -68,7 +73,7 @@ pub(super) fn count_parse_error(context: &ConnectionContext, error: &ParseError)
     errors.count_code(&error.text);
     let Some(command) = error.command else { return };
     if error.is_late {
-        context.record(&[command], std::time::Duration::ZERO);
+        context.record(&[command], Duration::ZERO);
     }
     let counts = if error.is_late { &mut errors.failed } else { &mut errors.rejected };
     *counts.entry(command.name).or_default() += 1;
@@ -92,24 +97,73 @@ pub(in crate::actors::connection) async fn reset(context: &ConnectionContext) {
     ask(context.actors(), || GetErrors { resets: true }).await;
 }
 
+#[derive(Message)]
+#[rtype(result = "usize")]
+struct CountSubscribers;
+
+impl Handler<CountSubscribers> for Connections {
+    type Result = usize;
+
+    fn handle(&mut self, _: CountSubscribers, _: &mut Self::Context) -> usize {
+        self.context.clients.borrow().values().filter(|entry| entry.session.borrow().is_subscribed()).count()
+    }
+}
+
+pub(in crate::actors::connection) fn sample_rates(context: &ConnectionContext, sampler: &mut RateSampler) {
+    let totals = [context.counters.borrow().count(Counter::Commands), context.bytes_in.get(), context.bytes_out.get()];
+    sampler.sample(context.handles.clock.uptime(), totals, &context.handles.census.rates);
+}
+
+/// Collects what `INFO`, `MEMORY STATS` and `LASTSAVE` have in common.
+async fn collect(context: &ConnectionContext) -> (InfoFacts, Details, Latencies) {
+    let Handles { live, census, identity, clock, .. } = &context.handles;
+    let report = context.handles.report().await;
+    let (memory, counters) = (live.memory.total(), report.counters.since(&live.baseline().counters));
+    let [_, input_bytes_per_s, output_bytes_per_s] = census.rates.get();
+    // A working log saves continuously. Otherwise the last save is the start, as in Redis.
+    let is_saving = report.disk.as_ref().is_some_and(|disk| disk.error.is_none());
+    let since_save = if is_saving { Duration::ZERO } else { clock.uptime() };
+    let details = Details {
+        last_save_s: Duration::from_micros(clock.unix_us()).saturating_sub(since_save).as_secs(),
+        run_id: sha1_hex(format!("{} {}", identity.node, identity.incarnation).as_bytes())
+            .map(char::from)
+            .iter()
+            .collect(),
+        blocked_clients: census.blocked.count(),
+        tracking: census.tracking.table().sizes(),
+        peak_bytes: live.memory.update_peak(report.store.memory_bytes) as u64,
+        overhead_bytes: (memory.tombstones + memory.raft_logs) as u64,
+        disk_bytes: report.disk.as_ref().map(|disk| disk.bytes),
+        input_bytes_per_s,
+        output_bytes_per_s,
+        output_limit_disconnections: counters.count(Counter::ConnectionsOutput)
+            + counters.count(Counter::SubscribersSlow),
+        failed_logins: counters.count(Counter::LoginsFailed),
+        ..Details::default()
+    };
+    (report.info(&context.handles), details, report.connections.latencies)
+}
+
+pub(super) async fn memory_stats(context: &ConnectionContext) -> Value {
+    let (facts, details, _) = collect(context).await;
+    info::memory_stats(&facts, &details)
+}
+
 /// Answers `INFO` for the named sections.
 pub(in crate::actors::connection) async fn info(context: &ConnectionContext, sections: Sections) -> Value {
     let handles = &context.handles;
-    let report = handles.report().await;
-    let mut databases = handles.local.database_sizes().await.unwrap_or_default();
+    let (facts, mut details, latencies) = collect(context).await;
+    details.databases = handles.local.database_sizes().await.unwrap_or_default();
     if let Some(groups) = handles.groups() {
-        groups.add_database_sizes(&mut databases).await;
+        groups.add_database_sizes(&mut details.databases).await;
     }
+    details.pubsub_clients = ask(context.actors(), || CountSubscribers).await.into_iter().sum();
     let errors = ask(context.actors(), || GetErrors { resets: false }).await;
     let errors = errors.into_iter().fold(ErrorCounts::default(), ErrorCounts::merge);
-    let (clients, items) = handles.census.tracking.table().sizes();
-    let standard =
-        info::render_with_databases(report.info(handles), &databases, handles.census.blocked.count(), sections)
-            .replace("\nblocked_clients:", &format!("\ntracking_clients:{clients}\r\nblocked_clients:"))
-            .replace("\ntotal_error_replies:", &format!("\ntracking_total_items:{items}\r\ntotal_error_replies:"));
+    let standard = info::render_all(&facts, &details, sections);
     let mut parts = Vec::from_iter((!standard.is_empty()).then_some(standard));
     if sections.commands {
-        parts.push(command_lines(report.connections.latencies, &handles.live.baseline().latencies, &errors));
+        parts.push(command_lines(latencies, &handles.live.baseline().latencies, &errors));
     }
     if sections.errors {
         let lines = errors.codes.iter().map(|(code, count)| format!("errorstat_{code}:count={count}\r\n"));
@@ -137,9 +191,6 @@ fn command_lines(mut latencies: Latencies, baseline: &Latencies, errors: &ErrorC
     text
 }
 
-/// A working log saves continuously, so this is the current time. Otherwise it is the start time, as in Redis.
 pub(super) async fn last_save(context: &ConnectionContext) -> Value {
-    let report = context.handles.report().await;
-    let age_ms = if report.disk.as_ref().is_some_and(|disk| disk.error.is_none()) { 0 } else { report.uptime_ms };
-    Value::Int((context.now().saturating_sub(age_ms) / 1000) as i64)
+    Value::Int(collect(context).await.1.last_save_s.cast_signed())
 }

@@ -34,7 +34,8 @@ pub(super) const SHARED: u8 = 8;
 pub(super) const TOMBSTONE: u8 = 16;
 /// The entry has memcached metadata other than client flags, which is rare.
 pub(super) const MARKED: u8 = 32;
-/// A memcached client has read the entry. Local to this replica; does not affect the layout.
+/// A memcached client has read the value, or the tombstone is volatile. Local to this replica; does not affect the
+/// layout.
 pub(super) const HIT: u8 = 64;
 /// The value is on disk and the entry holds a stub.
 pub(super) const COLD: u8 = 128;
@@ -42,6 +43,9 @@ pub(super) const COLD: u8 = 128;
 pub(super) const LARGE_COLLECTION: u8 = SHARED | COLD;
 /// Size of the fields present with `MARKED`.
 pub(super) const MARKED_BYTES: usize = 9;
+
+/// The bit of the expiry time that marks a value as volatile. Redis's expiry times are below it.
+pub(super) const VOLATILE: u64 = 1 << 63;
 
 pub(super) const FLAGS_AT: usize = 12;
 pub(super) const KEY_LEN_AT: usize = 13;

@@ -25,7 +25,7 @@ use crate::storage::memory::release;
 use crate::types::collection::{Collection, CollectionType};
 use content::{
     ALIGN, CLIENT_FLAGS, COLD, DEADLINE, FLAGS_AT, HIT, KEY_LEN_AT, LARGE_COLLECTION, MARKED, MARKED_BYTES, SHARED,
-    Shape, TOMBSTONE, WIDE_KEY,
+    Shape, TOMBSTONE, VOLATILE, WIDE_KEY,
 };
 pub(in crate::storage) use content::{Content, ContentBody, Value};
 pub(in crate::storage) use prefetch::prefetch;
@@ -63,6 +63,12 @@ impl Packed {
         unsafe { PackedRef::new(self.0) }
     }
 
+    /// See [`PackedRef::is_volatile`].
+    pub(in crate::storage) fn mark_volatile(&mut self) {
+        // SAFETY: this value owns the entry, and `&mut self` ends every borrow from it.
+        unsafe { mark_volatile(self.0) }
+    }
+
     /// Returns the address and transfers ownership to the caller.
     fn into_raw(self) -> NonNull<u8> {
         ManuallyDrop::new(self).0
@@ -73,6 +79,27 @@ impl Packed {
     unsafe fn from_raw(at: NonNull<u8>) -> Self {
         Self(at)
     }
+}
+
+/// Marks a tombstone or a value with an expiry time, and leaves other values unchanged.
+///
+/// # Safety
+/// `at` must point to a valid entry that is not borrowed.
+unsafe fn mark_volatile(at: NonNull<u8>) {
+    // SAFETY: guaranteed by the caller. Every entry has flags, and an expiry time follows the key.
+    unsafe {
+        let entry = PackedRef::new(at);
+        let (flags, (key_at, key_len)) = (entry.flags(), entry.key_span());
+        if flags & TOMBSTONE != 0 {
+            at.add(FLAGS_AT).write(flags | HIT);
+        } else if let Some(bits) = entry.deadline_bits() {
+            at.add(key_at + key_len).cast().write((bits | VOLATILE).to_le_bytes());
+        }
+    }
+}
+
+fn encode_deadline(deadline: UnixMs) -> [u8; 8] {
+    deadline.min(!VOLATILE).to_le_bytes()
 }
 
 /// An entry, borrowed.
@@ -254,6 +281,20 @@ impl<'t> PackedRef<'t> {
 
     /// The expiry time.
     pub(in crate::storage) fn deadline(self) -> Option<UnixMs> {
+        self.deadline_bits().map(|bits| bits & !VOLATILE)
+    }
+
+    /// Returns true if this entry, and every earlier value of its key that it replaced here, had a TTL. Only a volatile
+    /// policy sets the mark, and changing the entry may clear it.
+    pub(in crate::storage) fn is_volatile(self) -> bool {
+        if self.flags() & TOMBSTONE != 0 {
+            return self.flags() & HIT != 0;
+        }
+        self.deadline_bits().is_some_and(|bits| bits & VOLATILE != 0)
+    }
+
+    #[inline]
+    fn deadline_bits(self) -> Option<u64> {
         if self.flags() & DEADLINE == 0 {
             return None;
         }
@@ -344,7 +385,7 @@ unsafe fn write_body(at: NonNull<u8>, shape: &Shape, content: &Content<'_>) {
     unsafe {
         let mut next = at.add(shape.key_at + shape.key_len);
         if shape.flags & DEADLINE != 0 {
-            next.cast().write(deadline.expect("the flag implies an expiry time").to_le_bytes());
+            next.cast().write(encode_deadline(deadline.expect("the flag implies an expiry time")));
             next = next.add(8);
         }
         if shape.flags & CLIENT_FLAGS != 0 {

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::content::{ALIGN, Content, ContentBody, DEADLINE, FLAGS_AT, HIT, Shape, Value};
 use super::prefetch::prefetch;
-use super::{Packed, PackedRef, drop_shared, write_body, write_header};
+use super::{Packed, PackedRef, drop_shared, encode_deadline, mark_volatile, write_body, write_header};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::size;
 use crate::storage::memory::defrag::PageUsage;
@@ -203,6 +203,14 @@ impl Slot {
         }
     }
 
+    /// See [`PackedRef::is_volatile`].
+    pub(in crate::storage) fn mark_volatile(&mut self) {
+        if let Some(at) = self.entry_at() {
+            // SAFETY: the slot owns the entry, and `&mut self` ends every borrow from it.
+            unsafe { mark_volatile(at) }
+        }
+    }
+
     /// Changes version and deadline and keeps the value.
     ///
     /// # Panics
@@ -220,7 +228,7 @@ impl Slot {
             unsafe {
                 write_header(at, &new, &Content { version, body: ContentBody::Tombstone });
                 if let Some(deadline) = deadline {
-                    at.add(new.key_at + new.key_len).cast().write(deadline.to_le_bytes());
+                    at.add(new.key_at + new.key_len).cast().write(encode_deadline(deadline));
                 }
             }
         } else {
@@ -249,13 +257,16 @@ impl Slot {
     /// Copies the entry to a new allocation, and with `copy_shared` also its shared value.
     fn reallocate(&mut self, copy_shared: bool) -> PackedRef<'_> {
         let entry = self.get().expect("the slot is full");
-        let (mut content, was_hit) = (entry.content(), entry.was_hit());
+        let (mut content, was_hit, is_volatile) = (entry.content(), entry.was_hit(), entry.is_volatile());
         if copy_shared && let ContentBody::Live { value, .. } = &mut content.body {
             *value = Value::Copied(value.bytes());
         }
         self.replace(Packed::new(entry.key(), &content));
         if was_hit {
             self.mark_hit();
+        }
+        if is_volatile {
+            self.mark_volatile();
         }
         self.get().expect("the slot is full")
     }

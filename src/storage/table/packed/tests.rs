@@ -25,7 +25,7 @@ fn assert_beside(slot: &Slot, content: &Content<'_>) {
 fn entries_read_back_as_written_around_every_boundary() {
     let keys = [0, 1, 16, 255, 256, KEY_BYTES_MAX];
     let values = [0, 1, 64, 255, 256, LARGE_VALUE_BYTES - 1, LARGE_VALUE_BYTES, LARGE_VALUE_BYTES + 1];
-    let deadlines = [None, Some(0), Some(5_000), Some(u64::MAX)];
+    let deadlines = [None, Some(0), Some(5_000), Some(i64::MAX as u64)];
     for key_len in keys {
         for value_len in values {
             for deadline in deadlines {

@@ -87,7 +87,7 @@ impl Run {
     /// Fills the keys, then starts the clients.
     pub(super) fn begin_collections(&mut self) {
         if self.plan.memory.is_some() {
-            self.spawn(cache::churn(self.load.clone(), None));
+            self.spawn(cache::churn(self.load.clone(), None, false));
         }
         self.send_to_each_key(|key, load| key.fill(&load.history));
         self.spawn(counted(self.load.clone(), clients::work(self.load.clone(), CLIENTS)));

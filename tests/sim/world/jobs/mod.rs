@@ -84,7 +84,7 @@ impl Run {
     pub(super) fn begin_jobs(&mut self, pace_ms: u64) {
         receiver::WORKLOAD.set(Rc::downgrade(&self.load));
         if self.plan.memory.is_some() {
-            self.spawn(cache::churn(self.load.clone(), None));
+            self.spawn(cache::churn(self.load.clone(), None, false));
         }
         self.run_client(clients::configure(self.load.clone()));
         self.spawn(counted(self.load.clone(), clients::work(self.load.clone(), pace_ms)));

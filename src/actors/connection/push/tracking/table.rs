@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::actors::connection::push::mailbox::{KEY_OVERHEAD, Mailbox};
+use crate::commands::session::info::TrackingSizes;
 use crate::commands::tracking::Options;
 
 /// Beyond this size, keys are invalidated to make room.
@@ -43,13 +44,19 @@ pub(in crate::actors::connection) struct Table {
     /// Keys with the IDs of their clients, and whether the client has read the key rather than only written it. The
     /// entries of a closed connection stay until they are invalidated.
     interests: BTreeMap<(Bytes, u64), bool>,
+    /// The number of distinct keys in `interests`.
+    keys: usize,
     bytes: usize,
 }
 
 impl Table {
-    /// The numbers of clients and of tracked pairs of key and client.
-    pub(in crate::actors::connection) fn sizes(&self) -> (usize, usize) {
-        (self.clients.len(), self.interests.len())
+    pub(in crate::actors::connection) fn sizes(&self) -> TrackingSizes {
+        let mut prefixes = BTreeSet::new();
+        for options in self.broadcasts.values() {
+            prefixes.extend(options.prefixes.iter().cloned().chain(options.prefixes.is_empty().then(Bytes::new)));
+        }
+        let (clients, items) = (self.clients.len(), self.interests.len());
+        TrackingSizes { clients, keys: self.keys, items, prefixes: prefixes.len() }
     }
 
     pub(super) fn add_client(&mut self, id: u64, mailbox: Arc<Mailbox>, options: &Options) {
@@ -116,7 +123,7 @@ impl Table {
     }
 
     pub(super) fn invalidate_all(&mut self) {
-        (self.interests, self.bytes) = Default::default();
+        (self.interests, self.keys, self.bytes) = Default::default();
         for (id, client) in &mut self.clients {
             (client.own_writes, client.own_bytes) = Default::default();
             if !std::mem::replace(&mut client.is_flushed, true) || self.broadcasts.contains_key(id) {
@@ -138,6 +145,8 @@ impl Table {
             while self.clients.get_mut(&id).is_some_and(|client| client.take_own_write(&key)) {}
             self.notify(id, &key);
         }
+        let is_new = self.interested(&entry.0).next().is_none();
+        self.keys += usize::from(is_new);
         self.interests.entry(entry).or_insert_with(|| {
             self.bytes += key.len() + KEY_OVERHEAD;
             false
@@ -150,6 +159,8 @@ impl Table {
         let is_writing = self.clients.get(&id).is_some_and(|client| client.own_writes.contains_key(key));
         if !is_writing && self.interests.get(&entry) == Some(&false) {
             self.interests.remove(&entry);
+            let was_last = self.interested(key).next().is_none();
+            self.keys -= usize::from(was_last);
             self.bytes -= key.len() + KEY_OVERHEAD;
         }
     }
