@@ -89,7 +89,10 @@ pub(crate) fn pattern_prefixes(op: &Op) -> Vec<&[u8]> {
 
 /// Returns true for the name of a command that computes its result from whole values, and writes only its first key.
 pub(crate) fn combines_keys(name: &[u8]) -> bool {
-    const NAMES: [&str; 19] = [
+    const NAMES: [&str; 22] = [
+        "georadius",
+        "georadiusbymember",
+        "geosearchstore",
         "pfcount",
         "pfmerge",
         "sdiff",

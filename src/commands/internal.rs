@@ -78,6 +78,7 @@ fn store(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) ->
         match collection.view().kind {
             CollectionType::List => tx.notify(Classes::LIST, "sortstore"),
             CollectionType::Set => tx.notify(Classes::SET, name),
+            _ if name.starts_with("georadius") => tx.notify(Classes::SORTED_SET, "georadiusstore"),
             _ => tx.notify(Classes::SORTED_SET, name),
         }
     } else {

@@ -1,11 +1,11 @@
-//! Parses `SLOWLOG`, `LATENCY`, `MONITOR`, `ROLE`, `LASTSAVE` and `DEBUG`.
+//! Parses `SLOWLOG`, `LATENCY`, `MONITOR`, `ROLE`, `SAVE`, `BGSAVE`, `LASTSAVE`, `LOLWUT` and `DEBUG`.
 
 use super::database::{move_key, swapdb};
-use super::session::SessionCommand;
 use super::session::slowlog::{SLOWLOG_SHOWN_DEFAULT, SlowLogCommand};
+use super::session::{REDIS_VERSION, SessionCommand};
 use super::table::{Command, Parse};
 use super::tracking::defer;
-use super::{Context, ErrorText, Parsed, answer, container, for_session, introspect};
+use super::{Context, ErrorText, Parsed, SYNTAX, answer, container, for_session, integer, introspect, is};
 use crate::protocol::resp::value::Value;
 use crate::protocol::resp::{Args, number};
 
@@ -29,6 +29,24 @@ pub(super) const COMMANDS: &[Command] = &[
     })
     .flags("noscript loading stale fast", "@admin @fast @dangerous")
     .about("server", "2.8.12", "O(1)", "Report that this node accepts writes"),
+    Command::new("save", 1, defer).flags("admin noscript no_async_loading", "@admin @slow @dangerous").about(
+        "server",
+        "1.0.0",
+        "O(N) for N unsynced bytes",
+        "Sync this node's log to disk",
+    ),
+    Command::new("bgsave", -1, bgsave).flags("admin noscript no_async_loading", "@admin @slow @dangerous").about(
+        "server",
+        "1.0.0",
+        "O(N) for N unsynced bytes",
+        "Sync this node's log to disk",
+    ),
+    Command::new("lolwut", -1, lolwut).flags("readonly fast", "@read @fast").about(
+        "server",
+        "5.0.0",
+        "O(1)",
+        "Show the server's version",
+    ),
     Command::new("lastsave", 1, defer)
         .flags("loading stale fast", "@admin @fast @dangerous")
         .tips("nondeterministic_output")
@@ -93,6 +111,24 @@ const fn help(name: &'static str, parse: Parse) -> Command {
         "O(1)",
         "Show helpful text about the different subcommands",
     )
+}
+
+fn bgsave(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
+    match &args[1..] {
+        [] => defer(args, context),
+        [option] if is(option, "schedule") => defer(args, context),
+        _ => Err(SYNTAX.into()),
+    }
+}
+
+/// Like Redis 7.4, draws no picture.
+fn lolwut(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    if let [_, option, version, ..] = &args[..]
+        && is(option, "version")
+    {
+        integer(version)?;
+    }
+    answer(Value::Verbatim(format!("Redis ver. {REDIS_VERSION} (Trellis {})\n", env!("CARGO_PKG_VERSION")).into()))
 }
 
 fn slowlog_get(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

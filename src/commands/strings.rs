@@ -110,13 +110,13 @@ pub(super) fn one_with_value(args: &mut Args, act: OpKind, value: usize) -> Pars
     Parsed::Request(Request::One(Op { key: take(args, 1), act, value: take(args, value) }))
 }
 
-/// Options of `SET` and `GETEX`, which share a grammar in Redis.
+/// Options of `SET`, `MSETEX` and `GETEX`, which share a grammar in Redis.
 #[derive(Default)]
-struct Options {
-    when: Option<When>,
+pub(super) struct Options {
+    pub(super) when: Option<When>,
     /// The comparison and the index of its operand.
-    comparison: Option<(Comparison, usize)>,
-    old: bool,
+    pub(super) comparison: Option<(Comparison, usize)>,
+    pub(super) old: bool,
     keep: bool,
     persist: bool,
     deadline: Option<(ExpiryFormat, usize)>,
@@ -124,10 +124,10 @@ struct Options {
 
 impl Options {
     /// Parses `args[first..]`. Conflicting or unsupported options are syntax errors. An option may be repeated.
-    fn parse(args: &Args, first: usize, setting: bool) -> Result<Self, ErrorText> {
+    pub(super) fn parse(args: &[impl AsRef<[u8]>], first: usize, setting: bool) -> Result<Self, ErrorText> {
         let mut options = Self::default();
         let mut at = first;
-        while let Some(arg) = args.get(at) {
+        while let Some(arg) = args.get(at).map(AsRef::as_ref) {
             let form = options.form(arg);
             let comparison = options.comparison(arg).filter(|_| setting && at + 1 < args.len());
             if setting && is(arg, "nx") && options.when != Some(When::Present) && options.comparison.is_none() {
@@ -175,9 +175,17 @@ impl Options {
     }
 
     /// Returns the requested expiry change, or `otherwise` if there is no expiry option.
-    fn expiry(&self, args: &Args, command: &str, context: &Context, otherwise: Expiry) -> Result<Expiry, ErrorText> {
+    pub(super) fn expiry(
+        &self,
+        args: &[impl AsRef<[u8]>],
+        command: &str,
+        context: &Context,
+        otherwise: Expiry,
+    ) -> Result<Expiry, ErrorText> {
         match self.deadline {
-            Some((form, index)) => Ok(Expiry::Until(expiry_args::positive(&args[index], form, command, context)?)),
+            Some((form, index)) => {
+                Ok(Expiry::Until(expiry_args::positive(args[index].as_ref(), form, command, context)?))
+            }
             None if self.keep => Ok(Expiry::Keep),
             None if self.persist => Ok(Expiry::Clear),
             None => Ok(otherwise),

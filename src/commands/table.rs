@@ -260,10 +260,13 @@ const FAMILIES: &[&[Command]] = &[
     hyperloglog::COMMANDS,
     hash::COMMANDS,
     hash::expiry::COMMANDS,
+    hash::combined::COMMANDS,
     set::COMMANDS,
     super::list::COMMANDS,
     super::sorted_set::COMMANDS,
     super::sort::COMMANDS,
+    super::geo::COMMANDS,
+    super::msetex::COMMANDS,
 ];
 
 const COUNT: usize = {

@@ -2,7 +2,6 @@
 
 /// Lowercase names, separated by spaces, and the advice for them.
 const ALTERNATIVES: &[(&str, &str)] = &[
-    ("save bgsave", "start the node with --data-dir to persist writes, and run `trellis-cli backup DIR` for a copy"),
     ("bgrewriteaof", "a node with --data-dir compacts its log automatically"),
     ("waitaof", "start the nodes with --fsync always, and use WAIT or TRELLIS CONSISTENCY quorum"),
     ("shutdown", "send SIGTERM to stop a node, or run `trellis-cli leave` to remove it"),
@@ -12,16 +11,6 @@ const ALTERNATIVES: &[(&str, &str)] = &[
     ("sentinel", "this is the main port; start the node with --sentinel-port and connect to that port"),
     ("migrate", "keys move between nodes automatically; use DUMP and RESTORE, or `trellis-cli export` and `import`"),
     ("module", "there are no modules; use Lua scripts with EVAL"),
-    ("hsetex", "use HSET and HEXPIRE in a transaction"),
-    ("hgetex", "use HMGET and HEXPIRE or HPERSIST in a transaction"),
-    ("hgetdel", "use HMGET and HDEL in a transaction"),
-    ("msetex", "use SET with EX for each key in a transaction"),
-    ("xackdel xdelex", "use XACK and XDEL in a transaction"),
-    (
-        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
-         geosearchstore",
-        "there are no geo commands; compute geohashes in the application and store them with ZADD",
-    ),
 ];
 
 /// Says what to use instead of an unsupported Redis command.

@@ -4,6 +4,7 @@ pub(crate) mod bitmap;
 pub(crate) mod collection;
 pub(crate) mod double;
 pub(crate) mod float;
+pub(crate) mod geo;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;
 pub(crate) mod list;

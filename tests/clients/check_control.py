@@ -43,10 +43,8 @@ COMMAND GETKEYSANDFLAGS setbit a 0 1|COMMAND GETKEYSANDFLAGS dump a|COMMAND GETK
 COMMAND GETKEYSANDFLAGS foo x|COMMAND GETKEYS del a b|COMMAND GETKEYS foo|COMMAND LIST FILTERBY PATTERN get|COMMAND LIST FILTERBY MODULE x
 COMMAND LIST FILTERBY ACLCAT foo|COMMAND LIST FILTERBY FOO x|COMMAND LIST x y z|COMMAND HELP
 COMMAND INFO client|kill client|pause client|reply client|tracking slowlog|get slowlog|len latency|histogram config|set debug swapdb move
-GEOADD places 1 1 m|foo|foo a b
+BGSAVE x|SAVE x|LOLWUT VERSION x|foo|foo a b
 """
-# The types a Redis has beside ours make these lines answer otherwise there.
-OURS_ALONE = ("GEOADD",)
 
 
 def lines():
@@ -93,8 +91,6 @@ def like_redis(node):
                 told(connection, f"HELLO {protocol}")
             for line in lines():
                 got, expected = told(ours, line), told(theirs, line)
-                if line.startswith(OURS_ALONE):
-                    got, expected = got.split(b": ")[0], f"-ERR unknown command '{line.split()[0]}'".encode()
                 if line == "COMMAND HELP" or line.startswith("COMMAND INFO"):
                     got, expected = sorted(got.split(b"\r\n")), sorted(expected.split(b"\r\n"))
                 same(got, expected, f"{line}, RESP{protocol}")

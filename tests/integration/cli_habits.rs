@@ -46,7 +46,7 @@ fn redis_commands_are_arguments() {
     expect(&cli_with(&node.main, &[b"-x", b"restore", b"ten", b"0"], payload), 0, "OK\n", "");
     assert_eq!(stdout_of(&cli(&node.main, "incr ten")), "11\n");
 
-    assert!(send_inline(&node.main, "BGSAVE\r\n", 1).starts_with("-ERR unknown command 'BGSAVE': start the node with"));
+    assert!(send_inline(&node.main, "SHUTDOWN\r\n", 1).starts_with("-ERR unknown command 'SHUTDOWN': send SIGTERM"));
     let refused = cli(&node.main, "save");
     assert!(
         refused.status.code() == Some(1) && String::from_utf8_lossy(&refused.stderr).contains("trellis-cli backup")

@@ -151,3 +151,17 @@ fn the_stored_format_of_every_type_stays_readable() {
         assert_eq!(call(&node, &commands.replace("; ", "\n")), expected, "{commands}");
     }
 }
+
+#[test]
+fn save_syncs_the_log_and_needs_a_data_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(dir.path(), &["--fsync", "os"]);
+    let mut client = Client::of(&node.main);
+    for (save, reply) in [("SAVE", "+OK"), ("BGSAVE SCHEDULE", "+Background saving started")] {
+        assert_eq!(client.pipeline(&["SET k v", save]), ["+OK", reply]);
+        let unsynced = || parse_metrics(&node.http("GET", "/metrics").1)["trellis_disk_unsynced_bytes"];
+        until("the log is synced", || (unsynced() == 0.0).then_some(()));
+    }
+    let in_memory = Node::start(&["0", "--threads", "1"]);
+    assert!(send_inline(&in_memory.main, "BGSAVE\r\n", 1).starts_with("-ERR this node has no data directory"));
+}

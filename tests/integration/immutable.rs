@@ -41,6 +41,7 @@ fn assert_writes_are_final(node: &Node) {
             ("SET i:{a} 1", "+OK"),
             ("SET i:{a} 1 EX 1", "+OK"),
             ("SETNX i:{a} 2", ":0"),
+            ("MSETEX 1 i:{a} 1 EX 1", ":1"),
             ("SET {a} 2", "+OK"),
             ("HSET i:h f v", ":1"),
             ("HSET i:h f v", ":0"),

@@ -1,22 +1,10 @@
 //! Lists, sorted sets and `SORT`.
 
-use crate::running::{Client, Node, until};
-
-/// Sends each command through the next node of a cluster, and checks its reply.
-fn check(nodes: usize, steps: &[(&str, &str)]) {
-    let nodes = Node::cluster(nodes);
-    let mut clients: Vec<_> = nodes.iter().map(|node| Client::at(&node.main, "quorum")).collect();
-    for client in &mut clients {
-        until("collections are enabled", || (client.ask("ZREM absent member") == ":0").then_some(()));
-    }
-    for (step, (command, reply)) in steps.iter().enumerate() {
-        assert_eq!(clients[step % nodes.len()].ask(command), *reply, "{command:.80}");
-    }
-}
+use crate::running::check_replies;
 
 #[test]
 fn a_move_loses_neither_the_element_nor_the_expiry_time() {
-    check(
+    check_replies(
         1,
         &[
             ("RPUSH {q}jobs a", ":1"),
@@ -35,7 +23,7 @@ fn a_move_loses_neither_the_element_nor_the_expiry_time() {
 #[test]
 fn a_large_sorted_set_works_through_every_node() {
     let members: Vec<_> = (0..2_000).map(|n| format!("{n} m{n}")).collect();
-    check(
+    check_replies(
         3,
         &[
             ("ZADD {z}a -inf first", ":1"),
@@ -55,7 +43,7 @@ fn a_large_sorted_set_works_through_every_node() {
 
 #[test]
 fn sort_reads_strings_and_hash_fields() {
-    check(
+    check_replies(
         1,
         &[
             ("SADD {u} a b c", ":3"),

@@ -1,7 +1,7 @@
 //! Executes generic commands whose keys span partitions or Raft groups, as sequences of operations on one of them.
 //!
 //! Pops and stream reads go key by key. A command that combines its keys runs in the partition with the most data, on
-//! copies of the other keys. Moves need a transaction, and are refused without one.
+//! copies of the other keys. Moves and `MSETEX` need a transaction, and are refused without one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +9,13 @@ use bytes::Bytes;
 
 use super::multi_key::Executor;
 use crate::base::database;
-use crate::base::op::Op;
-use crate::base::reply::{ReplyKind, Wire};
+use crate::base::feature::Feature;
+use crate::base::op::{Op, OpKind};
+use crate::base::reply::{ReplyKind, ReplyRef, ReplySink, Wire};
 use crate::commands::generic::{self, ArgRefs};
 use crate::commands::internal::{COMPUTE, FETCH, RESUME, STORE, UPDATE};
 use crate::commands::moves::Move;
+use crate::commands::msetex::{self, SetAll};
 use crate::commands::overlay::{COPIED_BYTES_MAX, Computed, Source, TOO_LARGE};
 use crate::commands::per_key::PerKey;
 use crate::commands::steps::bulk;
@@ -46,11 +48,16 @@ pub(super) async fn answer(executor: &mut Executor<'_, '_, '_>, op: &Op, out: &m
         let keys: Vec<&[u8]> = std::iter::once(first_key).chain(generic::other_keys(&op.value)).collect();
         keys.iter().try_for_each(|key| generic::check_key(key))?;
         let (keyspaces, is_isolated) = (executor.router.view.load().keyspaces.clone(), executor.draft.is_some());
+        // Release 0.2.0, which lacks this feature, cannot store the result of a geo command.
+        let is_known = command.group != "geo" || executor.router.view.load().supports(Feature::Transactions);
         let mut call = Call { executor, keyspaces: &keyspaces, database, command, args: &args };
         match PerKey::parse(command, &args).filter(|split| split.keys().len() == keys.len()) {
             Some(split) if split.kind == CollectionType::Stream => call.read_streams(&split, out).await,
             Some(split) => call.pop_first(&split, out).await,
-            None if generic::combines_keys(command.name.as_bytes()) => {
+            None if is_isolated && msetex::is_op(op) => {
+                call.set_all().await.map(|is_set| out.reply(ReplyRef::Int(is_set.into())))
+            }
+            None if is_known && generic::combines_keys(command.name.as_bytes()) => {
                 call.combine(&keys, generic::pattern_prefixes(op).is_empty(), out).await
             }
             None => match Move::parse(command, &args)? {
@@ -122,6 +129,20 @@ impl Call<'_, '_, '_, '_> {
                 Ok(removed)
             }
         }
+    }
+
+    /// Returns false if the condition of the `MSETEX` does not hold.
+    async fn set_all(&mut self) -> Result<bool, ErrorText> {
+        let command = SetAll::parse(self.args, self.executor.router.clock.unix_ms())?;
+        let sets = command.split(self.database);
+        if let Some(must_exist) = command.must_exist() {
+            let checks = sets.iter().map(|set| Op::new(set.key.clone(), OpKind::Absent { skip: 0 })).collect();
+            let absent = self.execute(checks).await?;
+            if (0..sets.len()).any(|n| absent.kind(n) == Some(ReplyKind::Int(must_exist.into()))) {
+                return Ok(false);
+            }
+        }
+        self.execute(sets).await.map(|_| true)
     }
 
     async fn pop_first(&mut self, split: &PerKey<'_>, out: &mut ReplyBuf) -> Result<(), ErrorText> {

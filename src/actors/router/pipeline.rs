@@ -179,7 +179,9 @@ fn announces(request: &Request) -> bool {
         OpKind::Delete | OpKind::GetDel | OpKind::DeleteIf { .. } => true,
         OpKind::Command { writes } => generic::name(op).and_then(lookup).is_some_and(|command| {
             command.group == "scripting"
-                || writes && (command.name == "hdel" || !matches!(command.group, "hash" | "hyperloglog"))
+                || writes
+                    && (matches!(command.name, "hdel" | "hgetdel")
+                        || !matches!(command.group, "hash" | "hyperloglog" | "string"))
         }),
         _ => false,
     };

@@ -22,7 +22,7 @@ const NO_EXPIRY: i64 = -1;
 const UNCHANGED: i64 = 0;
 const CHANGED: i64 = 1;
 const DELETED: i64 = 2;
-const BAD_FIELD_COUNT: &str = "ERR Number of fields must be a positive integer";
+pub(super) const BAD_FIELD_COUNT: &str = "ERR Number of fields must be a positive integer";
 
 pub(in crate::commands) const COMMANDS: &[Command] = &[
     Command::generic("hexpire", -6, |tx, args, out| expire(tx, args, out, SECONDS))
@@ -68,24 +68,35 @@ pub(in crate::commands) static PURGE: Command = Command::generic("hpurge", 1, pu
 
 /// How a command expresses times.
 #[derive(Clone, Copy)]
-struct TimeFormat {
+pub(super) struct TimeFormat {
     unit_ms: u64,
     is_relative: bool,
 }
 
-const SECONDS: TimeFormat = TimeFormat { unit_ms: 1_000, is_relative: true };
-const MILLISECONDS: TimeFormat = TimeFormat { unit_ms: 1, is_relative: true };
-const UNIX_SECONDS: TimeFormat = TimeFormat { is_relative: false, ..SECONDS };
-const UNIX_MILLISECONDS: TimeFormat = TimeFormat { is_relative: false, ..MILLISECONDS };
+pub(super) const SECONDS: TimeFormat = TimeFormat { unit_ms: 1_000, is_relative: true };
+pub(super) const MILLISECONDS: TimeFormat = TimeFormat { unit_ms: 1, is_relative: true };
+pub(super) const UNIX_SECONDS: TimeFormat = TimeFormat { is_relative: false, ..SECONDS };
+pub(super) const UNIX_MILLISECONDS: TimeFormat = TimeFormat { is_relative: false, ..MILLISECONDS };
 
 impl TimeFormat {
     fn origin(self, now: UnixMs) -> UnixMs {
         if self.is_relative { now } else { 0 }
     }
+
+    /// Parses an expiry time for the named command.
+    pub(super) fn parse(self, arg: &[u8], command: &[u8], now: UnixMs) -> Result<UnixMs, ErrorText> {
+        let time = u64::try_from(integer(arg)?).map_err(|_| "ERR invalid expire time, must be >= 0")?;
+        let at = time.saturating_mul(self.unit_ms).saturating_add(self.origin(now));
+        if at > TIME_MAX {
+            let name = String::from_utf8_lossy(command).to_lowercase();
+            return Err(format!("ERR invalid expire time in '{name}' command").into());
+        }
+        Ok(at)
+    }
 }
 
 /// Parses `FIELDS count field...`, which has at least two arguments.
-fn named_fields<'a>(args: &'a [&'a [u8]], bad_count: &'static str) -> Result<&'a [&'a [u8]], ErrorText> {
+pub(super) fn named_fields<'a>(args: &'a [&'a [u8]], bad_count: &'static str) -> Result<&'a [&'a [u8]], ErrorText> {
     if !is(args[0], "fields") {
         return Err("ERR Mandatory argument FIELDS is missing or not at the right position".into());
     }
@@ -106,12 +117,7 @@ fn expire(
     // A wrong type takes precedence over invalid arguments.
     tx.read(Hash, Access::Update)?;
     let now = tx.now();
-    let time = u64::try_from(integer(args[2])?).map_err(|_| "ERR invalid expire time, must be >= 0")?;
-    let at = time.saturating_mul(format.unit_ms).saturating_add(format.origin(now));
-    if at > TIME_MAX {
-        let name = String::from_utf8_lossy(args[0]).to_lowercase();
-        return Err(format!("ERR invalid expire time in '{name}' command").into());
-    }
+    let at = format.parse(args[2], args[0], now)?;
     let condition = ["nx", "xx", "gt", "lt"].into_iter().find(|name| is(args[3], name));
     let may_replace = |old: Option<UnixMs>| match condition {
         Some("nx") => old.is_none(),

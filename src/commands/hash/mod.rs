@@ -1,5 +1,6 @@
-//! Hash commands. `fields` defines the stored layout, and `expiry` has the commands for field expiry.
+//! Hash commands. `types::hash` defines the stored layout. `expiry` and `combined` have the commands for field expiry.
 
+pub(super) mod combined;
 pub(crate) mod expiry;
 
 use smallvec::SmallVec;

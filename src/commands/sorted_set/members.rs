@@ -64,7 +64,7 @@ impl AddOptions {
 }
 
 /// `ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member...` and `ZINCRBY`.
-pub(super) fn add(
+pub(in crate::commands) fn add(
     tx: &mut dyn Transaction,
     args: &[&[u8]],
     out: &mut ReplyWriter<'_>,

@@ -7,6 +7,7 @@ mod range;
 mod reply;
 
 use self::algebra::Operation::{Difference, Intersection, Union};
+pub(super) use self::members::add;
 use self::range::By;
 use super::sequence::End::{Back, Front};
 use super::table::Command;

@@ -1,5 +1,6 @@
 //! `XADD` and `XTRIM`, which share the trimming options.
 
+use super::delete::{References, groups};
 use crate::base::hlc::UnixMs;
 use crate::base::notify::Classes;
 use crate::commands::store::Transaction;
@@ -8,7 +9,7 @@ use crate::protocol::resp::writer::ReplyWriter;
 use crate::types::collection::CollectionType::Stream;
 use crate::types::collection::Editor;
 use crate::types::stream::id::Id;
-use crate::types::stream::{ENTRIES, Header, append, entry_key};
+use crate::types::stream::{ENTRIES, Header, append, entry_id, entry_key};
 
 /// Approximate trimming removes whole batches of at most this size, which is the default size of a Redis node.
 pub(super) const BATCH_ENTRIES: usize = 100;
@@ -55,6 +56,7 @@ struct Options<'a> {
     threshold: Option<Threshold>,
     is_approximate: bool,
     limit: Option<usize>,
+    references: Option<References>,
     must_exist: bool,
     id: NewId,
     fields: &'a [&'a [u8]],
@@ -86,6 +88,10 @@ impl<'a> Options<'a> {
                 && let Some(limit) = rest.split_off_first()
             {
                 options.limit = Some(non_negative(limit, "LIMIT")?);
+            } else if options.references.is_none()
+                && let Some(references) = References::parse(name)
+            {
+                options.references = Some(references);
             } else if !is_add {
                 return Err(SYNTAX.into());
             } else if is(name, "nomkstream") {
@@ -111,26 +117,52 @@ impl<'a> Options<'a> {
             Some(Threshold::MaxLen(len)) => entries.len().saturating_sub(len),
             Some(Threshold::MinId(id)) => entries.search(&entry_key(id)).0,
         };
-        if self.is_approximate {
-            if self.limit != Some(0) {
-                count = count.min(self.limit.unwrap_or(DEFAULT_LIMIT));
-            }
-            if count < entries.len() {
-                let entry_bytes = entries.get(0).unwrap_or_default().value.len().max(1);
-                count -= count % (BATCH_BYTES / entry_bytes).clamp(1, BATCH_ENTRIES);
-            }
+        if self.is_approximate && self.limit != Some(0) {
+            count = count.min(self.limit.unwrap_or(DEFAULT_LIMIT));
+        }
+        let references = self.references.unwrap_or_default();
+        if self.is_approximate && references == References::Keep && count < entries.len() {
+            let entry_bytes = entries.get(0).unwrap_or_default().value.len().max(1);
+            count -= count % (BATCH_BYTES / entry_bytes).clamp(1, BATCH_ENTRIES);
+        }
+        if count == 0 {
+            return 0;
+        }
+        let header = Header::load(stream.view());
+        if references == References::Keep {
+            stream.remove(ENTRIES, 0..count);
+        } else {
+            count = self.remove_released(stream, references, count);
         }
         if count > 0 {
-            let header = Header::load(stream.view());
-            stream.remove(ENTRIES, 0..count);
             header.save(stream);
             stream.notify(Classes::STREAM, "xtrim");
         }
         count
     }
+
+    /// Removes the oldest entries that need not stay for a group, up to `count_max`. Returns their number.
+    fn remove_released(&self, stream: &mut Editor<'_>, references: References, count_max: usize) -> usize {
+        // No entry after this one is acknowledged by every group, so the search can end there.
+        let read_by_all = groups(stream.view()).map(|group| group.last_id).min();
+        let last = read_by_all.filter(|_| references == References::Respect).unwrap_or(Id::MAX);
+        let may_go = |id: &Id| *id <= last && !matches!(self.threshold, Some(Threshold::MinId(min)) if *id >= min);
+        let (mut kept, mut removed) = (0, 0);
+        while removed < count_max
+            && let Some(id) = stream.section(ENTRIES).get(kept).map(entry_id).filter(may_go)
+        {
+            if references.release(stream, id) {
+                stream.remove(ENTRIES, kept..kept + 1);
+                removed += 1;
+            } else {
+                kept += 1;
+            }
+        }
+        removed
+    }
 }
 
-/// `XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]`
+/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value...`
 pub(super) fn xadd(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let (options, now) = (Options::parse(&args[2..], true)?, tx.now());
     if options.fields.is_empty() || options.fields.len() % 2 == 1 {
@@ -157,7 +189,7 @@ pub(super) fn xadd(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrit
     })
 }
 
-/// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`
+/// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
 pub(super) fn xtrim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let options = Options::parse(&args[2..], false)?;
     out.int(tx.update(Stream, |stream| Ok(options.trim(stream)))?);

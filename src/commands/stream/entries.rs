@@ -1,4 +1,4 @@
-//! Commands on the entries of a stream: `XLEN`, `XRANGE`, `XREVRANGE`, `XDEL` and `XSETID`.
+//! Commands on the entries of a stream: `XLEN`, `XRANGE`, `XREVRANGE` and `XSETID`.
 
 use crate::base::notify::Classes;
 use crate::commands::store::{Access, Transaction};
@@ -62,24 +62,6 @@ pub(super) fn xrange(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
     } else {
         write_entries(out, stream, entries.take(count));
     }
-    Ok(())
-}
-
-/// `XDEL key id [id ...]`
-pub(super) fn xdel(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let deleted = tx.update(Stream, |stream| {
-        if stream.view().is_empty() {
-            return Ok(0);
-        }
-        let (mut ids, header) = (Id::parse_all(&args[2..])?, Header::load(stream.view()));
-        ids.retain(|id| stream.delete(ENTRIES, &entry_key(*id)));
-        if let Some(highest) = ids.iter().max() {
-            Header { max_deleted_id: header.max_deleted_id.max(*highest), ..header }.save(stream);
-            stream.notify(Classes::STREAM, "xdel");
-        }
-        Ok(ids.len())
-    })?;
-    out.int(deleted);
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! Streams and consumer groups. `types::stream` describes the stored format.
 
 mod add;
+mod delete;
 mod entries;
 pub(crate) mod groups;
 mod info;
@@ -25,10 +26,18 @@ pub(super) const COMMANDS: &[Command] =
             .keys(1, 1, 1, "RW delete")
             .tips("nondeterministic_output")
             .about("stream", "5.0.0", "O(log N + M) for M entries", "Remove the oldest entries"),
-        Command::generic("xdel", -3, entries::xdel)
+        Command::generic("xdel", -3, delete::xdel)
             .flags("write fast", "@write @stream @fast")
             .keys(1, 1, 1, "RW delete")
             .about("stream", "5.0.0", "O(M log N) for M entries", "Remove entries by ID"),
+        Command::generic("xdelex", -5, delete::xdelex)
+            .flags("write fast", "@write @stream @fast")
+            .keys(1, 1, 1, "RW delete")
+            .about("stream", "8.2.0", "O(log N) per entry and group", "Remove entries with regard to consumer groups"),
+        Command::generic("xackdel", -6, delete::xackdel)
+            .flags("write fast", "@write @stream @fast")
+            .keys(1, 1, 1, "RW update delete")
+            .about("stream", "8.2.0", "O(log N) per entry and group", "Acknowledge pending entries and remove them"),
         Command::generic("xlen", 2, entries::xlen)
             .flags("readonly fast", "@read @stream @fast")
             .keys(1, 1, 1, "RO")

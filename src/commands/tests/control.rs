@@ -233,10 +233,9 @@ fn acl_subcommands_are_parsed() {
     assert!(answer("ACL CAT transaction", Wire::Resp2).contains("$7\r\nunwatch\r\n"));
 }
 
-/// Unsupported Redis 7 commands: geospatial indexes, persistence, replication and modules.
-const ABSENT: &str = "bgrewriteaof bgsave failover geoadd geodist geohash geopos georadius \
-    georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore lolwut migrate module pfdebug \
-    pfselftest psync replconf replicaof restore-asking save shutdown slaveof sync";
+/// Unsupported Redis 7 commands.
+const ABSENT: &str = "bgrewriteaof failover migrate module pfdebug pfselftest psync replconf \
+    replicaof restore-asking shutdown slaveof sync waitaof";
 
 #[test]
 fn unsupported_commands_are_unknown() {

@@ -16,7 +16,7 @@ use crate::base::item::ItemOpKind;
 use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::reply::{ReplyKind, ReplySink};
 use crate::commands::hash::expiry::purge_op;
-use crate::commands::{generic, restore};
+use crate::commands::{generic, msetex, restore};
 use crate::jobs::op::SystemOp;
 use crate::protocol::keyspace::IMMUTABLE;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -134,6 +134,6 @@ fn is_repeat(op: &Op, old: &Entry, new: &Entry) -> bool {
         && match op.act {
             OpKind::Set { .. } | OpKind::SetIf { .. } | OpKind::Unload { .. } | OpKind::Renaming(_) => true,
             OpKind::Item(kind) => matches!(kind, ItemOpKind::Put | ItemOpKind::Store),
-            _ => deadline == new_deadline || restore::is_op(op),
+            _ => deadline == new_deadline || restore::is_op(op) || msetex::is_op(op),
         }
 }

@@ -1,5 +1,6 @@
 //! Executes operations on the store. Redis commands are implemented in `commands` and run through `transaction`.
 
+mod all_or_nothing;
 mod causal;
 mod immutable;
 mod item;
@@ -22,12 +23,12 @@ use crate::base::hlc::UnixMs;
 use crate::base::item::ItemOpKind;
 use crate::base::metadata::ItemMetadata;
 use crate::base::op::{Expiry, Op, OpKind, RenameStep, SetReply, When, absolute};
-use crate::base::reply::{ReplyRef, ReplySink};
+use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::system_key::is_system;
 use crate::commands::replay::NAME as REPLAY;
 use crate::commands::store::{WRONG_TYPE, send};
 use crate::commands::strings::{self, Set};
-use crate::commands::{self, bits, conditions, expiry, generic, keys, numbers, objects};
+use crate::commands::{self, bits, conditions, expiry, generic, keys, msetex, numbers, objects};
 use crate::protocol::resp::writer::ReplyWriter;
 
 pub(super) use script::Scripts;
@@ -141,6 +142,11 @@ impl Store {
             OpKind::Command { .. } => match generic::name(op) {
                 Some(commands::eval::NAME) => self.run_script(target, op, sink, mutated),
                 Some(REPLAY) => self.run_replay(target, op, sink, mutated),
+                _ if self.config.memory_bytes_max > 0 && msetex::is_op(op) => {
+                    let reply = self.run_all_or_nothing(target, op, sink.encoding(), mutated);
+                    let encoded = reply.slices(0..1).collect::<Vec<_>>().concat();
+                    sink.reply_encoded(&encoded, reply.kind(0).unwrap_or(ReplyKind::Value));
+                }
                 _ => self.run_generic(target, op, sink, mutated),
             },
             _ => self.run_command(target, op, sink, mutated),

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value as Json;
 
 pub(crate) use connection::{Connection, send_raw};
-pub(crate) use resp::{Client, Reply, command, send_inline};
+pub(crate) use resp::{Client, Reply, check_replies, command, send_inline};
 
 /// Time limit for any wait. Reaching it fails the test.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);

@@ -5,8 +5,8 @@ use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
 
-use super::Node;
 use super::connection::Connection;
+use super::{Node, until};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Reply {
@@ -109,6 +109,19 @@ pub(crate) fn encode(args: &[impl AsRef<[u8]>]) -> Vec<u8> {
 /// Runs one inline command on a new connection.
 pub(crate) fn command(node: &Node, line: &str) -> String {
     Client::of(&node.main).ask(line)
+}
+
+/// Sends each command at `quorum` through the next node of a new cluster, and checks its reply.
+pub(crate) fn check_replies(nodes: usize, steps: &[(&str, &str)]) {
+    let nodes = Node::cluster(nodes);
+    let mut clients: Vec<_> = nodes.iter().map(|node| Client::at(&node.main, "quorum")).collect();
+    for client in &mut clients {
+        // A move between partitions is refused until the node knows that every member supports transactions.
+        until("transactions are enabled", || (client.ask("SMOVE absent other member") == ":0").then_some(()));
+    }
+    for (step, (command, reply)) in steps.iter().enumerate() {
+        assert_eq!(clients[step % nodes.len()].ask(command), *reply, "{command:.80}");
+    }
 }
 
 /// Sends inline commands and returns the first `lines` lines of the replies, unparsed.

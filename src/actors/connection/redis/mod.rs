@@ -8,6 +8,7 @@ pub(super) mod execute;
 mod functions;
 mod observe;
 pub(super) mod recent_changes;
+mod save;
 pub(super) mod script_cache;
 pub(super) mod script_members;
 mod scripts;

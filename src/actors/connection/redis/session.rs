@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::{acl, observe, sentinel, statistics, topology};
+use super::{acl, observe, save, sentinel, statistics, topology};
 use crate::actors::connection::flow::order;
 use crate::actors::connection::push::{monitor, pubsub, tracking};
 use crate::actors::connection::{
@@ -128,6 +128,8 @@ async fn session_outcome(
         "trellis|order" => order::show_or_set(entry, &arguments(&action)),
         "memory|stats" => Ok(statistics::memory_stats(context).await),
         "monitor" => monitor::start(context, entry),
+        "save" => save::sync_log(context).await.map(|()| Value::OK),
+        "bgsave" => save::sync_log(context).await.map(|()| Value::simple("Background saving started")),
         "lastsave" => Ok(statistics::last_save(context).await),
         _ => {
             let shown = context.handles.live.shown();

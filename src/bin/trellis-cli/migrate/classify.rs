@@ -63,11 +63,22 @@ pub(super) fn classify(name: &str, args: &[Bytes]) -> Kind {
             write.is_relative = has_any(&["ex", "px"]);
             write.sets_expiry = write.is_relative || has_any(&["exat", "pxat"]);
         }
+        ("msetex", _) => {
+            let options = args.iter().skip((number(0) as usize).saturating_mul(2).saturating_add(1));
+            let has_any = |names: &[&str]| {
+                options.clone().any(|arg| names.iter().any(|name| arg.eq_ignore_ascii_case(name.as_bytes())))
+            };
+            write.overwrites = !has_any(&["keepttl", "nx", "xx"]);
+            // The source converts relative times.
+            write.sets_expiry = has_any(&["exat", "pxat"]);
+        }
         ("setex" | "psetex", _) => write = Write { overwrites: true, sets_expiry: true, is_relative: true, ..write },
         ("restore", _) => write = Write { sets_expiry: true, is_relative: !has_any(&["absttl"]), ..write },
         ("expire" | "pexpire", _) => write = Write { sets_expiry: true, is_relative: true, ..write },
         ("expireat" | "pexpireat", _) => write.sets_expiry = true,
-        ("hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" | "hpersist" | "sort", _) => write.is_unverifiable = true,
+        ("hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" | "hpersist" | "hsetex" | "sort", _) => {
+            write.is_unverifiable = true
+        }
         // Redis 5 and later send the effects of a script instead, unless they are configured otherwise.
         ("eval" | "evalsha", _) => write.is_unverifiable = true,
         _ => {}
@@ -103,6 +114,8 @@ mod tests {
             ("set nx ex", write(true, false, false)),
             ("set k v NX PX 5", write(false, true, true)),
             ("set k v PXAT 5", write(true, true, false)),
+            ("msetex 2 nx xx k pxat", write(true, false, false)),
+            ("msetex 1 k v NX PXAT 5", write(false, true, false)),
             ("copy a db", write(false, false, false)),
             ("copy a b DB 3", Kind::Transfer { key: "b".into(), to: 3, deletes: false }),
             ("function FLUSH", function("FUNCTION FLUSH", true)),

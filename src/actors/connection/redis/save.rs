@@ -1,0 +1,27 @@
+//! Executes `SAVE` and `BGSAVE`. The log already has every write, so both only wait until it is on disk.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use crate::actors::connection::ConnectionContext;
+use crate::commands::ErrorText;
+
+/// With `--fsync os`, gigabytes may be waiting for the disk.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
+const NO_DATA_DIR: &str =
+    "ERR this node has no data directory; start it with --data-dir, or run `trellis-cli backup DIR` for a copy";
+const FAILED: &str = "ERR cannot sync the data directory; see the server log";
+
+pub(super) async fn sync_log(context: &ConnectionContext) -> Result<(), ErrorText> {
+    let disk = context.handles.disk.as_ref().ok_or(NO_DATA_DIR)?;
+    if disk.is_failed() {
+        return Err(FAILED.into());
+    }
+    let (done, synced) = oneshot::channel();
+    disk.sync(Box::new(move |result| _ = done.send(result)));
+    match tokio::time::timeout(SYNC_TIMEOUT, synced).await {
+        Ok(Ok(Ok(()))) => Ok(()),
+        _ => Err(FAILED.into()),
+    }
+}

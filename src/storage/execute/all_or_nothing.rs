@@ -1,0 +1,40 @@
+//! Undoes a generic command that runs out of memory after it has written some of its keys.
+
+use bytes::Bytes;
+
+use super::Target;
+use super::script::UndoLog;
+use crate::base::entry::EntryRef;
+use crate::base::op::Op;
+use crate::base::reply::{ReplyKind, Wire};
+use crate::commands::generic;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::store::Store;
+
+impl Store {
+    /// Returns the command's reply. If that is an error, no key has changed.
+    #[inline(never)]
+    pub(super) fn run_all_or_nothing(
+        &mut self,
+        target: Target<'_>,
+        op: &Op,
+        wire: Wire,
+        mutated: &mut dyn FnMut(&[u8], EntryRef<'_>),
+    ) -> ReplyBuf {
+        let (mut undo, mut writes, mut reply) = (UndoLog::new(self), Vec::new(), ReplyBuf::new(wire));
+        generic::stored_keys(op).for_each(|key| undo.save(self, target, key));
+        // Eviction waits, because it could not be undone.
+        let was_running = std::mem::replace(&mut self.scripts.is_running, true);
+        let mut on_change: &mut dyn FnMut(&[u8], EntryRef<'_>) =
+            &mut |key, entry| writes.push((Bytes::copy_from_slice(key), entry.to_entry()));
+        self.run_generic(target, op, &mut reply, &mut on_change);
+        if reply.kind(0) == Some(ReplyKind::Error) {
+            undo.roll_back(self);
+        } else {
+            writes.iter().for_each(|(key, entry)| mutated(key, entry.as_ref()));
+        }
+        self.scripts.is_running = was_running;
+        self.stay_within_budget(target.table, target.key);
+        reply
+    }
+}
