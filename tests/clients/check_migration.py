@@ -25,6 +25,23 @@ from resp import Connection
 
 from cluster import cli_bin, cluster, eventually, free_port
 
+REDIS_8_WRITES = [
+    ["MSETEX", 2, "v8:a", 1, "v8:b", 2, "NX", "EX", 900],
+    ["MSETEX", 2, "v8:a", 3, "v8:b", 4, "XX", "KEEPTTL"],
+    ["HSETEX", "v8:hash", "FNX", "EX", 900, "FIELDS", 3, "a", 1, "b", 2, "c", 3],
+    ["HINCRBYFLOAT", "v8:hash", "a", 0.5],
+    ["HGETEX", "v8:hash", "PERSIST", "FIELDS", 1, "b"],
+    ["HGETDEL", "v8:hash", "FIELDS", 1, "c"],
+    *(["XADD", "v8:log", n, "f", "v"] for n in range(1, 9)),
+    ["XGROUP", "CREATE", "v8:log", "g", 0],
+    ["XREADGROUP", "GROUP", "g", "c", "COUNT", 6, "STREAMS", "v8:log", ">"],
+    ["XACKDEL", "v8:log", "g", "ACKED", "IDS", 1, 2],
+    ["XDELEX", "v8:log", "DELREF", "IDS", 1, 3],
+    ["XACK", "v8:log", "g", 4],
+    ["XTRIM", "v8:log", "MAXLEN", "~", 0, "ACKED"],
+    ["XADD", "v8:log", "DELREF", "MAXLEN", 5, 9, "f", "v"],
+]
+
 
 def cli(node, *args, code=0, stdin=b""):
     done = subprocess.run([cli_bin(), node.address, *args], input=stdin, capture_output=True, timeout=120, check=False)
@@ -159,10 +176,12 @@ def check_follow(program, node):
                 [words for db in range(3) for n in range(20) for words in (["SELECT", db], ["PERSIST", f"session{n}"])],
             )
             search = ["GEOSEARCHSTORE", "near", "places", "FROMLONLAT", 0, 0, "BYRADIUS", 500, "km"]
-            execute(source, [["GEOADD", "places", 1, 1, "here"], search])
+            radius = ["GEORADIUS", "places", 0, 0, 500, "km", "STOREDIST", "distances"]
+            execute(source, [["GEOADD", "places", 1, 1, "here"], search, radius])
+            if has_command(source, "MSETEX"):
+                execute(source, REDIS_8_WRITES)
             same(follower.cut_over(), 0, follower.output())
-            same("GEOSEARCHSTORE commands" in follower.output(), True, "the user learns of refused commands")
-            same("RPOPLPUSH" in follower.output(), False, "moves between any keys are accepted")
+            same("the cluster refused" in follower.output(), False, "commands between any keys are accepted")
         expect_equal(server, node, "follow")
 
         cli(node, "set", "other", "1")

@@ -315,7 +315,7 @@ def compare(servers, options):
     containers = {name.split("|")[0] for name in table if "|" in name}
     named = {name for name in table if name not in EXCLUDED and name.split("|")[0] not in EXCLUDED and name not in containers}
     # differential_types.py compares these with Redis 7.4.
-    elsewhere = ("@hash", "@list", "@set", "@sortedset", "@stream", "@hyperloglog", "@scripting")
+    elsewhere = ("@hash", "@list", "@set", "@sortedset", "@stream", "@hyperloglog", "@geo", "@scripting")
     named = {name for name in named if not any(category in repr(table[name][6]) for category in elsewhere)}
     named -= {"monitor", "role", "lastsave"}
     if options.commands:

@@ -1,4 +1,4 @@
-"""Sends random commands on the data types to Trellis (TRELLIS_BIN) and Redis 7.4 (REDIS_SERVER), and compares replies.
+"""Sends random commands on the data types to Trellis (TRELLIS_BIN) and Redis (REDIS_SERVER), and compares replies.
 
 Each module in `families/` defines the first of these, and may define the others:
 
@@ -7,8 +7,11 @@ Each module in `families/` defines the first of these, and may define the others
     follow_up(args, ours, theirs)  commands that make both servers equal after a write with a random effect
     prepare(args)                  commands to send just before this one
     accepts(args)                  false for a mutated command whose result cannot be compared
+    REDIS_VERSION                  the major version of its reference, if that is not Redis 7.4
+    COMMANDS                       the names that it must cover, instead of every command of their groups
 
-These receive arguments as bytes. Replies have their RESP2 form: maps are flat lists, and doubles are bytes.
+By default, the families for the reference's version run.
+The functions receive arguments as bytes. Replies have their RESP2 form: maps are flat lists, and doubles are bytes.
 Blocking commands run inside MULTI, where they do not wait.
 """
 
@@ -30,7 +33,7 @@ from cluster import Process, cluster, eventually, free_port
 
 SEQUENCE_COMMANDS = 500
 PIPELINE_COMMANDS = 100
-TYPE_GROUPS = {b"hash", b"set", b"list", b"sorted-set", b"stream", b"hyperloglog"}
+TYPE_GROUPS = {b"hash", b"set", b"list", b"sorted-set", b"stream", b"hyperloglog", b"geo"}
 ODD_ARGUMENTS = ["", "x", "0", "1", "-1", "2", "1.5", "01", "+1", " 1", "nan", "inf", "(", b"\xff"]
 ODD_ARGUMENTS += [2**63 - 1, -2**63, 2**64]
 # Commands that write a random or time-dependent result, which `follow_up` must see before the next command.
@@ -91,6 +94,9 @@ def without_cached_counts(value):
 
 
 def normalized(step, value):
+    if step.args[0] == b"PEXPIRETIME" and isinstance(value, int) and 0 < value < 2**33 * 1000:
+        # Only relative expiry times are this early, and they depend on the clock.
+        return value.bit_length()
     if isinstance(value, Refusal) or not hasattr(step.family, "normalize"):
         return without_cached_counts(value)
     return without_cached_counts(step.family.normalize(step.args, value))
@@ -226,13 +232,14 @@ def report(difference, history, tag, context):
     print(f"  Trellis {ours!r:.400}\n  Redis   {theirs!r:.400}", flush=True)
 
 
-def check_coverage(redis, trellis, seen):
+def check_coverage(redis, trellis, seen, families):
     """Reports commands of the tested groups that were never generated, and counts differences in COMMAND INFO."""
     docs = redis.ask("COMMAND", "DOCS")
     group_of = {name.decode(): doc[doc.index(b"group") + 1] for name, doc in zip(docs[::2], docs[1::2], strict=True)}
     groups = {group_of.get(name) for name in seen} & TYPE_GROUPS
     problems = 0
-    for name in sorted(name for name, group in group_of.items() if group in groups):
+    listed = {name for family in families for name in getattr(family, "COMMANDS", ())}
+    for name in sorted(listed or (name for name, group in group_of.items() if group in groups)):
         ours, theirs = ((server.ask("COMMAND", "INFO", name)[0] or [])[:8] for server in (trellis, redis))
         if name not in seen:
             print(f"never generated: {name}")
@@ -252,8 +259,19 @@ def subscribe(ports, redis_port):
     return subscribers
 
 
+def load_families(names, redis_port):
+    with contextlib.closing(Server(redis_port)) as redis:
+        version = int(redis.ask("INFO", "server").partition(b"redis_version:")[2].partition(b".")[0])
+    every = sorted(path.stem for path in Path(__file__).with_name("families").glob("[a-z]*.py"))
+    families = [importlib.import_module(f"families.{name}") for name in (names.split(",") if names else every)]
+    matching = [family for family in families if getattr(family, "REDIS_VERSION", 7) == version]
+    if not matching or (names and matching != families):
+        sys.exit(f"REDIS_SERVER is Redis {version}, which is not the reference for these families")
+    return matching
+
+
 def compare(ports, redis_port, options):
-    families = [importlib.import_module(f"families.{name}") for name in options.families.split(",")]
+    families = load_families(options.families, redis_port)
     if options.strong and options.events:
         # Events of different keyspaces have no common order.
         families = [family for family in families if family.__name__ != "families.database"]
@@ -274,7 +292,7 @@ def compare(ports, redis_port, options):
             server.close()
         seen.update(map(name_of, history))
         number += 1
-    differences += check_coverage(redis, Server(ports[0]), seen)
+    differences += check_coverage(redis, Server(ports[0]), seen, families)
     print(f"{seen.total()} commands compared, {differences} differences")
     return differences
 
@@ -306,9 +324,8 @@ def strong_nodes():
 
 
 def main():
-    families = sorted(path.stem for path in Path(__file__).with_name("families").glob("[a-z]*.py"))
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--families", default=",".join(families), help="default: %(default)s")
+    parser.add_argument("--families", help="modules in families/, separated by commas")
     parser.add_argument("--commands", type=int, default=200_000)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--nodes", type=int, default=1)
