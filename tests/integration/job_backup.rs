@@ -115,6 +115,7 @@ fn only_an_admin_saves_and_restores_records() {
         let backup = dir.path().join(user);
         let (succeeded, messages) = run_as(user, &format!("backup {}", backup.display()));
         assert_eq!((succeeded, messages.contains("omits jobs, routes and hooks")), (true, !is_admin), "{messages}");
+        assert_eq!(messages.contains("omits users and function libraries"), !is_admin, "{messages}");
         let entries = std::fs::read(backup.join("entries")).expect("a file");
         assert_eq!(String::from_utf8_lossy(&entries).contains("fixture-secret"), is_admin);
         assert_eq!(format_of(&backup.join("manifest")), if is_admin { 4 } else { 3 });

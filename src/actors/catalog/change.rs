@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use super::members::{ask_all, own_status, persist, pull};
 use super::record::Record;
 use crate::actors::connection::handles::Handles;
-use crate::base::error::{Applied, Kind, RequestError};
+use crate::base::error::{Kind, RequestError};
 use crate::base::feature::Feature;
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::catalog::{Catalog, Change, Request, Status};
@@ -61,8 +61,9 @@ async fn decide(handles: &Handles, edit: Edit<'_>, bootstrap: u64, deadline: Ins
             Ok(record) => record,
             Err(error) => {
                 let error = error.to_string();
-                let error = RequestError::parse(error.as_bytes()).with_outcome(Applied::No);
-                return refuse(handles, edit, error).map(|()| false);
+                let RequestError { kind, message, .. } = RequestError::parse(error.as_bytes());
+                let message = format!("cannot read the latest users and functions: {message}");
+                return refuse(handles, edit, kind.not_applied(&message)).map(|()| false);
             }
         };
         let latest = record.newer.clone().unwrap_or_else(|| handles.catalog().load());

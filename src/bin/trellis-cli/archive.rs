@@ -1,7 +1,7 @@
 //! Reads and writes the files of a backup.
 //!
 //! ```text
-//! entries   keyspaces, keys and values, then jobs, hooks and routes, in checksummed blocks of one kind each
+//! entries   keyspaces, keys and values, then jobs, hooks, routes and the catalog, in checksummed blocks of one kind each
 //! blobs/    one file for each blob, named after its SHA-256
 //! manifest  written last: the size and entry count of `entries`
 //! ```
@@ -21,7 +21,7 @@ use trellis::base::entry::{BodyRef, EntryRef};
 use trellis::base::hlc::{UnixMs, Version};
 use trellis::base::metadata::ItemMetadata;
 use trellis::client::Item;
-use trellis::protocol::backup::{Record, Section};
+use trellis::protocol::backup::{Record, Section, is_catalog};
 use trellis::protocol::journal::{
     BLOCK_HEAD_BYTES, BlockHead, Change, FILE_HEAD_BYTES, FileHead, Kind, close_block, open_block,
 };
@@ -132,7 +132,8 @@ impl Writer {
         let mut block = Vec::new();
         open_block(&mut block);
         for (key, value) in records {
-            let body = BodyRef::Live { value, deadline: None, marks: ItemMetadata::default() };
+            // Release 0.2.0 takes the catalog for a key, and skips it if it has expired.
+            let body = BodyRef::Live { value, deadline: is_catalog(key).then_some(1), marks: ItemMetadata::default() };
             Change::Entry { key, entry: EntryRef { version: Version::ZERO, body } }.encode(&mut block);
         }
         self.append_block(block, records.len(), 0)
@@ -199,6 +200,7 @@ pub(crate) struct Reader {
     keys: u64,
     /// The offsets of the blocks that hold records.
     record_blocks: Vec<(Section, u64)>,
+    catalog_block: Option<u64>,
 }
 
 impl Reader {
@@ -219,6 +221,7 @@ impl Reader {
             found += entries.len() as u64;
             match entries.first().and_then(|entry| Section::of(&entry.key)) {
                 Some(section) => reader.record_blocks.push((section, at)),
+                None if entries.first().is_some_and(|entry| is_catalog(&entry.key)) => reader.catalog_block = Some(at),
                 None if is_last_part(&entries) == Some(false) => {}
                 None => reader.keys += entries.len() as u64,
             }
@@ -251,6 +254,12 @@ impl Reader {
         Ok(self.read(&block)?.into_iter().map(|entry| (entry.key, entry.value)).collect())
     }
 
+    /// The encoded users and function libraries, if the backup has any.
+    pub(crate) fn read_catalog(&mut self) -> io::Result<Option<Bytes>> {
+        let Some(offset) = self.catalog_block else { return Ok(None) };
+        Ok(self.read_records(offset)?.pop().map(|(_, catalog)| catalog))
+    }
+
     fn open_entries(dir: &Path, summary: FileHead) -> io::Result<Self> {
         let path = dir.join(ENTRIES);
         let (head, entries, bytes) = read_header(&path, Kind::Backup)?;
@@ -259,7 +268,15 @@ impl Reader {
                 format!("is damaged: it is not the file of {} bytes that the manifest describes", summary.before);
             return Err(path_error(&path, reason));
         }
-        Ok(Self { path, entries, summary, at: FILE_HEAD_BYTES as u64, keys: 0, record_blocks: Vec::new() })
+        Ok(Self {
+            path,
+            entries,
+            summary,
+            at: FILE_HEAD_BYTES as u64,
+            keys: 0,
+            record_blocks: Vec::new(),
+            catalog_block: None,
+        })
     }
 
     /// Returns the number of users' keys.

@@ -1,6 +1,7 @@
 //! Online backup and restore through ordinary reads and writes, at quorum by default. `archive` has the file format.
 
 mod blobs;
+mod catalog;
 mod keyspaces;
 mod parts;
 mod records;
@@ -19,7 +20,7 @@ use serde_json::Value as Json;
 use trellis::base::database::{split, stored_key};
 use trellis::base::hlc::UnixMs;
 use trellis::client::{Applied, Error, Level};
-use trellis::protocol::backup::Section;
+use trellis::protocol::backup::{Section, is_catalog};
 use trellis::protocol::dump;
 
 use super::Failure;
@@ -59,7 +60,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// Copies all keyspaces, keys, jobs, routes and hooks into a new directory.
+/// Copies all keyspaces, keys, jobs, routes, hooks, users and function libraries into a new directory.
 pub(crate) async fn save(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
     let (cluster, level) = at_quorum(cluster);
     let writer = Writer::create(dir).map_err(usage_error)?;
@@ -68,6 +69,7 @@ pub(crate) async fn save(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
     let copied = copy(&cluster, level, writer, &mut progress, &mut counts).await;
     let (mut summary, mut json) = progress.finish();
     let writer = records::save(&cluster, copied?, &mut counts).await?;
+    let writer = catalog::save(&cluster, writer, &mut counts).await?;
     // Blobs come last, so that they include those that the saved keys refer to.
     blobs::save(&cluster, dir, writer, &mut counts).await?.finish()?;
     counts.describe(&mut summary, &mut json);
@@ -119,8 +121,9 @@ struct BlockResult {
     failed: Vec<(Bytes, Error)>,
 }
 
-/// Restores keyspaces, routes, unexpired keys, jobs and hooks. Overwrites existing ones only if `replaces` is set. In
-/// this order, jobs find their routes and keys, and the keys trigger no restored hook.
+/// Restores keyspaces, routes, unexpired keys, jobs, hooks and the catalog. Overwrites existing ones only if `replaces`
+/// is set. In this order, jobs find their routes and keys, the keys trigger no restored hook, and the password in use
+/// stays valid until the end.
 pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Result<(), Failure> {
     let (cluster, _) = at_quorum(cluster);
     let from = dir.to_owned();
@@ -182,6 +185,9 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Re
     } else if !reader.blocks_of(Section::Hooks).is_empty() {
         progress.print("hooks are not restored until everything else is; run the restore again");
     }
+    if ended.is_ok() {
+        ended = catalog::restore(&cluster, &mut reader, replaces, &mut counts).await;
+    }
     let (summary, mut json) = progress.finish();
     (json["kept"], json["expired"]) = (existing.into(), expired.into());
     let mut summary = format!("{summary}, {existing} already existed, {expired} had expired");
@@ -197,7 +203,7 @@ async fn store(
     now: UnixMs,
     replaces: bool,
 ) -> BlockResult {
-    entries.retain(|entry| Section::of(&entry.key).is_none());
+    entries.retain(|entry| Section::of(&entry.key).is_none() && !is_catalog(&entry.key));
     let (all, is_key_complete) = (entries.len(), is_last_part(&entries) != Some(false));
     let is_live = |entry: &Entry| entry.deadline.is_none_or(|deadline| deadline > now);
     // The flag records whether an earlier attempt may have stored the entry.

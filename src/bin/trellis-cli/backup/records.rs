@@ -17,16 +17,18 @@ pub(super) struct Counts {
     /// Indexed by [`Section`].
     copied: [u64; 3],
     /// Records that already existed, or whose retention had ended.
-    skipped: u64,
+    pub(super) skipped: u64,
     pub(super) omitted: bool,
     pub(super) keyspaces: usize,
     pub(super) blobs: usize,
+    pub(super) users: u64,
+    pub(super) libraries: u64,
 }
 
 impl Counts {
     /// Adds the counts to a command's summary.
     pub(super) fn describe(&self, summary: &mut String, json: &mut Json) {
-        let Self { copied: [routes, jobs, hooks], skipped, omitted, keyspaces, blobs } = *self;
+        let Self { copied: [routes, jobs, hooks], skipped, omitted, keyspaces, blobs, users, libraries } = *self;
         if blobs > 0 {
             json["blobs"] = blobs.into();
             *summary += &format!("; {blobs} blobs");
@@ -34,6 +36,10 @@ impl Counts {
         if keyspaces > 0 {
             json["keyspaces"] = keyspaces.into();
             *summary += &format!("; {keyspaces} keyspaces");
+        }
+        if users + libraries > 0 {
+            (json["users"], json["libraries"]) = (users.into(), libraries.into());
+            *summary += &format!("; {users} users, {libraries} function libraries");
         }
         (json["routes"], json["jobs"], json["hooks"]) = (routes.into(), jobs.into(), hooks.into());
         (json["records_skipped"], json["records_omitted"]) = (skipped.into(), omitted.into());

@@ -1,0 +1,51 @@
+//! Saves and restores run-time users and function libraries.
+
+use serde_json::Value as Json;
+use trellis::protocol::backup::{CatalogRequest, Page};
+
+use super::super::archive::{Reader, Writer};
+use super::super::cluster::Cluster;
+use super::super::{Failure, terminal};
+use super::blocking;
+use super::records::{Counts, reason, send_encoded};
+
+pub(super) async fn save(cluster: &Cluster, to: Writer, counts: &mut Counts) -> Result<Writer, Failure> {
+    let (status, body) = send_encoded(cluster, &CatalogRequest::Read.encode()).await?;
+    let reason = reason(status, &body);
+    if status == 403 {
+        terminal::report(format!("warning: this backup omits users and function libraries: {reason}"));
+        counts.omitted = true;
+        return Ok(to);
+    } else if status == 404 {
+        // Release 0.2.0 has neither.
+        return Ok(to);
+    }
+    let failed = || Failure::Request(format!("cannot save users and function libraries: {reason}"));
+    let Page { records, .. } = Page::from_json(&body).ok_or_else(failed)?;
+    add_counts(&body, counts);
+    Ok(blocking(move || to.add_records(&records)).await?)
+}
+
+pub(super) async fn restore(
+    cluster: &Cluster,
+    from: &mut Reader,
+    replace: bool,
+    counts: &mut Counts,
+) -> Result<(), Failure> {
+    let Some(catalog) = from.read_catalog()? else { return Ok(()) };
+    let (status, body) = send_encoded(cluster, &CatalogRequest::Write { catalog, replace }.encode()).await?;
+    if status != 200 {
+        return Err(Failure::Request(format!(
+            "cannot restore users and function libraries: {}",
+            reason(status, &body)
+        )));
+    }
+    add_counts(&body, counts);
+    Ok(())
+}
+
+fn add_counts(body: &Json, counts: &mut Counts) {
+    let [users, libraries, skipped] = ["users", "libraries", "skipped"].map(|name| body[name].as_u64().unwrap_or(0));
+    (counts.users, counts.libraries) = (users, libraries);
+    counts.skipped += skipped;
+}
