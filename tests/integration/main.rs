@@ -9,6 +9,7 @@ mod batching;
 mod bench;
 mod blob_api;
 mod blocking;
+mod catalog;
 mod causal_api;
 mod cli;
 mod cli_files;

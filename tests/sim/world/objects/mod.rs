@@ -1,15 +1,16 @@
-//! The `objects` scenario: causal keys, immutable keys and blobs, on nodes with disks.
+//! The `objects` scenario: causal keys, immutable keys, blobs and users, on nodes with disks.
 
 mod blobs;
 mod causal;
 mod immutable;
+mod users;
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, join3};
+use futures_util::future::{join_all, join4};
 use serde_json::json;
 use tokio::time::sleep;
 use trellis::base::level::Level;
@@ -31,6 +32,7 @@ pub(crate) struct ObjectHistory {
     causal: RefCell<causal::History>,
     immutable: RefCell<immutable::History>,
     blobs: RefCell<blobs::History>,
+    users: RefCell<users::History>,
     failures: RefCell<Vec<String>>,
     pub(super) operations: Cell<usize>,
     pub(super) acknowledged_writes: Cell<usize>,
@@ -111,17 +113,24 @@ impl Run {
         let levels = [Level::Quorum, if loses_disk { Level::Quorum } else { Level::One }];
         let clients = join_all((0..clients).map(|n| {
             let causal = causal::work(self.object_client(), levels[n % 2]);
-            join3(causal, immutable::work(self.object_client()), blobs::work(self.object_client()))
+            join4(
+                causal,
+                immutable::work(self.object_client()),
+                blobs::work(self.object_client()),
+                users::work(self.object_client()),
+            )
         }));
         self.spawn(counted(self.load.clone(), async move { drop(clients.await) }));
     }
 
-    /// Checks that the replicas of each key converge, then reads every key and blob.
+    /// Checks that the replicas of each key converge, then reads every key and blob, and the users.
     pub(super) fn check_objects(&mut self) {
         let immutable: Vec<_> = self.load.objects.immutable.borrow().keys().cloned().collect();
         self.await_convergence(CONVERGENCE_TIMEOUT, &[causal::keys(), immutable].concat());
         let causal = causal::read_all(self.object_client());
-        let readers = join3(causal, immutable::read_all(self.object_client()), blobs::read_all(self.object_client()));
+        let users = users::read_all(self.object_client());
+        let readers =
+            join4(causal, immutable::read_all(self.object_client()), blobs::read_all(self.object_client()), users);
         self.run_client(async move { _ = readers.await });
         self.failures.extend(self.load.strong.failures.take());
         self.failures.extend(self.load.objects.failures.take());

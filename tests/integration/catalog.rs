@@ -1,0 +1,164 @@
+//! The catalog of users and function libraries: replication, persistence, catch-up and backups.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use bytes::Bytes;
+use serde_json::Value as Json;
+
+use crate::running::cli::cli;
+use crate::running::{Client, Node, command, refused, until};
+
+fn start_in(dir: &Path, seeds: &[&str]) -> Node {
+    Node::start(&[&["0"], seeds, &["--data-dir", dir.to_str().expect("a UTF-8 path")]].concat())
+}
+
+fn await_ready(node: &Node) {
+    until("readiness", || (node.http("GET", "/health/ready").0 == 200).then_some(()));
+}
+
+/// Waits until each node is ready and sees all of them alive.
+fn await_cluster(nodes: &[Node]) {
+    for node in nodes {
+        until("all members", || {
+            let status = node.json("/v1/status");
+            let alive = status["members"].as_array()?.iter().filter(|member| member["state"] == "alive").count();
+            (alive == nodes.len() && status["under_replicated_partitions"] == 0).then_some(())
+        });
+        await_ready(node);
+    }
+}
+
+fn durable_cluster(dirs: &[tempfile::TempDir]) -> Vec<Node> {
+    let mut nodes = vec![start_in(dirs[0].path(), &[])];
+    for dir in &dirs[1..] {
+        nodes.push(start_in(dir.path(), &[&nodes[0].main]));
+    }
+    await_cluster(&nodes);
+    nodes
+}
+
+fn directories() -> [tempfile::TempDir; 3] {
+    [(); 3].map(|()| tempfile::tempdir().expect("a directory"))
+}
+
+/// Loads a library whose one function returns `result`.
+fn load(node: &Node, library: &str, function: &str, result: u32) -> String {
+    let source = format!("#!lua name={library}\nredis.register_function('{function}', function() return {result} end)");
+    let request = vec!["FUNCTION".into(), "LOAD".into(), "REPLACE".into(), Bytes::from(source)];
+    Client::of(&node.main).call(&[request])[0].to_string()
+}
+
+/// The users and the result of the function `f`.
+fn state(node: &Node) -> String {
+    Client::of(&node.main).pipeline(&["ACL USERS", "FCALL f 0"]).join(" ")
+}
+
+#[test]
+fn an_acknowledged_change_is_on_the_disk_of_every_member() {
+    let dirs = directories();
+    let nodes = durable_cluster(&dirs);
+    assert_eq!(command(&nodes[1], "ACL SETUSER eve on >secret"), "+OK");
+    assert_eq!(load(&nodes[2], "lib", "f", 1), "lib");
+    nodes.iter().for_each(|node| assert_eq!(state(node), "[default eve] :1"));
+    drop(nodes);
+    for dir in &dirs {
+        let mode = dir.path().join("raft/catalog").metadata().expect("the file").permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+        assert_eq!(command(&start_in(dir.path(), &[]), "ACL USERS"), "[default eve]");
+    }
+    durable_cluster(&dirs).iter().for_each(|node| assert_eq!(state(node), "[default eve] :1"));
+}
+
+#[test]
+fn returning_and_new_members_are_current_once_they_are_ready() {
+    let dirs = directories();
+    let mut nodes = durable_cluster(&dirs);
+    assert_eq!(command(&nodes[0], "ACL SETUSER eve"), "+OK");
+    nodes.pop();
+    assert_eq!(command(&nodes[0], "ACL DELUSER eve"), ":1");
+    assert_eq!(load(&nodes[1], "lib", "f", 2), "lib");
+    for node in [start_in(dirs[2].path(), &[]), Node::start(&["0", &nodes[0].main, "--weight", "0"])] {
+        await_ready(&node);
+        assert_eq!(state(&node), "[default] :2");
+    }
+    assert_eq!(state(&nodes[0]), "[default] :2");
+}
+
+#[test]
+fn concurrent_changes_through_different_nodes_lose_no_update() {
+    let nodes = Node::cluster(3);
+    let loaded = std::thread::scope(|scope| {
+        let change = |(n, node)| {
+            scope.spawn(move || {
+                (0..8).for_each(|i| assert_eq!(command(node, &format!("ACL SETUSER eve ~k{n}:{i}")), "+OK"));
+                load(node, &format!("lib{n}"), "f", 1).starts_with("lib")
+            })
+        };
+        let threads: Vec<_> = nodes.iter().enumerate().map(change).collect();
+        threads.into_iter().map(|thread| usize::from(thread.join().expect("no panic"))).sum::<usize>()
+    });
+    assert_eq!(loaded, 1, "only one library may define the function");
+    nodes.iter().for_each(|node| assert_eq!(command(node, "ACL GETUSER eve").matches("~k").count(), 24));
+}
+
+#[test]
+fn without_a_majority_only_an_edit_that_changes_nothing_succeeds() {
+    let mut nodes = Node::cluster(3);
+    assert_eq!(load(&nodes[0], "lib", "f", 1), "lib");
+    nodes.truncate(1);
+    let error = command(&nodes[0], "ACL SETUSER eve");
+    assert!(error.starts_with("-NOQUORUM") && error.ends_with("applied: no"), "{error}");
+    assert_eq!(load(&nodes[0], "lib", "f", 1), "lib");
+    assert_eq!(command(&nodes[0], "ACL USERS"), "[default]");
+}
+
+#[test]
+fn a_separately_started_node_adopts_the_catalog_of_the_cluster() {
+    let (nodes, dir) = (Node::cluster(2), tempfile::tempdir().expect("a directory"));
+    assert_eq!(command(&nodes[0], "ACL SETUSER eve"), "+OK");
+    assert_eq!(command(&start_in(dir.path(), &[]), "ACL SETUSER fay"), "+OK");
+    let joined = start_in(dir.path(), &[&nodes[0].main]);
+    until("the cluster's users", || (command(&joined, "ACL USERS") == "[default eve]").then_some(()));
+    assert_eq!(command(&joined, "ACL SETUSER gus"), "+OK");
+    nodes.iter().for_each(|node| assert_eq!(command(node, "ACL USERS"), "[default eve gus]"));
+}
+
+#[test]
+fn a_truncated_file_is_refused_and_a_removed_one_is_rebuilt() {
+    let dir = tempfile::tempdir().expect("a directory");
+    assert_eq!(command(&start_in(dir.path(), &[]), "ACL SETUSER eve"), "+OK");
+    let file = dir.path().join("raft/catalog");
+    let whole = std::fs::read(&file).expect("the file");
+    std::fs::write(&file, &whole[..whole.len() - 1]).expect("the file");
+    let output = refused(&["0", "--data-dir", dir.path().to_str().expect("a UTF-8 path")]);
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && error.contains("raft/catalog: the catalog is truncated"), "{error}");
+
+    std::fs::remove_file(&file).expect("the file");
+    let _node = start_in(dir.path(), &[]);
+    until("the file", || (std::fs::read(&file).ok()? == whole).then_some(()));
+}
+
+#[test]
+fn a_restore_keeps_existing_entries_unless_it_replaces_them() {
+    let (source, target, dir) = (Node::start(&["0"]), Node::cluster(2), tempfile::tempdir().expect("a directory"));
+    let run = |node: &Node, command: &str| {
+        let output = cli(&node.main, &format!("{command} {} --json", dir.path().display()));
+        assert!(output.status.success(), "{output:?}");
+        let summary: Json = serde_json::from_slice(&output.stdout).expect("JSON");
+        ["users", "libraries", "records_skipped", "expired"].map(|field| summary[field].as_u64().unwrap_or(0))
+    };
+    assert_eq!(command(&source, "ACL SETUSER eve on >secret"), "+OK");
+    assert_eq!(load(&source, "lib", "f", 1), "lib");
+    assert_eq!(run(&source, "backup"), [1, 1, 0, 0]);
+
+    assert_eq!(command(&target[0], "ACL SETUSER fay"), "+OK");
+    assert_eq!(load(&target[0], "lib", "f", 2), "lib");
+    assert_eq!(run(&target[0], "restore"), [1, 0, 1, 0]);
+    assert_eq!(state(&target[1]), "[default eve fay] :2");
+    assert_eq!(run(&target[0], "restore --replace"), [1, 1, 0, 0]);
+    assert_eq!(state(&target[1]), "[default eve fay] :1");
+    assert_eq!(command(&target[1], "ACL GETUSER eve"), command(&source, "ACL GETUSER eve"));
+    assert_eq!(command(&target[1], "DBSIZE"), ":0");
+}
