@@ -77,7 +77,7 @@ impl Library {
         record::encode(&(Bytes::copy_from_slice(&self.sha), &self.source, &self.functions)).into()
     }
 
-    fn decode(name: &str, value: &Bytes) -> Option<Self> {
+    pub(crate) fn decode(name: &str, value: &Bytes) -> Option<Self> {
         let (sha, source, functions): (&[u8], &[u8], _) = record::decode(value)?;
         Some(Self { name: name.into(), sha: sha.try_into().ok()?, source: value.slice_ref(source), functions })
     }

@@ -161,4 +161,11 @@ fn a_restore_keeps_existing_entries_unless_it_replaces_them() {
     assert_eq!(state(&target[1]), "[default eve fay] :1");
     assert_eq!(command(&target[1], "ACL GETUSER eve"), command(&source, "ACL GETUSER eve"));
     assert_eq!(command(&target[1], "DBSIZE"), ":0");
+
+    let conflicting = Node::start(&["0"]);
+    assert_eq!(load(&conflicting, "other", "f", 3), "other");
+    let output = cli(&conflicting.main, &format!("restore {} --replace", dir.path().display()));
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("Function f already exists"), "{error}");
+    assert_eq!(state(&conflicting), "[default] :3");
 }

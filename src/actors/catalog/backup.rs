@@ -8,6 +8,8 @@ use serde_json::{Value as Json, json};
 use super::record;
 use crate::actors::connection::handles::Handles;
 use crate::base::error::RequestError;
+use crate::commands::functions::Policy;
+use crate::commands::libraries::{Edit, Library};
 use crate::protocol::backup::{CatalogRequest, Page};
 use crate::protocol::catalog::{Catalog, Change, Section};
 
@@ -57,10 +59,18 @@ async fn write(handles: &Handles, saved: Bytes, replace: bool) -> Result<Json, B
             }
             counts[section_name] = (changes.len() - before).into();
         }
+        check_function_names(current, &changes)?;
         counts["skipped"] = skipped.into();
         body.set(counts);
         Ok(changes)
     };
     handles.change_catalog(&edit).await?;
     Ok(body.take())
+}
+
+/// Fails if a restored library defines a function of a library that stays.
+fn check_function_names(current: &Catalog, changes: &[Change]) -> Result<(), Bytes> {
+    let restored = changes.iter().filter(|change| change.section == Section::Libraries);
+    let libraries = restored.filter_map(|change| Library::decode(&change.name, change.value.as_ref()?)).collect();
+    Edit::Restore(libraries, Policy::Replace).changes(current, &|_| false).map(drop).map_err(|error| error.0)
 }
