@@ -166,7 +166,7 @@ def check_size_limit(node):
     connection = Connection(node.host, node.port)
     descriptions = "for n = 1, 99 do redis.register_function{function_name=n, callback=redis.log, description=('x'):rep(99999)} end"
     for code in (F + " " * 2**20, F + " " * (2**20 - 80), descriptions):
-        connection.send(command("FUNCTION", "LOAD", HEADER + code))
+        connection.send(command("FUNCTION", "LOAD", "REPLACE", HEADER + code))
         reply = connection.read()
         same(isinstance(reply, Refusal) and "at most 1048576 bytes" in str(reply), True, reply)
 
