@@ -154,12 +154,16 @@ def use_redis_py(client):
 
 
 def check_cluster_client(node):
-    """This client sends each change to every primary."""
+    """Cluster clients send each change to every primary."""
     client = redis.RedisCluster(node.host, node.port)
-    client.function_flush()
-    same(list(client.function_load(LIBRARY).values()), [b"l"] * 3, "LOAD on every primary")
+
+    def on_primaries(*words):
+        return [client.execute_command("FUNCTION", *words, target_nodes=it) for it in client.get_primaries()]
+
+    same([client.function_flush(), client.function_load(OTHER)], [True, b"Other"], "the client's own routing")
+    same(on_primaries("LOAD", LIBRARY), [b"l"] * 3, "LOAD on every primary")
     same([client.fcall("set", 1, key, 1) for key in "abc"], [b"OK"] * 3, "FCALL on every primary")
-    same(len(client.function_delete("l")), 3, "DELETE on every primary")
+    same(on_primaries("DELETE", "l"), [b"OK"] * 3, "DELETE on every primary")
 
 
 def check_size_limit(node):
