@@ -157,13 +157,13 @@ def check_cluster_client(node):
     """Cluster clients send each change to every primary."""
     client = redis.RedisCluster(node.host, node.port)
 
-    def on_primaries(*words):
-        return [client.execute_command("FUNCTION", *words, target_nodes=it) for it in client.get_primaries()]
+    def on_all(*words):
+        return [client.execute_command("FUNCTION", *words, target_nodes=it) for it in client.get_nodes()]
 
     same([client.function_flush(), client.function_load(OTHER)], [True, b"Other"], "the client's own routing")
-    same(on_primaries("LOAD", LIBRARY), [b"l"] * 3, "LOAD on every primary")
-    same([client.fcall("set", 1, key, 1) for key in "abc"], [b"OK"] * 3, "FCALL on every primary")
-    same(on_primaries("DELETE", "l"), [b"OK"] * 3, "DELETE on every primary")
+    same(on_all("LOAD", LIBRARY), [b"l"] * 3, "LOAD on every node")
+    same([client.fcall("set", 1, key, 1) for key in "abc"], [b"OK"] * 3, "FCALL")
+    same(on_all("DELETE", "l"), [b"OK"] * 3, "DELETE on every node")
 
 
 def check_size_limit(node):

@@ -8,16 +8,16 @@ use futures_util::StreamExt;
 use serde_json::Value as Json;
 
 use trellis::base::hlc::UnixMs;
-use trellis::client::{Error, ErrorKind, Value};
+use trellis::client::{Error, ErrorKind};
 use trellis::protocol::dump;
 use trellis::protocol::rdb::{Target, Writer, Written};
 
 use super::super::backup::{CausalKeys, at_quorum, blocking};
 use super::super::cluster::Cluster;
-use super::super::items::{self, Group, with_retries};
+use super::super::items::{self, Group};
 use super::super::output::Output;
 use super::super::progress::Progress;
-use super::super::{Failure, terminal};
+use super::super::{Failure, libraries, terminal};
 use super::omissions::{Omissions, Tally, key_name};
 use super::read::{self, Content, Entry};
 use super::scan;
@@ -133,24 +133,12 @@ async fn read_large(cluster: &Cluster, group: &mut Group) -> Result<Option<Entry
 
 /// Returns the source code of each function library.
 async fn libraries(cluster: &Cluster, omissions: &mut Omissions) -> Result<Vec<Bytes>, Error> {
-    let code = |library: &Value| {
-        let Value::Map(fields) = library else { return None };
-        fields.iter().find_map(|field| match field {
-            (Value::Bulk(name) | Value::Simple(name), Value::Bulk(code)) if name == "library_code" => {
-                Some(code.clone())
-            }
-            _ => None,
-        })
-    };
-    match with_retries(|| cluster.client.command(["FUNCTION", "LIST", "WITHCODE"])).await {
-        Ok(Value::Array(all)) => all.iter().map(|it| code(it).ok_or_else(|| Error::unexpected(it))).collect(),
-        Ok(reply) => Err(Error::unexpected(reply)),
-        Err(error) if error.to_string().starts_with("ERR unknown command") => Ok(Vec::new()),
+    match libraries::sources(cluster).await {
         Err(error) if error.kind() == ErrorKind::Denied => {
             omissions.cannot_check("function libraries", &error);
             Ok(Vec::new())
         }
-        Err(error) => Err(error),
+        result => result,
     }
 }
 
