@@ -168,6 +168,7 @@ def check_cluster_client(node):
 
 def check_size_limit(node):
     connection = Connection(node.host, node.port)
+    connection.ask("FUNCTION", "FLUSH")
     descriptions = "for n = 1, 99 do redis.register_function{function_name=n, callback=redis.log, description=('x'):rep(99999)} end"
     for code in (F + " " * 2**20, F + " " * (2**20 - 80), descriptions):
         connection.send(command("FUNCTION", "LOAD", "REPLACE", HEADER + code))
