@@ -69,7 +69,7 @@ THREADS = ["coroutine.create(function(...) coroutine.yield(...) end)"]
 ANY = NUMBERS + STRINGS + TABLES + FUNCTIONS + THREADS + ["nil", "true", "false", "cjson.null"] * 4
 PATTERN = [*"aab.()*+-?^$%[]", "%a", "%d+", "%S", "[^a]", "[a-c%d]", "(.)", "()", "%1", "%bab", "%f[%w]", "%z", r"\000"]
 FORMAT = ["%", "%", "%", "%-", "%0", "%+", "%#", "% ", "%5", "%.3", "%10.20", "%100"]
-LAYOUT = [*"bBhHiIlLTfdsxc<> !=", "i3", "I2", "i8", "I9", "i16", "i0", "c2", "Bc0", "!4", "!3", "i40", r"\000"]
+LAYOUT = [*"bBhHiIlLTfdsxc<> !=", "i3", "I2", "i8", "I9", "i16", "i0", "c2", "Bc0", "!4", "!3", r"\000"]
 JSON = [
     *"[]{}:,-+.e 01", r"\"a\"", r"\"\\u00e9\\n\"", r"\"\\ud83d\"", r"\"\\u0000\"", "null", "true", "1.5e3", "0x1f",
     "inf", "NaN", "Infinity", "1e999", "[1,null,3]", r"{\"a\":1,\"b\":[],\"c\":{}}", "12345678901234567890", r"\000",
@@ -79,6 +79,7 @@ MSGPACK = [0, 1, 2, 0x80, 0x81, 0x82, 0x91, 0x93, 0xA1, *range(0xC0, 0xE1), 0xFF
 EXPRESSIONS = [
     "unpack({'x', nil, 'z'})", "#{cmsgpack.unpack(cmsgpack.pack(1, nil, 3))}", "('abc'):sub(2, 9999999999)",
     "bit.tohex(255, -2^31), bit.tohex(255, -100)", "unpack({}, -2^31, 2^31 - 1)", "unpack({}, 0, 2^31 - 1)",
+    "struct.pack('i40', 1)", "struct.unpack('i40', '')", "struct.unpack('!4', 'a', -2)",
     "select('#', unpack({}, 1, 7990))", "unpack({}, 1, 8000)", "(function(...) return arg end)(1, nil, 3)",
     "_VERSION, math.pi, math.huge, cjson._NAME, cjson._VERSION, cmsgpack._NAME, cmsgpack._VERSION",
     "type(os.clock()), os.clock() <= os.clock(), type(gcinfo()), type(collectgarbage('count')), collectgarbage()",
