@@ -36,14 +36,30 @@ fn check_key(rules: &Rules, commands: &[&str], stored_key: &[u8]) -> Result<(), 
 
 fn commands_of(op: &Op) -> Option<&'static [&'static str]> {
     Some(match op.act {
-        OpKind::Get => &["get"],
+        OpKind::Get | OpKind::Digest => &["get"],
         OpKind::Exists => &["exists"],
         OpKind::Ttl { .. } => &["ttl"],
-        OpKind::Set { .. } => &["set"],
-        OpKind::Delete => &["del"],
+        OpKind::Set { .. } | OpKind::SetIf { .. } => &["set"],
+        OpKind::Delete | OpKind::DeleteIf { .. } => &["del"],
         OpKind::Incr { .. } => &["incrby"],
         OpKind::Expire { .. } => &["expire"],
         OpKind::Persist => &["persist"],
+        OpKind::Type => &["type"],
+        OpKind::Touch => &["touch"],
+        OpKind::Strlen => &["strlen"],
+        OpKind::GetRange { .. } => &["getrange"],
+        OpKind::GetDel => &["getdel"],
+        OpKind::GetEx { .. } => &["getex"],
+        OpKind::Append => &["append"],
+        OpKind::SetRange { .. } => &["setrange"],
+        OpKind::IncrFloat => &["incrbyfloat"],
+        OpKind::GetBit { .. } => &["getbit"],
+        OpKind::SetBit { .. } => &["setbit"],
+        OpKind::BitCount { .. } => &["bitcount"],
+        OpKind::BitPos { .. } => &["bitpos"],
+        OpKind::BitField => &["bitfield"],
+        OpKind::BitFieldGet => &["bitfield_ro"],
+        OpKind::Describe { .. } => &["dump"],
         OpKind::Item(kind) => {
             let (_, options) = ItemOptions::split(&op.value)?;
             match kind {
@@ -72,6 +88,9 @@ fn commands_of(op: &Op) -> Option<&'static [&'static str]> {
 /// Checks an operation on one key.
 pub(crate) fn operation(user: &User, op: &Op) -> Result<(), Denied> {
     let Some(rules) = user.rules() else { return access::key(user, &op.key, op.act.writes()) };
+    if rules.is_admin() {
+        return Ok(());
+    }
     check_key(&rules, commands_of(op).ok_or(Denied::Command)?, &op.key)
 }
 
@@ -109,7 +128,7 @@ pub(super) fn flush(user: &User) -> Result<(), Denied> {
     check(&rules, &["flushdb"], &|selector| selector.has_all_keys(KeyAccess::READ_WRITE))
 }
 
-/// Checks a blob request. Blobs have no owner, so a user who lacks some keys may neither discover nor delete them.
+/// Checks a blob request. Finished blobs have no owner, so listing or deleting them needs all keys.
 pub(crate) fn blob(user: &User, action: Action) -> Result<(), Denied> {
     let (command, right, needs_all_keys) = match action {
         Action::Read => ("get", Right::Read, false),
@@ -139,7 +158,8 @@ mod tests {
         let (read, put) = (OpKind::Item(ItemOpKind::Read), OpKind::Item(ItemOpKind::Put));
         assert_eq!([check("a", read), check("a", put), check("r", OpKind::Item(ItemOpKind::Fetch))], [Ok(()); 3]);
         assert_eq!([check("b", read), check("r", put), check("w", put)], [Err(Denied::Key); 3]);
-        assert_eq!([check("a", OpKind::Delete), check("a", OpKind::GetDel)], [Err(Denied::Command); 2]);
+        assert_eq!([check("a", OpKind::Delete), check("a", OpKind::Append)], [Err(Denied::Command); 2]);
+        assert_eq!(check("a", OpKind::GetDel), Ok(()));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use crate::base::rules::{KeyAccess, Rules, SYNTAX, Selector, UNKNOWN_NAME};
 use crate::base::user::Denied;
 
 /// Redis commands that Trellis lacks, besides those for which it suggests an alternative.
-const OTHER_ABSENT_COMMANDS: [&str; 4] = ["lolwut", "pfdebug", "pfselftest", "restore-asking"];
+const OTHER_ABSENT_COMMANDS: [&str; 3] = ["pfdebug", "pfselftest", "restore-asking"];
 
 /// Why the rules refuse a command. A key or channel is given by its position among the arguments. If every selector
 /// refuses, the greatest reason is reported.

@@ -6,6 +6,22 @@ use std::path::PathBuf;
 /// Run a local cluster for development, until Ctrl-C
 #[derive(Debug, clap::Parser)]
 #[command(name = "trellis dev", bin_name = "trellis dev", max_term_width = 110)]
+#[non_exhaustive]
+pub struct DevCommand {
+    /// The flags of release 0.2.0
+    #[command(flatten)]
+    pub flags: DevFlags,
+    /// Sentinel port of the first node; the others follow it. 0 picks free ports [default: none]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(..=65_000))]
+    pub sentinel_port: Option<u16>,
+    /// Master name that Sentinel clients ask for; repeatable [default: mymaster]
+    #[arg(long, value_name = "NAME", requires = "sentinel_port")]
+    pub sentinel_name: Vec<String>,
+}
+
+/// Run a local cluster for development, until Ctrl-C
+#[derive(Debug, clap::Parser)]
+#[command(name = "trellis dev", bin_name = "trellis dev", max_term_width = 110)]
 pub struct DevFlags {
     /// Port of the first node; the others follow it. 0 picks free ports
     #[arg(short, long, default_value_t = 5000, value_parser = clap::value_parser!(u16).range(..=55_000))]
@@ -16,12 +32,6 @@ pub struct DevFlags {
     /// Memcached port of the first node; the others follow it. 0 picks free ports [default: none]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(..=65_000))]
     pub memcached_port: Option<u16>,
-    /// Sentinel port of the first node; the others follow it. 0 picks free ports [default: none]
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(..=65_000))]
-    pub sentinel_port: Option<u16>,
-    /// Master name that Sentinel clients ask for; repeatable [default: mymaster]
-    #[arg(long, value_name = "NAME", requires = "sentinel_port")]
-    pub sentinel_name: Vec<String>,
     /// Keep the data in this directory [default: a temporary one, which is deleted]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,

@@ -103,12 +103,14 @@ fn concurrent_changes_through_different_nodes_lose_no_update() {
 }
 
 #[test]
-fn without_a_majority_only_an_edit_that_changes_nothing_succeeds() {
+fn without_a_majority_only_reloading_a_library_succeeds() {
     let mut nodes = Node::cluster(3);
     assert_eq!(load(&nodes[0], "lib", "f", 1), "lib");
     nodes.truncate(1);
-    let error = command(&nodes[0], "ACL SETUSER eve");
-    assert!(error.starts_with("-NOQUORUM") && error.ends_with("applied: no"), "{error}");
+    for change in ["ACL SETUSER eve", "ACL DELUSER eve"] {
+        let error = command(&nodes[0], change);
+        assert!(error.starts_with("-NOQUORUM") && error.ends_with("applied: no"), "{error}");
+    }
     assert_eq!(load(&nodes[0], "lib", "f", 1), "lib");
     assert_eq!(command(&nodes[0], "ACL USERS"), "[default]");
 }

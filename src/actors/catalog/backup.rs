@@ -5,7 +5,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
 
-use super::record;
+use super::{NoChange, record};
 use crate::actors::connection::handles::Handles;
 use crate::base::error::RequestError;
 use crate::commands::functions::Policy;
@@ -31,8 +31,9 @@ impl Handles {
 }
 
 async fn read(handles: &Handles) -> Result<Json, Bytes> {
-    // An empty change brings this node up to date.
-    handles.change_catalog(&|_| Ok(Vec::new())).await?;
+    // An empty change brings this node up to date. A cluster that never had a catalog can be saved without a majority.
+    let no_change = if handles.catalog().load().encoded().is_empty() { NoChange::Succeeds } else { NoChange::Fails };
+    handles.change_catalog(no_change, &|_| Ok(Vec::new())).await?;
     let catalog = handles.catalog().load();
     let has_entries = SECTIONS.iter().any(|(section, _)| catalog.iter(*section).next().is_some());
     let records = has_entries.then(|| (record::key(), catalog.encoded().clone())).into_iter().collect();
@@ -64,7 +65,7 @@ async fn write(handles: &Handles, saved: Bytes, replace: bool) -> Result<Json, B
         body.set(counts);
         Ok(changes)
     };
-    handles.change_catalog(&edit).await?;
+    handles.change_catalog(NoChange::Fails, &edit).await?;
     Ok(body.take())
 }
 

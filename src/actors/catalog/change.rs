@@ -26,36 +26,55 @@ const NOT_STORED: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few membe
 
 type Edit<'a> = &'a dyn Fn(&Catalog) -> Result<Vec<Change>, Bytes>;
 
+/// The result, without a majority, of an edit that leaves this node's possibly stale catalog unchanged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NoChange {
+    /// For applications that load their libraries whenever they start.
+    Succeeds,
+    /// A revoked password must not be reported as removed while other members accept it.
+    Fails,
+}
+
 impl Handles {
     /// Applies all the changes that `edit` returns for the latest catalog, or none. `edit` may run several times, and
     /// its last result counts. On success a majority has stored them, and every reachable member has applied them.
-    ///
-    /// Without a majority `edit` sees this node's catalog, and succeeds if it changes nothing. Errors are reply lines.
-    pub(crate) fn change_catalog<'a>(&'a self, edit: Edit<'a>) -> LocalBoxFuture<'a, Result<(), Bytes>> {
-        Box::pin(change(self, edit))
+    /// Errors are reply lines.
+    pub(crate) fn change_catalog<'a>(
+        &'a self,
+        no_change: NoChange,
+        edit: Edit<'a>,
+    ) -> LocalBoxFuture<'a, Result<(), Bytes>> {
+        Box::pin(change(self, no_change, edit))
     }
 }
 
-async fn change(handles: &Handles, edit: Edit<'_>) -> Result<(), Bytes> {
+async fn change(handles: &Handles, no_change: NoChange, edit: Edit<'_>) -> Result<(), Bytes> {
     let deadline = handles.clock.monotonic() + CONTENTION_MAX;
     let _turn = timeout_at(deadline, handles.catalog().begin_change()).await.map_err(|_| line(CONTENDED))?;
     let view = handles.view.load_full();
     if let Err(error) = view.require(Feature::Catalog) {
-        return refuse(handles, edit, format!("ERR cannot change users or functions: {error}"));
+        return refuse(handles, NoChange::Succeeds, edit, format!("ERR cannot change users or functions: {error}"));
     }
     // The record alone is not enough: its replicas may have restarted without their data.
     let known = pull(handles, &reachable(&view)).await;
     if !is_majority(&view, known.len() + 1) {
-        return refuse(handles, edit, NO_MAJORITY);
+        return refuse(handles, no_change, edit, NO_MAJORITY);
     }
-    let Some(bootstrap) = handles.view.load().bootstrap() else { return refuse(handles, edit, NOT_JOINED) };
-    let is_changed = decide(handles, edit, bootstrap, deadline).await?;
+    let Some(bootstrap) = handles.view.load().bootstrap() else { return refuse(handles, no_change, edit, NOT_JOINED) };
+    let is_changed = decide(handles, no_change, edit, bootstrap, deadline).await?;
     // Even without a change, the request may repeat one that did not reach every member.
-    if spread(handles, &known).await || !is_changed { Ok(()) } else { Err(line(NOT_STORED)) }
+    let is_stored = spread(handles, &known).await;
+    if is_stored || !is_changed && no_change == NoChange::Succeeds { Ok(()) } else { Err(line(NOT_STORED)) }
 }
 
 /// Stores the edited catalog in the record and installs it in memory. Returns false if the edit changes nothing.
-async fn decide(handles: &Handles, edit: Edit<'_>, bootstrap: u64, deadline: Instant) -> Result<bool, Bytes> {
+async fn decide(
+    handles: &Handles,
+    no_change: NoChange,
+    edit: Edit<'_>,
+    bootstrap: u64,
+    deadline: Instant,
+) -> Result<bool, Bytes> {
     while handles.clock.monotonic() < deadline {
         let record = match Record::read(handles).await {
             Ok(record) => record,
@@ -63,7 +82,7 @@ async fn decide(handles: &Handles, edit: Edit<'_>, bootstrap: u64, deadline: Ins
                 let error = error.to_string();
                 let RequestError { kind, message, .. } = RequestError::parse(error.as_bytes());
                 let message = format!("cannot read the latest users and functions: {message}");
-                return refuse(handles, edit, kind.not_applied(&message)).map(|()| false);
+                return refuse(handles, no_change, edit, kind.not_applied(&message)).map(|()| false);
             }
         };
         let latest = record.newer.clone().unwrap_or_else(|| handles.catalog().load());
@@ -87,9 +106,10 @@ fn apply(handles: &Handles, catalog: &Catalog, edit: Edit<'_>, bootstrap: u64) -
     Ok(next.map_err(|error| format!("ERR {error}"))?.map(Arc::new))
 }
 
-/// Fails with `error` unless the edit leaves this node's catalog unchanged.
-fn refuse(handles: &Handles, edit: Edit<'_>, error: impl Display) -> Result<(), Bytes> {
-    apply(handles, &handles.catalog().load(), edit, 0)?.map_or(Ok(()), |_| Err(line(error)))
+/// Fails with `error` unless the edit may succeed on this node's catalog.
+fn refuse(handles: &Handles, no_change: NoChange, edit: Edit<'_>, error: impl Display) -> Result<(), Bytes> {
+    let is_unchanged = apply(handles, &handles.catalog().load(), edit, 0)?.is_none();
+    if is_unchanged && no_change == NoChange::Succeeds { Ok(()) } else { Err(line(error)) }
 }
 
 /// Sends this node's catalog to the members that are not `known` to have it. Returns true if a majority has stored it.

@@ -8,4 +8,5 @@ mod members;
 mod record;
 mod repair;
 
+pub(crate) use self::change::NoChange;
 pub(crate) use self::repair::{Repair, ViewWatcher};

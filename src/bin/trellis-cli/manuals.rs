@@ -7,7 +7,7 @@ use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 
 use trellis::options;
-use trellis::options::dev::DevFlags;
+use trellis::options::dev::DevCommand;
 
 use super::Failure;
 use super::arguments::Arguments;
@@ -21,7 +21,7 @@ fn client() -> Command {
 }
 
 fn server() -> Command {
-    options::command().subcommand(DevFlags::command().name("dev"))
+    options::command().subcommand(DevCommand::command().name("dev"))
 }
 
 pub(crate) fn completions(shell: Shell, for_server: bool) -> Result<(), Failure> {

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use trellis::net::{Connector, Net};
-use trellis::options::dev::DevFlags;
+use trellis::options::dev::{DevCommand, DevFlags};
 use trellis::options::{OptionsError, parse_redacted};
 
 use super::COULD_NOT_START;
@@ -48,12 +48,12 @@ fn say(text: &str) {
 }
 
 pub(crate) fn main() -> ExitCode {
-    let flags: DevFlags = match parse_redacted(std::env::args_os().skip(1)) {
-        Ok(flags) => flags,
+    let dev: DevCommand = match parse_redacted(std::env::args_os().skip(1)) {
+        Ok(dev) => dev,
         Err(error) => return ExitCode::from(OptionsError::from(error).report()),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.and_then(|runtime| runtime.block_on(run(&flags))).map_or_else(
+    runtime.and_then(|runtime| runtime.block_on(run(&dev))).map_or_else(
         |error| {
             let _ = writeln!(io::stderr(), "trellis dev: {error}");
             ExitCode::from(COULD_NOT_START)
@@ -62,14 +62,14 @@ pub(crate) fn main() -> ExitCode {
     )
 }
 
-async fn run(flags: &DevFlags) -> io::Result<()> {
+async fn run(dev: &DevCommand) -> io::Result<()> {
     let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup(), SignalKind::quit()];
     let mut signals = kinds.into_iter().map(signal).collect::<io::Result<Vec<_>>>()?;
     // Strong keyspaces need data directories.
     let temporary = tempfile::Builder::new().prefix("trellis-dev-").tempdir()?;
     let mut nodes = Vec::new();
     let result = tokio::select! {
-        result = supervise(flags, flags.data_dir.as_deref().unwrap_or(temporary.path()), &mut nodes) => result,
+        result = supervise(dev, dev.flags.data_dir.as_deref().unwrap_or(temporary.path()), &mut nodes) => result,
         _ = select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))) => Ok(()),
     };
     if result.is_ok() {
@@ -91,10 +91,10 @@ async fn stop(mut node: Node) {
 }
 
 /// Starts the nodes and reports those that exit. Returns only with an error.
-async fn supervise(flags: &DevFlags, dir: &Path, nodes: &mut Vec<Node>) -> io::Result<()> {
-    for index in 0..flags.nodes {
+async fn supervise(dev: &DevCommand, dir: &Path, nodes: &mut Vec<Node>) -> io::Result<()> {
+    for index in 0..dev.flags.nodes {
         let seed = nodes.first().and_then(|first| first.address("main")).map(str::to_owned);
-        nodes.push(spawn(flags, index, seed, dir)?);
+        nodes.push(spawn(dev, index, seed, dir)?);
         let node = nodes.last_mut().expect("a node was added");
         let output = node.process.stdout.take().expect("it is piped");
         let Some(ready) = BufReader::new(output).lines().next_line().await? else {
@@ -108,7 +108,7 @@ async fn supervise(flags: &DevFlags, dir: &Path, nodes: &mut Vec<Node>) -> io::R
     timeout(JOIN_MAX, join_all(nodes.iter().map(wait_until_ready)))
         .await
         .map_err(|_| io::Error::other("the nodes did not form a cluster"))?;
-    describe(flags, dir, nodes);
+    describe(&dev.flags, dir, nodes);
     let exits = nodes.iter_mut().map(async |node| {
         let status = node.process.wait().await;
         say(&format!("{} has exited ({})", node.name, status.map_or_else(|it| it.to_string(), |it| it.to_string())));
@@ -117,7 +117,8 @@ async fn supervise(flags: &DevFlags, dir: &Path, nodes: &mut Vec<Node>) -> io::R
     Err(io::Error::other("all nodes have exited"))
 }
 
-fn spawn(flags: &DevFlags, index: u16, seed: Option<String>, dir: &Path) -> io::Result<Node> {
+fn spawn(dev: &DevCommand, index: u16, seed: Option<String>, dir: &Path) -> io::Result<Node> {
+    let flags = &dev.flags;
     let name = format!("node{}", index + 1);
     let port = |first: u16| if first == 0 { 0 } else { first + index }.to_string();
     let mut command = Command::new(std::env::current_exe()?);
@@ -127,8 +128,8 @@ fn spawn(flags: &DevFlags, index: u16, seed: Option<String>, dir: &Path) -> io::
     }
     command.arg(port(flags.port)).args(seed).args(["--node-id", &name]).arg("--data-dir").arg(dir.join(&name));
     command.args(flags.memcached_port.into_iter().flat_map(|first| ["--memcached-port".to_owned(), port(first)]));
-    command.args(flags.sentinel_port.into_iter().flat_map(|first| ["--sentinel-port".to_owned(), port(first)]));
-    command.args(flags.sentinel_name.iter().map(|name| format!("--sentinel-name={name}")));
+    command.args(dev.sentinel_port.into_iter().flat_map(|first| ["--sentinel-port".to_owned(), port(first)]));
+    command.args(dev.sentinel_name.iter().map(|name| format!("--sentinel-name={name}")));
     command.args(&flags.options).env("TRELLIS_THREADS", "1");
     command.env("RUST_LOG", std::env::var_os("RUST_LOG").unwrap_or(LOG_FILTER.into()));
     // In its own process group, a node does not get the terminal's Ctrl-C before this process does.

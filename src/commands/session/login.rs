@@ -79,7 +79,7 @@ impl Login {
     ) -> Option<(Unauthorized, ParseError)> {
         let (reason, text) = match self {
             Self::Open => return None,
-            // Rules are checked before parsing, which consumes the arguments.
+            // The caller has checked the rules before parsing, which consumes the arguments.
             Self::User(user) if !user.is_revoked() && user.has_rules() => return None,
             Self::User(user) if !user.is_revoked() => {
                 let denied = access::command(user, command, parsed?).err()?;

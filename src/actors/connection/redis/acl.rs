@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
 
+use crate::actors::catalog::NoChange;
 use crate::actors::connection::{ConnectionContext, ConnectionState, users};
 use crate::base::limits::{USER_BYTES_MAX, USERS_MAX};
 use crate::base::mutex::lock;
@@ -121,7 +122,7 @@ async fn set_user(context: &ConnectionContext, name: &[u8], changes: &[Bytes]) -
     }
     let changed = context
         .handles
-        .change_catalog(&|catalog| {
+        .change_catalog(NoChange::Fails, &|catalog| {
             let stored = catalog.get(Section::Users, name);
             if stored.is_none() && catalog.iter(Section::Users).count() >= USERS_MAX {
                 return Err(format!("ERR a cluster may have at most {USERS_MAX} run-time users").into());
@@ -147,7 +148,7 @@ async fn delete_users(context: &ConnectionContext, names: &[Bytes]) -> Result<Va
     let count = AtomicI64::new(0);
     let changed = context
         .handles
-        .change_catalog(&|catalog| {
+        .change_catalog(NoChange::Fails, &|catalog| {
             let found = catalog.iter(Section::Users).filter(|(name, _)| is_named(name));
             let changes: Vec<Change> =
                 found.map(|(name, _)| Change { section: Section::Users, name: name.to_owned(), value: None }).collect();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::script_members::{self as members, RUNNING_FUNCTION, require_all_writes};
+use crate::actors::catalog::NoChange;
 use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::commands::eval::Script;
 use crate::commands::functions::{Change, Policy, Subcommand};
@@ -89,7 +90,7 @@ pub(super) async fn execute(
         Subcommand::Change(change) => {
             let (edit, handles) = (prepare(context, entry, command, change).await?, &context.handles);
             let changes = |catalog: &Catalog| edit.changes(catalog, &is_repeat(context)).map_err(|error| error.0);
-            handles.change_catalog(&changes).await.map_err(ErrorText)?;
+            handles.change_catalog(NoChange::Succeeds, &changes).await.map_err(ErrorText)?;
             handles.census.library_changes.forget(&edit);
             Ok(edit.reply())
         }

@@ -65,7 +65,9 @@ impl Handler<FindMailbox> for Connections {
 
     fn handle(&mut self, FindMailbox(id, user): FindMailbox, _: &mut Self::Context) -> Self::Result {
         let clients = self.context.clients.borrow();
-        let entry = clients.get(&id.try_into().ok()?).filter(|entry| entry.session.borrow().login().name() == user)?;
+        // A connection to the Sentinel port may have the user's name without its restrictions.
+        let entry = clients.get(&id.try_into().ok()?).filter(|entry| !entry.is_sentinel)?;
+        let entry = Some(entry).filter(|entry| entry.session.borrow().login().name() == user)?;
         Mailbox::of(entry).as_ref().map(Arc::downgrade)
     }
 }
