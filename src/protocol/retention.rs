@@ -8,7 +8,7 @@ use crate::base::metadata::ItemMetadata;
 /// Starts a request for the retention of keys, which travels in `Ask::Chunk`. No key has this length.
 const PREFIX: &[u8] = b"\xff\xff\xff\xff\x7f";
 
-/// Whether a replica may evict what it has of a key. The number is sent in `Answer::Counts`.
+/// Whether a replica may evict its entry for a key. The number is sent in `Answer::Counts`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retention {
     /// The replica has a value with a TTL, or has none and evicts any key.

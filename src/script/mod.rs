@@ -48,3 +48,6 @@ impl<T: Into<String>> From<T> for Error {
         Self::Message(text.into())
     }
 }
+
+#[cfg(panic = "abort")]
+compile_error!("the `server` feature needs `panic = \"unwind\"`, because Lua's errors unwind");

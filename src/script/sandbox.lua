@@ -33,6 +33,8 @@ local IGNORED = { stop = 0, restart = 0, setpause = 200, setstepmul = 200 }
 
 function collectgarbage(option, size)
   check_limits()
+  -- Lua reads the option only up to a null byte.
+  if type(option) == "string" then option = option:match("^%Z*") end
   return IGNORED[option] or collect(option, size)
 end
 

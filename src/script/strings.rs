@@ -85,7 +85,9 @@ fn gmatch(stack: &mut Stack<'_>) -> Returned {
     stack.push_copy(1);
     stack.push_copy(2);
     stack.push(Value::Number(0.0));
-    stack.push_closure(next_match, 3);
+    let is_library_state = stack.run().registered.is_some();
+    stack.push(Value::Bool(is_library_state));
+    stack.push_closure(next_match, 4);
     Ok(1)
 }
 
@@ -97,6 +99,10 @@ fn next_match(stack: &mut Stack<'_>) -> Returned {
     };
     let mut matcher = Matcher::new(text);
     let Some(found) = matcher.find(stack.run(), until_nul(pattern), from as usize, false)? else { return Ok(0) };
+    if matches!(stack.captured(3), Value::Bool(true)) && stack.run().registered.is_none() {
+        // The library must run again to reset the position.
+        stack.has_changed_table().set(true);
+    }
     stack.set_captured(2, (found.end + usize::from(found.is_empty())) as f64);
     push_captures(stack, captures_or(&mut matcher, &text[found]))
 }

@@ -109,6 +109,9 @@ fn scripts_cannot_leave_or_change_the_sandbox() {
         let source = format!("return coroutine.wrap(function() return loadstring('return {name}')() end)()");
         assert!(client.ask(&eval(&source, "0")).contains("nonexistent global"), "{name}");
     }
+    for _ in 0..2 {
+        assert_eq!(client.ask(&eval("return collectgarbage('setpause' .. string.char(0), 0)", "0")), ":200");
+    }
     for (source, error) in [
         ("getmetatable('').__index.len = nil", "readonly"),
         ("table.insert(math, 1)", "readonly"),

@@ -405,7 +405,7 @@ pub struct PurgeStale {
     pub news: UnsharedWrites,
 }
 
-/// Changes the memory limit and eviction policy.
+/// Changes the memory limit and eviction policy. It replaces a volatile policy, so keys without a TTL may be evicted.
 #[derive(Message, Debug, Clone, Copy)]
 #[rtype(result = "()")]
 pub struct SetBudget {

@@ -3,10 +3,11 @@
 use bytes::Bytes;
 
 use super::input::{CHECKSUM, Input};
+use super::write::output::Output;
 use crate::protocol::catalog::CATALOG_BYTES_MAX;
 
 /// The opcodes of a library, and of its form in the release candidates of Redis 7.0.
-const LIBRARY: u8 = 245;
+pub(super) const LIBRARY: u8 = 245;
 const PRE_RELEASE_LIBRARY: u8 = 246;
 /// The first RDB version with functions. Every later server accepts it.
 const VERSION: u16 = 10;
@@ -14,22 +15,16 @@ const VERSION: u16 = 10;
 const WRONG_FOOTER: &str = "ERR DUMP payload version or checksum are wrong";
 
 pub(crate) fn encode(sources: &[&[u8]]) -> Bytes {
-    let mut payload = Vec::new();
-    for source in sources {
-        payload.push(LIBRARY);
-        match source.len() {
-            len @ ..0x40 => payload.push(len as u8),
-            len @ 0x40..0x4000 => payload.extend((0x4000 | len as u16).to_be_bytes()),
-            len => {
-                payload.push(0x80);
-                payload.extend((len as u32).to_be_bytes());
-            }
+    let write = || {
+        let mut out = Output::new(Vec::new());
+        for source in sources {
+            out.bytes(&[LIBRARY])?;
+            out.string(source)?;
         }
-        payload.extend_from_slice(source);
-    }
-    payload.extend(VERSION.to_le_bytes());
-    payload.extend(CHECKSUM.checksum(&payload).to_le_bytes());
-    payload.into()
+        out.bytes(&VERSION.to_le_bytes())?;
+        out.finish()
+    };
+    write().expect("writing to a vector cannot fail").into()
 }
 
 /// Returns the sources, or an error reply. Any version is accepted, because all encode a library in the same way.

@@ -9,7 +9,7 @@
 //! keys that always had one. The others wait for the GC watermark, as in a store that does not evict.
 
 use crate::base::counters::Counter;
-use crate::base::entry::{BodyRef, EntryRef};
+use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
 use crate::base::hlc::Version;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
@@ -63,6 +63,12 @@ impl Store {
     #[doc(hidden)]
     pub fn supersedes(&self, key: &[u8], copy: Version) -> bool {
         copy < self.horizon_for(key) && self.peek(key).is_none()
+    }
+
+    /// Like [`Self::supersedes`], given the copy. A volatile policy cannot have evicted a value without a TTL.
+    pub(crate) fn supersedes_value(&self, key: &[u8], copy: &Entry) -> bool {
+        let is_kept = self.is_volatile_cache() && matches!(copy.body, Body::Live { deadline: None, .. });
+        self.supersedes(key, copy.version) && (!is_kept || self.was_deleted(key, copy.version))
     }
 
     /// Returns true if a copy that this store supersedes was deleted, and not merely evicted.

@@ -37,6 +37,17 @@ fn churn(store: &mut Store, pages: std::ops::Range<usize>, bytes: usize) {
     }
 }
 
+#[test]
+fn a_fetched_value_without_a_ttl_is_not_superseded_by_evictions() {
+    let (mut source, mut returned) = (replica(1, NAMES[0]), replica(2, NAMES[0]));
+    run(&mut source, &op("{p}queue", plain_set(), "v"), T0);
+    run(&mut source, &op("{p}page", set_for(HOUR_MS), "v"), T0);
+    run(&mut source, &op("{p}later", plain_set(), "v"), T0 + 1);
+    returned.raise_horizon(crate::base::slot::Partition::of(b"{p}"), source.version(b"{p}later"));
+    let is_superseded = |key: &[u8]| returned.supersedes_value(key, &source.peek_owned(key).unwrap());
+    assert_eq!([is_superseded(b"{p}queue"), is_superseded(b"{p}page")], [false, true]);
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Set,

@@ -222,7 +222,7 @@ impl StoreActor {
         // Records in the backlog have passed the write fence, so any later version passes it too.
         let is_current = match fetch.backlog.keys().next() {
             Some(first) => *first <= version,
-            None => !self.core.supersedes(key, version),
+            None => !self.core.supersedes_value(key, &snapshot.entry),
         };
         // The lease holder may have asked for this version, although another coordinator wrote it.
         let meta = fetch.backlog.range(version..).next_back().and_then(|(_, record)| record.quorum_meta());

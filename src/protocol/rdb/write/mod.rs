@@ -5,7 +5,7 @@
 //! own type for field expiry under that version. Valkey accepts its type only under its own header.
 
 mod listpack;
-mod output;
+pub(super) mod output;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -15,6 +15,7 @@ use std::io::{Error, Result, Write};
 use bytes::Bytes;
 
 use self::output::Output;
+use super::functions::LIBRARY;
 use crate::base::database::split;
 use crate::base::hlc::UnixMs;
 use crate::protocol::dump::{self, Part};
@@ -33,7 +34,6 @@ const SORTED_SET: u8 = 5;
 const STREAM: u8 = 21;
 const VALKEY_EXPIRING_HASH: u8 = 22;
 const REDIS_EXPIRING_HASH: u8 = 24;
-const LIBRARY: u8 = 245;
 const EXPIRY_TIME: u8 = 252;
 const SELECT: u8 = 254;
 const END: u8 = 255;

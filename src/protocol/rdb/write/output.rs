@@ -6,27 +6,27 @@ use crc::{Digest, Table};
 
 use crate::protocol::rdb::input::CHECKSUM;
 
-pub(super) struct Output<W> {
+pub(in crate::protocol::rdb) struct Output<W> {
     sink: W,
     digest: Digest<'static, u64, Table<16>>,
 }
 
 impl<W: Write> Output<W> {
-    pub(super) fn new(sink: W) -> Self {
+    pub(in crate::protocol::rdb) fn new(sink: W) -> Self {
         Self { sink, digest: CHECKSUM.digest() }
     }
 
-    pub(super) fn bytes(&mut self, bytes: &[u8]) -> Result<()> {
+    pub(in crate::protocol::rdb) fn bytes(&mut self, bytes: &[u8]) -> Result<()> {
         self.digest.update(bytes);
         self.sink.write_all(bytes)
     }
 
     /// A time in Unix milliseconds, or -1 for none.
-    pub(super) fn time(&mut self, at: Option<u64>) -> Result<()> {
+    pub(in crate::protocol::rdb) fn time(&mut self, at: Option<u64>) -> Result<()> {
         self.bytes(&at.map_or(-1, |at| i64::try_from(at).unwrap_or(i64::MAX)).to_le_bytes())
     }
 
-    pub(super) fn number(&mut self, number: u64) -> Result<()> {
+    pub(in crate::protocol::rdb) fn number(&mut self, number: u64) -> Result<()> {
         match number {
             ..0x40 => self.bytes(&[number as u8]),
             0x40..0x4000 => self.bytes(&(0x4000 | number as u16).to_be_bytes()),
@@ -35,17 +35,17 @@ impl<W: Write> Output<W> {
         }
     }
 
-    pub(super) fn count(&mut self, count: usize) -> Result<()> {
+    pub(in crate::protocol::rdb) fn count(&mut self, count: usize) -> Result<()> {
         self.number(count as u64)
     }
 
-    pub(super) fn string(&mut self, string: &[u8]) -> Result<()> {
+    pub(in crate::protocol::rdb) fn string(&mut self, string: &[u8]) -> Result<()> {
         self.count(string.len())?;
         self.bytes(string)
     }
 
     /// Appends the checksum of everything written, and flushes.
-    pub(super) fn finish(mut self) -> Result<W> {
+    pub(in crate::protocol::rdb) fn finish(mut self) -> Result<W> {
         self.sink.write_all(&self.digest.finalize().to_le_bytes())?;
         self.sink.flush()?;
         Ok(self.sink)
