@@ -7,8 +7,10 @@ up in a set, directly or through the library's job queue. ioredis and node-redis
 
 import argparse
 import contextlib
+import importlib.util
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -111,11 +113,17 @@ class Client:
 
     def wait_for(self, condition, what):
         try:
-            eventually(lambda: condition() or self.process.poll(), f"{self.name} {what}", 60, 0.1)
+            eventually(lambda: condition() or self.process.poll(), f"{self.name} {what}", 60, 0.05)
             assert not self.process.poll(), f"{self.name} has failed"
         except AssertionError:
             print(*set(self.errors), self.log.read_text()[-3000:], sep="\n")
             raise
+
+
+def is_installed(name):
+    if name == "celery":
+        return importlib.util.find_spec(name) is not None
+    return all(shutil.which(command[0]) for command in CLIENTS[name])
 
 
 def kill_group(process):
@@ -146,6 +154,7 @@ def check_rolling_restart(cluster, clients):
         numbers = range(client.count)
         client.wait_for(lambda it=client, numbers=numbers: not missing(it, observer, numbers), "has lost nothing")
         print(f"{client.name:12}rolling restart: {len(numbers)} acknowledged, none lost, {len(client.errors)} errors")
+        print(*(f"    {error}\n" for error in set(client.errors)), sep="", end="")
 
 
 def check_crash(cluster, clients):
@@ -156,30 +165,33 @@ def check_crash(cluster, clients):
     # A client's pause lasts until a number that was submitted after the crash has arrived.
     firsts, arrived = {client: client.count + 2 for client in clients}, {}
 
-    def have_arrived():
+    def resumed():
         for client, first in firsts.items():
             if client not in arrived and any(observer.smismember(client.key, range(first, first + 20))):
                 arrived[client] = time.monotonic() - killed_at
-        return len(arrived) == len(clients)
+        return arrived
 
-    eventually(have_arrived, "all clients resume", 60)
     for client in clients:
+        client.wait_for(lambda it=client: it in resumed(), "resumes")
         print(f"{client.name:12}kill -9: resumed after {arrived[client]:.2f} s")
     same([it.name for it in clients if arrived[it] > RESUME_SECONDS_MAX], [], "clients that resumed late")
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"default: {', '.join(CLIENTS)}")
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"default: those installed of {', '.join(CLIENTS)}")
     parser.add_argument("--only", choices=["plain", "secure"], help="run only without, or with, a password and TLS")
     options = parser.parse_args()
     if unknown := [name for name in options.names if name not in CLIENTS]:
         parser.error(f"unknown client: {', '.join(unknown)}")
+    names = options.names or [name for name in CLIENTS if is_installed(name)]
+    if absent := [name for name in CLIENTS if name not in names and not options.names]:
+        print(f"not installed, so not checked: {', '.join(absent)}")
     for mode in [options.only] if options.only else ["plain", "secure"]:
         print("With a password and TLS:" if mode == "secure" else "Without a password:")
         with contextlib.ExitStack() as stack:
             cluster = Cluster(stack, mode == "secure")
-            clients = [Client(stack, name, cluster) for name in options.names or CLIENTS]
+            clients = [Client(stack, name, cluster) for name in names]
             wait_for_progress(clients, cluster.connect(cluster.nodes[0].port))
             check_rolling_restart(cluster, clients)
             check_crash(cluster, clients)

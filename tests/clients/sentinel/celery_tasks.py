@@ -2,6 +2,7 @@
 
 import ssl
 import sys
+import time
 
 from celery import Celery
 from kombu.exceptions import OperationalError
@@ -29,8 +30,15 @@ def record(number):
     master.sadd(KEY, number)
 
 
+def submit(number):
+    # A backlog would count as time without service.
+    while master.llen("celery") > 3:
+        time.sleep(0.02)
+    record.delay(number)
+
+
 if len(sys.argv) > 1:
-    app.worker_main(["worker", "--concurrency", "2", "--loglevel", "info"])
+    app.worker_main(["worker", "--concurrency", "2"])
 else:
     assert double.delay(21).get(timeout=60) == 42
-    produce(record.delay, (OperationalError, RedisError))
+    produce(submit, (OperationalError, RedisError))

@@ -1,6 +1,7 @@
 # Submits Sidekiq jobs through Sentinel. The worker loads this file for its settings and its class.
 
 require "json"
+require "openssl"
 require "sidekiq"
 
 SETTINGS = JSON.parse(ENV.fetch("SENTINEL"))
@@ -28,7 +29,7 @@ loop do
     Record.perform_async(number)
     puts number
     number += 1
-  rescue Redis::BaseError => error
+  rescue Redis::BaseError, OpenSSL::SSL::SSLError => error
     puts error.inspect
   end
   sleep 0.02
