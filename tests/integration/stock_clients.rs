@@ -60,6 +60,18 @@ fn idle_connections_close_while_unfinished_requests_and_transactions_complete() 
 }
 
 #[test]
+fn a_node_that_is_about_to_stop_serves_no_blocking_pop() {
+    let mut node = Node::start(&["0"]);
+    let mut worker = Client::of(&node.main);
+    assert_eq!(worker.ask("RPUSH queue job"), ":1");
+    until("the node is ready", || (node.http("GET", "/health/ready").0 == 200).then_some(()));
+    node.signal("TERM");
+    until("readiness fails", || (node.http("GET", "/health/ready").0 == 503).then_some(()));
+    assert_eq!(worker.try_ask("BRPOP queue 0"), None);
+    assert_eq!(node.wait().0, Some(0));
+}
+
+#[test]
 fn paused_requests_are_neither_executed_nor_refused_when_the_node_stops() {
     let mut node = Node::start(&["0", "--memcached-port", "0"]);
     assert_eq!(send_inline(&node.main, "CLIENT PAUSE 60000\r\n", 1), "+OK\r\n");

@@ -138,9 +138,9 @@ impl Client<'_, '_> {
     }
 
     async fn run(&mut self, op: &Op, first: &mut PendingBatch) -> Result<ReplyBuf, Interrupted> {
-        let (context, handles) = (self.context, &self.context.handles);
+        let handles = &self.context.handles;
         let arrived_us = handles.clock.unix_us();
-        while pause::blocks(context, op.act.writes()) {
+        while self.is_held(op) {
             self.wait(sleep(RETRY_DELAY), None).await?;
         }
         let reply = self.flush(first).await;
@@ -186,7 +186,7 @@ impl Client<'_, '_> {
             };
             self.check_rules(original)?;
             let op = command.attempt(n, ids[n].as_deref())?;
-            if !pause::blocks(context, op.act.writes()) {
+            if !self.is_held(&op) {
                 let reply = self.attempt(op).await;
                 if reply.kind(0) == Some(ReplyKind::Null) {
                     waiter.found_nothing(&waits[n]);
@@ -205,7 +205,7 @@ impl Client<'_, '_> {
             let op = command.attempt(n, id.as_deref())?;
             if context.handles.view.load().keyspaces.group_of(&op.key).is_some()
                 && op.act.writes()
-                && !pause::blocks(context, true)
+                && !self.is_held(&op)
             {
                 self.check_rules(original)?;
                 let reply = self.attempt(op).await;
@@ -215,6 +215,13 @@ impl Client<'_, '_> {
             }
         }
         Err(Interrupted::TimedOut)
+    }
+
+    /// Returns true if an attempt must wait. A node that is about to stop pops nothing: a worker such as Celery's
+    /// records a popped job on another connection, and loses the job if that connection closes first.
+    fn is_held(&self, op: &Op) -> bool {
+        let (writes, drain) = (op.act.writes(), &self.context.handles.census.drain);
+        pause::blocks(self.context, writes) || writes && self.socket.is_some() && drain.has_begun()
     }
 
     /// Fails if the rules of a run-time user have stopped allowing the command during its wait.
