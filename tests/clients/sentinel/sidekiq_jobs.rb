@@ -29,7 +29,7 @@ loop do
     Record.perform_async(number)
     puts number
     number += 1
-  rescue Redis::BaseError, OpenSSL::SSL::SSLError => error
+  rescue Redis::BaseError, OpenSSL::SSL::SSLError, SystemCallError => error
     puts error.inspect
   end
   sleep 0.02
