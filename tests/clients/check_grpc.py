@@ -106,7 +106,7 @@ def health(channel):
 
 def readiness(folder):
     (folder / "password").write_text("hunter2")
-    with cluster(1, "--grpc-port", "0", "--password-file", folder / "password") as [node]:
+    with cluster(1, "--grpc-port", "0", "--password-file", folder / "password", settled=False) as [node]:
         check, watch = health(grpc.insecure_channel(node.grpc))
         eventually(lambda: check(b"") == SERVING, "the node is ready, and needs no login")
         same(check(b"\n\x12trellis.v1.Trellis"), SERVING, "the service by name")

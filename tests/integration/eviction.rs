@@ -325,8 +325,8 @@ fn a_replica_without_a_limit_does_not_refill_the_caches_for_ever() {
     cluster.run(0, "quorum", "SET late# v", 0..KEYS);
     cluster.nodes[2].signal("CONT");
     cluster.run(0, "all", &format!("SET page# {} EX 3600", "x".repeat(4_000)), 0..2 * TURNOVER);
-    until("the GC watermark passes the evictions", || {
-        (cluster.nodes[0].json("/v1/status")["tombstones"] == 0).then_some(())
-    });
+    let tombstones = || cluster.nodes[0].json("/v1/status")["tombstones"].as_u64().expect("a number");
+    until("the GC watermark reaches the evictions", || (tombstones() < TURNOVER as u64).then_some(()));
+    until("the GC watermark passes the evictions", || (tombstones() == 0).then_some(()));
     assert_eq!((cluster.count(2, "all", "job", "v"), cluster.count(2, "all", "late", "v")), (KEYS, KEYS));
 }
