@@ -5,8 +5,9 @@ use std::cell::Cell;
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
 
-use super::{NoChange, record};
+use super::record;
 use crate::actors::connection::handles::Handles;
+use crate::actors::runtime::catalog::NoChange;
 use crate::base::error::RequestError;
 use crate::commands::functions::Policy;
 use crate::commands::libraries::{Edit, Library};

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use super::members::{ask_all, own_status, persist, pull};
 use super::record::Record;
 use crate::actors::connection::handles::Handles;
+use crate::actors::runtime::catalog::NoChange;
 use crate::base::error::{Kind, RequestError};
 use crate::base::feature::Feature;
 use crate::cluster::view::{PeerIx, View};
@@ -25,15 +26,6 @@ const NO_MAJORITY: RequestError<'_> = Kind::NoQuorum.not_applied("users and func
 const NOT_STORED: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few members stored the users and functions");
 
 type Edit<'a> = &'a dyn Fn(&Catalog) -> Result<Vec<Change>, Bytes>;
-
-/// The result, without a majority, of an edit that leaves this node's possibly stale catalog unchanged.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NoChange {
-    /// For applications that load their libraries whenever they start.
-    Succeeds,
-    /// A revoked password must not be reported as removed while other members accept it.
-    Fails,
-}
 
 impl Handles {
     /// Applies all the changes that `edit` returns for the latest catalog, or none. `edit` may run several times, and

@@ -8,5 +8,4 @@ mod members;
 mod record;
 mod repair;
 
-pub(crate) use self::change::NoChange;
 pub(crate) use self::repair::{Repair, ViewWatcher};

@@ -16,6 +16,15 @@ use crate::protocol::catalog::{Catalog, CatalogVersion};
 
 type Listener = Box<dyn Fn(&Catalog) + Send + Sync>;
 
+/// The result, without a majority, of an edit that leaves this node's possibly stale catalog unchanged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NoChange {
+    /// For applications that load their libraries whenever they start.
+    Succeeds,
+    /// A revoked password must not be reported as removed while other members accept it.
+    Fails,
+}
+
 /// A handle to the node's catalog. The default is empty and has no file.
 #[derive(Clone, Default)]
 pub(crate) struct SharedCatalog(Arc<State>);

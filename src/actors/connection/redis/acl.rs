@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
 
-use crate::actors::catalog::NoChange;
 use crate::actors::connection::{ConnectionContext, ConnectionState, users};
+use crate::actors::runtime::catalog::NoChange;
 use crate::base::limits::{USER_BYTES_MAX, USERS_MAX};
 use crate::base::mutex::lock;
 use crate::base::rules::Rules;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::script_members::{self as members, RUNNING_FUNCTION, require_all_writes};
-use crate::actors::catalog::NoChange;
 use crate::actors::connection::{ConnectionContext, ConnectionState};
+use crate::actors::runtime::catalog::NoChange;
 use crate::commands::eval::Script;
 use crate::commands::functions::{Change, Policy, Subcommand};
 use crate::commands::libraries::{Edit, Libraries, Library, Running, already_exists, parse_header};
