@@ -49,6 +49,11 @@ fn load(node: &Node, library: &str, function: &str, result: u32) -> String {
     Client::of(&node.main).call(&[request])[0].to_string()
 }
 
+/// Repeats an idempotent change whose outcome is unknown, as it can be when a busy machine causes a failover.
+fn definite(change: &dyn Fn() -> String) -> String {
+    until("a definite reply", || Some(change()).filter(|reply| !reply.ends_with("applied: unknown")))
+}
+
 /// The users and the result of the function `f`.
 fn state(node: &Node) -> String {
     Client::of(&node.main).pipeline(&["ACL USERS", "FCALL f 0"]).join(" ")
@@ -91,8 +96,10 @@ fn concurrent_changes_through_different_nodes_lose_no_update() {
     let loaded = std::thread::scope(|scope| {
         let change = |(n, node)| {
             scope.spawn(move || {
-                (0..8).for_each(|i| assert_eq!(command(node, &format!("ACL SETUSER eve ~k{n}:{i}")), "+OK"));
-                load(node, &format!("lib{n}"), "f", 1).starts_with("lib")
+                for i in 0..8 {
+                    assert_eq!(definite(&|| command(node, &format!("ACL SETUSER eve ~k{n}:{i}"))), "+OK");
+                }
+                definite(&|| load(node, &format!("lib{n}"), "f", 1)).starts_with("lib")
             })
         };
         let threads: Vec<_> = nodes.iter().enumerate().map(change).collect();
