@@ -9,7 +9,7 @@ use std::ffi::{CStr, c_int, c_void};
 use std::ptr::{self, NonNull};
 use std::rc::Rc;
 
-use mlua::ffi::{self, lua_State};
+use mlua_sys::{self as ffi, lua_State};
 
 use super::run::{MEMORY_BYTES_MAX, Run};
 use super::{Error, Function, Returned, patches};
