@@ -85,7 +85,8 @@ async fn decide(
             Some(next) => record.replace(handles, next).await.map_err(line)?,
             None => true,
         };
-        if is_decided {
+        // An edit may succeed once the catalog's listeners have seen the newer version, which is now installed.
+        if is_decided && (edited.is_ok() || record.newer.is_none()) {
             return edited.map(|next| next.is_some());
         }
     }

@@ -78,7 +78,7 @@ impl SharedCatalog {
         self.0.current.load_full()
     }
 
-    /// Calls `listener` now, and after each change before this node acknowledges it. It may run on any thread.
+    /// Calls `listener` now, and with each new catalog before `load` returns it. It may run on any thread.
     pub(crate) fn on_change(&self, listener: Listener) {
         let mut listeners = lock(&self.0.listeners);
         listener(&self.load());
@@ -89,8 +89,9 @@ impl SharedCatalog {
     pub(crate) fn install(&self, catalog: Arc<Catalog>, bootstrap: Option<u64>) {
         let listeners = lock(&self.0.listeners);
         if catalog.version().supersedes(self.load().version(), bootstrap) {
-            self.0.current.store(catalog.clone());
+            // The listeners come first, so that no thread sees a catalog without the state that they derive from it.
             listeners.iter().for_each(|listener| listener(&catalog));
+            self.0.current.store(catalog);
         }
     }
 

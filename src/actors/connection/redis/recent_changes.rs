@@ -38,7 +38,7 @@ impl RecentChanges {
         lock(&self.0).names.iter().any(|(changed, until)| changed == name && now < *until)
     }
 
-    /// Notes that this node has answered an edit, so that another one is no repeat.
+    /// Notes that this node has answered an edit, so that it does not treat the next one as a repeat.
     pub(super) fn forget(&self, edit: &Edit) {
         lock(&self.0).names.retain(|(name, _)| !edit.names(name));
     }
