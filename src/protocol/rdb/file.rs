@@ -123,7 +123,7 @@ impl<R: Read> Reader<R> {
                 248 => _ = input.number()?,
                 // Every loaded module may save settings, even if no key uses it. Its keys are reported.
                 247 => _ = self.decoder.skip_module()?,
-                245 => self.libraries.push(input.string()?),
+                super::LIBRARY => self.libraries.push(input.string()?),
                 // The size of a cluster slot.
                 244 => _ = input.numbers::<3>()?,
                 // Data that modules have attached to the next key.

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
+use super::LIBRARY;
 use super::input::{CHECKSUM, Input};
 use super::write::output::Output;
 use crate::protocol::catalog::CATALOG_BYTES_MAX;
 
-/// The opcodes of a library, and of its form in the release candidates of Redis 7.0.
-pub(super) const LIBRARY: u8 = 245;
+/// The opcode of a library in the release candidates of Redis 7.0.
 const PRE_RELEASE_LIBRARY: u8 = 246;
 /// The first RDB version with functions. Every later server accepts it.
 const VERSION: u16 = 10;

@@ -22,6 +22,9 @@ use self::input::{CHECKSUM, Input};
 use self::value::Decoder;
 pub use self::write::{Target, Writer, Written};
 
+/// The opcode of a function library.
+const LIBRARY: u8 = 245;
+
 /// Value types are below this number. It separates them from opcodes and from Trellis's own payloads.
 const TYPES_END: u8 = 64;
 /// The first version that only Valkey writes. From type 22 onwards, its types differ from those of Redis.

@@ -15,7 +15,7 @@ use std::io::{Error, Result, Write};
 use bytes::Bytes;
 
 use self::output::Output;
-use super::functions::LIBRARY;
+use super::LIBRARY;
 use crate::base::database::split;
 use crate::base::hlc::UnixMs;
 use crate::protocol::dump::{self, Part};
