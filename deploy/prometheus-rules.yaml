@@ -12,6 +12,11 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} reaches only {{ $value }} members, including itself"}
+      - alert: TrellisLinkSlow
+        expr: trellis_member_round_trip_seconds > on (job, instance) group_left () 0.8 * trellis_max_round_trip_seconds
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "The round trip from {{ $labels.instance }} to {{ $labels.member }} is close to --max-round-trip"}
       - alert: TrellisNoQuorum
         expr: rate(trellis_requests_noquorum_total[5m]) > 0
         for: 2m

@@ -72,6 +72,13 @@ struct Flags {
     #[arg(long, value_name = "BOOL", env = "TRELLIS_REQUIRE_JOIN", num_args = 0..=1, require_equals = true,
           default_missing_value = "true")]
     require_join: Option<String>,
+    /// Accept no connections or datagrams from other members, as behind NAT; needs a seed
+    #[arg(long, value_name = "BOOL", env = "TRELLIS_OUTBOUND_ONLY", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true")]
+    outbound_only: Option<String>,
+    /// The longest round trip between members, at most 500ms; use the same value on all nodes [default: 100ms]
+    #[arg(long, value_name = "DURATION", env = "TRELLIS_MAX_ROUND_TRIP")]
+    max_round_trip: Option<String>,
     /// Where reads at level one are answered: coordinator, or local for this node's replica [default: coordinator]
     #[arg(long, value_name = "SOURCE", env = "TRELLIS_READ_FROM")]
     read_from: Option<String>,
@@ -335,7 +342,13 @@ fn from_flags(mut flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Res
     services.memcached_cas_bits = flags.memcached_cas_bits.take().or(services.memcached_cas_bits);
     services.script_time_limit = flags.script_time_limit.take().or(services.script_time_limit);
     services.webhook_allow = flags.webhook_allow.take().or(services.webhook_allow);
-    let settings = Settings::from(flags).over(file);
+    services.outbound_only = flags.outbound_only.take().or(services.outbound_only);
+    services.max_round_trip = flags.max_round_trip.take().or(services.max_round_trip);
+    let mut settings = Settings::from(flags).over(file);
+    // `Config` requires an address for a wildcard host, although an outbound-only node advertises none.
+    if services.is_outbound_only() && settings.advertise.replace("localhost".into()).is_some() {
+        warnings.push("advertise has no effect with outbound-only".into());
+    }
     let mut config = Config::new(&settings, cores)?;
     config.guard.secrets = secrets::read(&config)?;
     secrets::check(&config)?;

@@ -1,8 +1,9 @@
 //! The actors of a node. Each passes messages to an I/O-free core, performs the resulting effects and sets timers. Only
 //! this layer uses actix.
 //!
-//! Each module imports only those before it: [`runtime`], [`ring`], [`gossip`], [`replication`], [`store`], `strong`,
-//! [`router`],  [`repair`], [`pubsub`], [`connection`], `scheduler`, `blobs`, `catalog`, [`control`], [`node`].
+//! Each module imports only those before it: [`runtime`], `paths`, [`ring`], [`gossip`], [`replication`], [`store`],
+//! `strong`, [`router`], [`repair`], [`pubsub`], [`connection`], `scheduler`, `blobs`, `catalog`, [`control`],
+//! [`node`].
 
 #[doc(hidden)]
 pub mod blobs;
@@ -12,6 +13,7 @@ pub mod control;
 mod deprecated;
 pub mod gossip;
 pub mod node;
+pub(crate) mod paths;
 pub mod pubsub;
 pub mod repair;
 pub mod replication;

@@ -3,6 +3,7 @@
 //! Actors own their counters, so each scrape builds a registry of constant values from one report.
 
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet, prometheus_text};
@@ -22,9 +23,11 @@ use crate::actors::strong::{DISK_ERROR, LocalGroup};
 use crate::base::counters::Counter;
 use crate::base::eviction::Eviction;
 use crate::base::id::NodeId;
+use crate::cluster::paths::Path;
 use crate::cluster::raft::survey::Survey;
+use crate::cluster::reach::path_and_rtt;
 use crate::cluster::sync::Moving;
-use crate::cluster::view::Liveness;
+use crate::cluster::view::{Liveness, View};
 use crate::disk::{Disk, Room};
 use crate::storage::jobs::JobStats;
 
@@ -47,6 +50,7 @@ pub(super) fn render(
     page.gauge("offloading_enabled", "1 if values move to disk at the memory limit", live.eviction() == Eviction::Disk);
     page.add_node(report);
     page.add_cluster(report);
+    page.add_paths(&report.view);
     page.add_memory(handles);
     page.add_health(health_report);
     page.add_groups(&health_report.groups, &handles.identity.node);
@@ -134,6 +138,31 @@ impl Page {
             members.get_or_create(&[("state", state)]).set(count as i64);
         }
         self.0.register("members", "Cluster members by liveness", members);
+    }
+
+    fn add_paths(&mut self, view: &View) {
+        let paths = Family::<[(&str, String); 2], Gauge>::default();
+        let round_trips = Family::<[(&str, String); 1], Gauge<f64, AtomicU64>>::default();
+        for (ix, peer) in view.peers() {
+            let ((path, rtt), member) = (path_and_rtt(view, ix), ("member", peer.member.id.to_string()));
+            paths.get_or_create(&[member.clone(), ("path", path.map_or("none", Path::name).to_owned())]).set(1);
+            if let Some(rtt) = rtt {
+                round_trips.get_or_create(&[member]).set(rtt.as_secs_f64());
+            }
+        }
+        self.0.register("member_path", "1 for the path to each member: direct, reversed, relayed or none", paths);
+        self.0.register("member_round_trip_seconds", "Round trip to each member", round_trips);
+        let bound = view.round_trip_of(view.me).unwrap_or_default().bound();
+        self.seconds(
+            "max_round_trip_seconds",
+            "The longest round trip that the node tolerates",
+            bound.as_millis() as u64,
+        );
+        self.gauge(
+            "relayed_connections",
+            "Connections relayed for other members",
+            view.paths.relayed.load(Ordering::Relaxed),
+        );
     }
 
     fn add_groups(&mut self, groups: &[LocalGroup], me: &NodeId) {

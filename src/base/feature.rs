@@ -1,7 +1,11 @@
 //! Optional wire and disk features. A node uses one only when the members concerned support it, so that a cluster can
 //! be upgraded and rolled back node by node. See "Features" in `docs/PROTOCOL.md`.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
+
+use super::round_trip::RoundTrip;
 
 /// An addition to the formats of release 0.2.0. The discriminant is its bit in [`Features`]: append only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +22,8 @@ pub(crate) enum Feature {
     Sentinel = 11,
     /// Horizons that apply only to values with a TTL, and the request that tells repair which values have none.
     VolatileHorizons = 12,
+    /// Control connections, reversed and relayed links, longer leases, and reads from a replica in the same zone.
+    Paths = 13,
 }
 
 impl Feature {
@@ -29,6 +35,7 @@ impl Feature {
         (Self::Catalog, "catalog"),
         (Self::Sentinel, "sentinel"),
         (Self::VolatileHorizons, "volatile-horizons"),
+        (Self::Paths, "paths"),
     ];
 }
 
@@ -40,6 +47,9 @@ impl Features {
     /// Not a feature: the member knows that the cluster has stored records of format 4.
     pub(crate) const FORMAT_4_IN_USE: Self = Self(1 << 63);
 
+    /// Not features: the milliseconds by which the member's `--max-round-trip` exceeds the default.
+    const ROUND_TRIP_BITS: std::ops::Range<u32> = 48..58;
+
     /// The names of bits 0 to 6: the features of release 0.2.0, which every member must have.
     pub(crate) const REQUIRED_NAMES: [&str; 7] =
         ["backlog", "horizons", "shared-reads", "commands", "jobs", "keyspaces", "slices"];
@@ -48,6 +58,15 @@ impl Features {
     /// The features of this release.
     pub(crate) fn supported() -> Self {
         Self(Feature::ALL.iter().fold(Self::REQUIRED.0, |bits, (feature, _)| bits | 1 << *feature as u32))
+    }
+
+    pub(crate) fn of_round_trip(round_trip: RoundTrip) -> Self {
+        Self(round_trip.excess_ms() << Self::ROUND_TRIP_BITS.start)
+    }
+
+    pub(crate) fn round_trip(self) -> RoundTrip {
+        let excess_ms = (self.0 % (1 << Self::ROUND_TRIP_BITS.end)) >> Self::ROUND_TRIP_BITS.start;
+        RoundTrip::new(RoundTrip::DEFAULT.bound() + Duration::from_millis(excess_ms))
     }
 
     pub(crate) fn contains(self, feature: Feature) -> bool {
@@ -68,5 +87,18 @@ impl Features {
 
     pub(crate) fn intersection(self, other: Self) -> Self {
         Self(self.0 & other.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_round_trip_is_independent_of_other_bits() {
+        let others = Features::supported().union(Features::FORMAT_4_IN_USE);
+        assert_eq!(others.round_trip(), RoundTrip::DEFAULT);
+        assert_eq!(others.union(Features::of_round_trip(RoundTrip::MAX)).round_trip(), RoundTrip::MAX);
+        assert_eq!(Features::of_round_trip(RoundTrip::MAX).intersection(others), Features::default());
     }
 }

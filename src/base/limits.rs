@@ -209,6 +209,8 @@ pub const SYNC_ENTRIES_PER_FRAME: usize = 256;
 pub const SYNC_BYTES_PER_FRAME: usize = 16 * 1024 * 1024;
 /// Entries per slice of a streamed partition, few enough not to delay clients on either node.
 pub(crate) const SLICE_ENTRIES_MAX: u16 = 128;
+/// The same for a distant peer, where each slice costs a long round trip.
+pub(crate) const DISTANT_SLICE_ENTRIES_MAX: u16 = 2_048;
 /// A slice ends once its keys or its values reach this size.
 pub(crate) const SLICE_BYTES_TARGET: usize = 256 * 1024;
 /// Maximum gossip datagram size. Fits an Ethernet frame with common tunnel headers.

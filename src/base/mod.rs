@@ -29,6 +29,7 @@ pub mod outcome;
 #[cfg(feature = "sim")]
 pub mod plant;
 pub mod reply;
+pub(crate) mod round_trip;
 pub(crate) mod rules;
 pub(crate) mod size;
 pub mod slot;

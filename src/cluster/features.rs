@@ -51,6 +51,11 @@ impl FeatureTable {
         self.of_incarnation(id, incarnation).is_some_and(Features::contains_required)
     }
 
+    /// Returns true if the member with this ID is known to lack a feature.
+    pub(crate) fn lacks(&self, id: &str, feature: Feature) -> bool {
+        self.0.iter().any(|(known, (_, features))| known.as_str() == id && !features.contains(feature))
+    }
+
     /// A member that is known to run release 0.1.0.
     pub(crate) fn member_of_0_1_0(&self) -> Option<&NodeId> {
         self.0.iter().find(|(_, (_, features))| !features.contains_required()).map(|(id, _)| id)

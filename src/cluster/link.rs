@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use crate::base::limits::{
-    CALL_BEGINS_MAX, LINK_BYTES_PER_SEC_MIN, LINK_RETRY_AFTER, LINK_SILENCE_MAX, LINK_STALL_MAX,
-};
+use crate::base::limits::{CALL_BEGINS_MAX, LINK_BYTES_PER_SEC_MIN, LINK_RETRY_AFTER, LINK_SILENCE_MAX};
+use crate::base::round_trip::RoundTrip;
 
 /// Time since this node's start.
 pub type Moment = Duration;
@@ -43,16 +42,28 @@ pub struct Link {
     quiet_since: Moment,
     pinged: bool,
     stalled: bool,
+    round_trip: RoundTrip,
+    /// The silence after which the peer is pinged.
+    ping_after: Duration,
 }
 
 impl Default for Link {
     fn default() -> Self {
-        let phase = Phase::Closed { until: Moment::ZERO };
-        Self { phase, generation: 0, quiet_since: Moment::ZERO, pinged: false, stalled: false }
+        Self::new(RoundTrip::DEFAULT)
     }
 }
 
 impl Link {
+    pub(crate) fn new(round_trip: RoundTrip) -> Self {
+        let (phase, ping_after) = (Phase::Closed { until: Moment::ZERO }, LINK_SILENCE_MAX / 2);
+        Self { phase, generation: 0, quiet_since: Moment::ZERO, pinged: false, stalled: false, round_trip, ping_after }
+    }
+
+    /// Pings a distant peer earlier, so that its answer arrives before the link stalls.
+    pub(crate) fn set_rtt(&mut self, rtt: Duration) {
+        self.ping_after = self.round_trip.link_silence().saturating_sub(rtt) / 2;
+    }
+
     /// Returns true if the link is dialling or open.
     pub fn is_linked(&self) -> bool {
         !matches!(self.phase, Phase::Closed { .. })
@@ -84,6 +95,10 @@ impl Link {
         // Using the time keeps generations increasing even if the peer is forgotten and rejoins.
         self.generation = (self.generation + 1).max(u64::try_from(now.as_nanos()).unwrap_or(u64::MAX));
         self.restart(now);
+        self.generation
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
         self.generation
     }
 
@@ -140,20 +155,25 @@ impl Link {
     pub fn check(&mut self, waiting: bool, now: Moment) -> LinkHealth {
         let silence = now.saturating_sub(self.quiet_since);
         if self.stalled {
-            return if silence > LINK_STALL_MAX { LinkHealth::Lost } else { LinkHealth::Stalled };
+            return if silence > self.round_trip.link_stall() { LinkHealth::Lost } else { LinkHealth::Stalled };
         }
         if !self.is_open() || !waiting {
             return LinkHealth::Fine;
         }
-        if silence > LINK_SILENCE_MAX {
+        if silence > self.round_trip.link_silence() {
             self.stalled = true;
             return LinkHealth::Silent;
         }
-        if silence > LINK_SILENCE_MAX / 2 && !self.pinged {
+        if silence > self.ping_after && !self.pinged {
             self.pinged = true;
             return LinkHealth::Quiet;
         }
         LinkHealth::Fine
+    }
+
+    /// Like [`begins_until`]. Between distant sites, TCP may carry as little as 1 MiB per round trip.
+    pub(crate) fn begins_until(&self, now: Moment, ahead_bytes: u64) -> Moment {
+        self.round_trip.allow(begins_until(now, ahead_bytes), 3 + (ahead_bytes >> 18).div_ceil(4))
     }
 
     /// A lower bound on the peer's clock at `moment`, in Unix milliseconds; 0 before the handshake.

@@ -175,6 +175,10 @@ impl Member {
         (host.trim_start_matches('[').trim_end_matches(']'), port.parse().unwrap_or_default())
     }
 
+    pub(crate) fn is_outbound_only(&self) -> bool {
+        self.address.parse().is_ok_and(super::paths::is_outbound_only)
+    }
+
     /// Whether it has left or was forgotten.
     pub fn is_tombstone(&self) -> bool {
         matches!(self.state, MemberState::Left | MemberState::Forgotten)

@@ -199,9 +199,9 @@ impl Statuses {
         }
     }
 
-    /// Returns `None` only if the view has no member.
+    /// Returns `None` only if the view has no member that clients can reach.
     pub(crate) fn master<'a>(&self, view: &'a View) -> Option<(PeerIx, &'a Peer)> {
-        view.current_members().min_by_key(|&(ix, peer)| {
+        public_members(view).min_by_key(|&(ix, peer)| {
             let since = self.status(view, ix, peer).ready_since.unwrap_or(peer.member.incarnation);
             (self.fitness(view, ix, peer), since, &peer.member.id)
         })
@@ -214,7 +214,7 @@ impl Statuses {
         let can_serve = self.fitness(view, master_ix, master_peer) != Fitness::NotReady || view.reaches_all();
         let master = instance(master_peer, None, can_serve);
         let (mut replicas, mut sentinels) = (Vec::new(), Vec::new());
-        for (ix, peer) in view.current_members() {
+        for (ix, peer) in public_members(view) {
             let fitness = self.fitness(view, ix, peer);
             let is_successor = |(other, it): (PeerIx, &Peer)| {
                 other != ix && it.member.address == peer.member.address && view.may_answer(other)
@@ -232,6 +232,10 @@ impl Statuses {
         let epoch = self.status(view, master_ix, master_peer).ready_since.unwrap_or(0);
         Some(Topology { my_id: view.peer(view.me)?.member.id.cluster_id(), master, epoch, replicas, sentinels })
     }
+}
+
+fn public_members(view: &View) -> impl Iterator<Item = (PeerIx, &Peer)> {
+    view.current_members().filter(|(ix, _)| view.is_public(*ix))
 }
 
 /// The other members that may answer an announcement.

@@ -39,7 +39,12 @@ pub fn ranges(view: &View) -> Vec<SlotRange> {
 }
 
 fn serving(view: &View, route: &Route) -> Peers {
-    let mut serving = route.serving.clone();
+    let mut serving: Peers = route.serving.iter().copied().filter(|peer| view.is_public(*peer)).collect();
+    if serving.is_empty() && !route.serving.is_empty() {
+        // Any member forwards requests to those that clients cannot reach.
+        let others = view.peers().filter(|(ix, _)| view.is_public(*ix) && view.is_alive(*ix));
+        serving.extend(others.min_by_key(|(_, peer)| &peer.member.id).map(|(ix, _)| ix));
+    }
     if let Some(others) = serving.get_mut(1..) {
         sort(view, others);
     }
@@ -48,7 +53,8 @@ fn serving(view: &View, route: &Route) -> Peers {
 }
 
 fn absent(view: &View, route: &Route) -> Peers {
-    let mut absent: Peers = route.replicas().filter(|peer| !route.serving.contains(peer)).collect();
+    let mut absent: Peers =
+        route.replicas().filter(|peer| !route.serving.contains(peer) && view.is_public(*peer)).collect();
     sort(view, &mut absent);
     absent.truncate(RANGE_MEMBERS_MAX);
     absent

@@ -11,6 +11,7 @@ use super::view::{Liveness, PeerIx, Peers, View};
 use super::watermark::{self, SETTLE_EVERY_MS};
 use crate::base::hlc::UnixMs;
 use crate::base::level::Level;
+use crate::base::round_trip::RoundTrip;
 use crate::base::slot::Partition;
 
 mod catch_up;
@@ -28,6 +29,7 @@ pub(crate) use catch_up::Backlog;
 use locks::RepairLocks;
 use pairs::{Pair, Pairs};
 pub use progress::Moving;
+pub(crate) use sessions::DISTANT_PARTITIONS_PER_SESSION;
 pub use sessions::{PARTITIONS_PER_SESSION, REST_MS_MIN, SessionEnd};
 
 /// Interval between full repair rounds.
@@ -45,6 +47,11 @@ const CLAIM_TURN_MS_MAX: u64 = 60_000;
 /// Minimum interval between claims, except the final one. Each claim blocks clients for about a millisecond while every
 /// node rebuilds its routes.
 const CLAIM_EVERY_MS: u64 = 1_000;
+
+/// The grace period covers gossip and an exchange of memberships on a new connection.
+fn grace_ms(view: &View) -> u64 {
+    view.granted_round_trip.allow_ms(OWNERSHIP_GRACE_MS, 7)
+}
 /// The result of repairing one partition with one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Compared {
@@ -190,8 +197,8 @@ impl Planner {
     }
 
     /// For a node without seeds that may be a restarted member: it bootstraps only if no cluster finds it first.
-    pub(crate) fn discovering(now: UnixMs) -> Self {
-        Self { discovery_until: Some(now + DISCOVERY_MS), ..Self::new(now, true) }
+    pub(crate) fn discovering(now: UnixMs, round_trip: RoundTrip) -> Self {
+        Self { discovery_until: Some(now + round_trip.allow_ms(DISCOVERY_MS, 12)), ..Self::new(now, true) }
     }
 
     /// Bootstraps a cluster once the discovery window has passed and no known member has data.
@@ -452,7 +459,7 @@ impl Planner {
         let lacking = view.owned().difference(&self.held);
         let may_claim = |&partition: &Partition| {
             let route = view.route(partition);
-            let settled = self.changed_ms.get(&partition).is_none_or(|at| *at + OWNERSHIP_GRACE_MS <= now);
+            let settled = self.changed_ms.get(&partition).is_none_or(|at| *at + grace_ms(view) <= now);
             let compared = |peer: &PeerIx| self.pairs.get(partition, *peer).filter(|pair| pair.clean);
             let living = route.replicas().filter(|peer| *peer != view.me && view.is_alive(*peer));
             // Once most holders use the new route, the old route cannot form a quorum.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap}; // looked up, never walked
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,7 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 use super::features::{FeatureTable, Unsupported};
 use super::membership::{Member, MemberState, Membership};
 use super::partition_set::PartitionSet;
+use super::paths::{DISTANT_RTT, PathState, PathTable};
 use super::ring::Ring;
 use super::rules::RuleTable;
 use super::standby::Standby;
@@ -23,6 +25,7 @@ use crate::base::feature::{Feature, Features};
 use crate::base::id::NodeId;
 use crate::base::level::Level;
 use crate::base::lock::LockActivity;
+use crate::base::round_trip::RoundTrip;
 use crate::base::slot::Partition;
 use crate::protocol::keyspace::Keyspaces;
 
@@ -185,6 +188,13 @@ pub struct View {
     pub(crate) standby: Arc<Standby>,
     /// Mutable, and shared by all views of a node.
     pub(crate) lock_activity: Arc<LockActivity>,
+    /// How this node reaches each address. Mutable, and shared by all views of a node.
+    pub(crate) paths: Arc<PathTable>,
+    /// Sizes the leases that this node grants: the highest setting of any member. A member is admitted only once its
+    /// setting is known, so no coordinator assumes a longer lease than it has.
+    pub(crate) granted_round_trip: RoundTrip,
+    /// Sizes the leases that this node assumes: its own setting, unless a member's release grants only the default.
+    pub(crate) assumed_round_trip: RoundTrip,
     /// The features that each member supports.
     pub(crate) features: Arc<FeatureTable>,
     pub(crate) rules: Arc<RuleTable>,
@@ -219,6 +229,11 @@ impl View {
         self.peers().find(|(_, peer)| peer.member.id == *id)
     }
 
+    /// The ID of the member at a gossip address.
+    pub(crate) fn member_at(&self, address: SocketAddr) -> Option<&NodeId> {
+        self.current_members().find(|(_, peer)| peer.address == Some(address)).map(|(_, peer)| &peer.member.id)
+    }
+
     /// All members, this node included, in the order they became known.
     pub fn peers(&self) -> impl Iterator<Item = (PeerIx, &Peer)> {
         self.peers.iter().map(|(ix, peer)| (*ix, peer))
@@ -248,6 +263,31 @@ impl View {
         let of_members = self.current_members().map(|(_, peer)| table.get(&peer.member).unwrap_or_default());
         self.common_features = of_members.fold(Features::supported(), Features::intersection);
         self.features = table;
+        self.granted_round_trip = self.peers().filter_map(|(ix, _)| self.round_trip_of(ix)).max().unwrap_or_default();
+        let own = self.round_trip_of(self.me).filter(|_| self.supports(Feature::Paths));
+        self.assumed_round_trip = own.unwrap_or_default();
+    }
+
+    /// A member's `--max-round-trip`, if known.
+    pub(crate) fn round_trip_of(&self, peer: PeerIx) -> Option<RoundTrip> {
+        self.features.get(&self.peer(peer)?.member).map(Features::round_trip)
+    }
+
+    /// The round trip to a member, if it is so long that bulk transfers cannot wait for each answer. Until it has been
+    /// measured, a raised bound stands in for it.
+    pub(crate) fn rtt_if_distant(&self, peer: PeerIx) -> Option<Duration> {
+        let bound = self.assumed_round_trip.is_raised().then(|| self.assumed_round_trip.bound());
+        self.path_to(peer)?.rtt().or(bound).filter(|rtt| *rtt >= DISTANT_RTT)
+    }
+
+    /// Returns true if clients may be sent to the member.
+    pub(crate) fn is_public(&self, peer: PeerIx) -> bool {
+        self.peer(peer).is_some_and(|peer| !peer.member.is_outbound_only())
+    }
+
+    /// How this node reaches another member, unless that runs an older release.
+    pub(crate) fn path_to(&self, peer: PeerIx) -> Option<PathState> {
+        self.paths.get(self.peer(peer)?.address?)
     }
 
     /// Returns true if the cluster is known to have stored records of format 4.
@@ -389,6 +429,7 @@ pub struct ViewBuilder {
     numbers: BTreeMap<NodeId, PeerIx>,
     lock_activity: Arc<LockActivity>,
     standby: Arc<Standby>,
+    paths: Arc<PathTable>,
 }
 
 impl ViewBuilder {
@@ -398,6 +439,7 @@ impl ViewBuilder {
             numbers: BTreeMap::from([(me.clone(), PeerIx(0))]),
             me,
             standby: Arc::default(),
+            paths: Arc::default(),
             lock_activity: Arc::default(),
             uses_format_4: Arc::default(),
         }
@@ -415,14 +457,11 @@ impl ViewBuilder {
         for member in membership.iter().filter(|member| !member.is_tombstone() || member.id == self.me) {
             let next = PeerIx(u32::try_from(self.numbers.len()).expect("fewer than 2^32 members per incarnation"));
             let ix = *self.numbers.entry(member.id.clone()).or_insert(next);
-            let (liveness, address) = if member.id == self.me {
-                (Liveness::Alive, member.address.parse().ok())
-            } else {
-                match reports.get(&member.id) {
-                    // Ignore reports about other incarnations.
-                    Some(seen) if seen.incarnation == member.incarnation => (seen.liveness, Some(seen.address)),
-                    _ => (Liveness::Down, member.address.parse().ok()),
-                }
+            let (liveness, address) = match reports.get(&member.id) {
+                _ if member.id == self.me => (Liveness::Alive, member.address.parse().ok()),
+                // Ignore reports about other incarnations.
+                Some(seen) if seen.incarnation == member.incarnation => (seen.liveness, Some(seen.address)),
+                _ => (Liveness::Down, member.address.parse().ok()),
             };
             peers.insert(ix, Peer { member: member.clone(), liveness, address, partitions: 0 });
         }
@@ -467,6 +506,9 @@ impl ViewBuilder {
             lapses: 0,
             standby: self.standby.clone(),
             lock_activity: self.lock_activity.clone(),
+            paths: self.paths.clone(),
+            granted_round_trip: RoundTrip::DEFAULT,
+            assumed_round_trip: RoundTrip::DEFAULT,
             features: Arc::default(),
             rules: Arc::default(),
             keyspaces: Arc::default(),

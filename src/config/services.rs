@@ -8,8 +8,11 @@ use super::quantity::parse_duration;
 use super::{AdminPort, Config, ConfigError, EVICTION, Sentinel, SentinelSettings, bad, number};
 use crate::base::eviction::Policy;
 use crate::base::limits::SCRIPT_TIME_MAX;
+use crate::base::round_trip::RoundTrip;
 
 const ALLOWED: &str = "a host name, *.domain, IP address or network such as 10.0.0.0/8, without a scheme or port";
+const TIME_LIMIT: &str = "a duration from 1ms to 5m, with its unit";
+const ROUND_TRIP: &str = "a duration of at most 500ms, with its unit";
 
 /// The program and arguments of each command that `exec` routes may run, by name.
 pub(crate) type Commands = BTreeMap<String, Vec<String>>;
@@ -72,6 +75,8 @@ pub(crate) struct ServiceSettings {
     pub(crate) pipeline_order: Option<String>,
     pub(crate) memcached_cas_bits: Option<String>,
     pub(crate) script_time_limit: Option<String>,
+    pub(crate) outbound_only: Option<String>,
+    pub(crate) max_round_trip: Option<String>,
     pub(crate) webhook_allow: Option<Vec<String>>,
     pub(crate) commands: Commands,
     pub(crate) keyspaces: Vec<(String, String)>,
@@ -96,6 +101,10 @@ pub struct Services {
     pub has_short_cas: bool,
     /// How long a script may run, if not the default of 10 s.
     pub script_time_limit: Option<Duration>,
+    /// The node accepts no connections or datagrams from other members.
+    pub is_outbound_only: bool,
+    /// The longest round trip between members, if not the default of 100 ms. At most 500 ms.
+    pub max_round_trip: Option<Duration>,
     pub(crate) sentinel: Option<Sentinel>,
     /// Replaces `Config::eviction`, which cannot express this policy.
     pub(crate) policy: Option<Policy>,
@@ -103,6 +112,17 @@ pub struct Services {
     pub(crate) commands: Commands,
     /// The name and JSON definition of each keyspace that the node creates if it is missing.
     pub(crate) keyspaces: Vec<(String, String)>,
+}
+
+impl ServiceSettings {
+    pub(crate) fn is_outbound_only(&self) -> bool {
+        switch("outbound-only", self.outbound_only.as_deref()).unwrap_or(false)
+    }
+}
+
+/// Parses a setting that is off by default.
+fn switch(name: &'static str, text: Option<&str>) -> Result<bool, ConfigError> {
+    text.map_or(Ok(false), |text| text.to_ascii_lowercase().parse().map_err(|_| bad(name, text, "true or false")))
 }
 
 impl Services {
@@ -124,9 +144,15 @@ impl Services {
         {
             return Err(ConfigError::SamePort { name: "sentinel-port", port });
         }
-        let require_join = settings.require_join.map_or(Ok(false), |text| {
-            text.to_ascii_lowercase().parse().map_err(|_| bad("require-join", &text, "true or false"))
-        })?;
+        let require_join = switch("require-join", settings.require_join.as_deref())?;
+        let is_outbound_only = switch("outbound-only", settings.outbound_only.as_deref())?;
+        if is_outbound_only && config.seeds.is_empty() {
+            return Err(bad(
+                "outbound-only",
+                "true",
+                "at least one seed, because other members cannot connect to this node",
+            ));
+        }
         let read_from = settings.read_from.map_or(Ok(ReadFrom::default()), |text| {
             ReadFrom::parse(text.as_bytes()).ok_or_else(|| bad("read-from", &text, "coordinator or local"))
         })?;
@@ -138,11 +164,12 @@ impl Services {
             Some("64") | None => false,
             Some(text) => return Err(bad("memcached-cas-bits", text, "32 or 64")),
         };
-        let time_limit = |text: String| {
-            let limit = parse_duration(&text).filter(|limit| !limit.is_zero() && *limit <= SCRIPT_TIME_MAX);
-            limit.ok_or_else(|| bad("script-time-limit", &text, "a duration from 1ms to 5m, with its unit"))
+        let duration = |name, text: Option<String>, max, expected| {
+            let parse = |text: &str| parse_duration(text).filter(|duration| !duration.is_zero() && *duration <= max);
+            text.map(|text| parse(&text).ok_or_else(|| bad(name, &text, expected))).transpose()
         };
-        let script_time_limit = settings.script_time_limit.map(time_limit).transpose()?;
+        let script_time_limit = duration("script-time-limit", settings.script_time_limit, SCRIPT_TIME_MAX, TIME_LIMIT)?;
+        let max_round_trip = duration("max-round-trip", settings.max_round_trip, RoundTrip::MAX.bound(), ROUND_TRIP)?;
         let mut services = Self {
             grpc_port,
             sentinel,
@@ -151,6 +178,8 @@ impl Services {
             pipeline_order,
             has_short_cas,
             script_time_limit,
+            is_outbound_only,
+            max_round_trip,
             ..Self::default()
         };
         services.keyspaces = settings.keyspaces;
@@ -193,6 +222,10 @@ impl Services {
         }
         self.commands.insert(name, argv);
         Ok(self)
+    }
+
+    pub(crate) fn round_trip(&self) -> RoundTrip {
+        self.max_round_trip.map(RoundTrip::new).unwrap_or_default()
     }
 
     pub(crate) fn address_policy(&self, config: &Config) -> AddressPolicy {

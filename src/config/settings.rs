@@ -94,6 +94,10 @@ macro_rules! settings {
             memcached_cas_bits: Option<String>,
             #[serde(deserialize_with = "scalar")]
             script_time_limit: Option<String>,
+            #[serde(deserialize_with = "scalar")]
+            outbound_only: Option<String>,
+            #[serde(deserialize_with = "scalar")]
+            max_round_trip: Option<String>,
             #[serde(deserialize_with = "list")]
             webhook_allow: Option<Vec<String>>,
             #[serde(deserialize_with = "commands")]
@@ -106,7 +110,7 @@ macro_rules! settings {
         const NAMES: &[&str] = &[
             $($name,)*
             "seeds", "grpc-port", "require-join", "read-from", "pipeline-order", "memcached-cas-bits", "webhook-allow",
-            "script-time-limit", "sentinel-port", "sentinel-name", "sentinel-auth",
+            "script-time-limit", "sentinel-port", "sentinel-name", "sentinel-auth", "outbound-only", "max-round-trip",
         ];
 
         impl FileSettings {
@@ -123,6 +127,8 @@ macro_rules! settings {
                     pipeline_order: self.pipeline_order,
                     memcached_cas_bits: self.memcached_cas_bits,
                     script_time_limit: self.script_time_limit,
+                    outbound_only: self.outbound_only,
+                    max_round_trip: self.max_round_trip,
                     webhook_allow: self.webhook_allow,
                     commands: self.commands,
                     keyspaces: self.keyspace.into_iter().map(KeyspaceTable::into_json).collect(),

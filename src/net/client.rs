@@ -82,7 +82,12 @@ impl Client {
         (pass, cluster): (AuthMethod, &str),
         timeout: Duration,
     ) -> Result<Self, ClientError> {
-        let mut stream = connector.into().connect(address, None, timeout).await.map_err(ClientError::Unreachable)?;
+        let stream = connector.into().connect(address, None, timeout).await.map_err(ClientError::Unreachable)?;
+        Self::over(stream, (pass, cluster)).await
+    }
+
+    /// Like [`Self::connect`], on an open connection.
+    pub(crate) async fn over(mut stream: Stream, (pass, cluster): (AuthMethod, &str)) -> Result<Self, ClientError> {
         let mut buf = BytesMut::with_capacity(READ_CHUNK_BYTES);
         let welcomed = handshake(&mut stream, &mut buf, (pass, cluster, None), || {}).await?;
         Ok(Self { welcomed, stream, buf, frame_bytes_max: FRAME_BYTES_MAX, last_request_id: 0 })

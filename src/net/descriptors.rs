@@ -4,8 +4,8 @@ use std::io;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// Descriptors for standard streams, listeners, signals and the main, liveness, scheduler and admin runtimes: about 26,
-/// plus one for each optional listener. The rest covers briefly opened files.
+/// Descriptors for standard streams, listeners, signals and the main, liveness, network, scheduler and admin runtimes:
+/// about 30, plus one for each optional listener. The rest covers briefly opened files.
 const OWN: u64 = 32;
 /// Descriptors used by each data thread's runtime.
 const OWN_PER_THREAD: u64 = 4;

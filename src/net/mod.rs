@@ -112,7 +112,11 @@ impl Connector {
         node: Option<&NodeId>,
         timeout: Duration,
     ) -> io::Result<Stream> {
-        let stream = self.net.connect_from(shard, address, timeout).await?;
+        self.secure(self.net.connect_from(shard, address, timeout).await?, node, timeout).await
+    }
+
+    /// Performs the client side of the TLS handshake, if TLS is enabled.
+    pub(crate) async fn secure(&self, stream: Stream, node: Option<&NodeId>, timeout: Duration) -> io::Result<Stream> {
         let Some(tls) = &self.tls else { return Ok(stream) };
         let secured = tokio::time::timeout(timeout, tls.secure(stream, node)).await;
         secured.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?

@@ -237,8 +237,13 @@ impl Tls {
     /// # Errors
     /// A description of the failure, for logging.
     pub async fn accept(&self, stream: Stream) -> Result<Stream, String> {
+        self.accept_unless(stream, None).await
+    }
+
+    /// Like [`Self::accept`], but returns a connection that starts with `marker` as it is.
+    pub(crate) async fn accept_unless(&self, stream: Stream, marker: Option<u8>) -> Result<Stream, String> {
         let Stream::Tcp(tcp) = stream else { return Ok(stream) };
-        let result = tokio::time::timeout(HANDSHAKE_MAX, self.handshake(tcp)).await;
+        let result = tokio::time::timeout(HANDSHAKE_MAX, self.handshake(tcp, marker)).await;
         let (why, tcp) = match result {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err((error, tcp))) => (error.to_string(), tcp),
@@ -258,7 +263,7 @@ impl Tls {
         Ok(Stream::secured(accepted.into()))
     }
 
-    async fn handshake(&self, mut tcp: TcpStream) -> Result<Stream, (io::Error, TcpStream)> {
+    async fn handshake(&self, mut tcp: TcpStream, marker: Option<u8>) -> Result<Stream, (io::Error, TcpStream)> {
         let mut first = [0];
         match tcp.peek(&mut first).await {
             Ok(0) => Err((io::Error::other("connection closed before the TLS handshake"), tcp)),
@@ -266,7 +271,7 @@ impl Tls {
                 let result = TlsAcceptor::from(self.server_config.clone()).accept(tcp).into_fallible().await;
                 result.map(|result| Stream::secured(result.into()))
             }
-            Ok(_) if self.takes_plain => Ok(Stream::Tcp(tcp)),
+            Ok(_) if self.takes_plain || marker == Some(first[0]) => Ok(Stream::Tcp(tcp)),
             Ok(_) => {
                 let _ = tcp.write_all(b"-ERR this port speaks TLS\r\n").await;
                 Err((io::Error::other("plain text on a TLS port"), tcp))

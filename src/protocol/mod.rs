@@ -33,6 +33,7 @@ pub mod memcached;
 pub mod native;
 pub(crate) mod patch;
 #[doc(hidden)]
+pub(crate) mod paths;
 pub mod rdb;
 pub(crate) mod record;
 pub mod resp;
@@ -41,6 +42,7 @@ pub(crate) mod retention;
 pub(crate) mod strong;
 pub(crate) mod waiters;
 pub(crate) mod watch;
+pub(crate) mod zone_read;
 
 #[doc(hidden)]
 pub use self::deprecated::root::*;

@@ -21,6 +21,7 @@ pub(crate) mod values;
 pub(crate) use self::arena::Arena;
 pub use self::background::TickResult;
 pub use self::concurrency::lease::{Leased, Leases, version_limit};
+pub(crate) use self::concurrency::lease::{lease_ms, version_limit_for};
 pub use self::concurrency::recent::RecentRequests;
 pub use self::events::KeyspaceEvent;
 pub(crate) use self::execute::prefetch::Incoming;

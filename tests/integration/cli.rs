@@ -152,7 +152,10 @@ fn single_node_status() {
     assert_eq!(health["ready"], true);
     expect(&cli(at, "put foo bar"), 0, "OK\n", "");
     let status = stdout_of(&cli(at, "status"));
-    assert_eq!(row(&status, "n1"), ["n1", at, node.admin.as_str(), "alive", "z1", "1", "1024", "100.0%"]);
+    assert_eq!(
+        row(&status, "n1"),
+        ["n1", at, node.admin.as_str(), "alive", "z1", "1", "1024", "100.0%", "direct", "0.0ms"]
+    );
     assert_eq!(row(&status, "keys")[..2], ["keys", "1"]);
     assert_eq!(row(&status, "version"), ["version", env!("CARGO_PKG_VERSION")]);
     assert_eq!(row(&stdout_of(&cli(at, "ring")), "n1")[5..], ["1024", "1024", "100.0%"]);

@@ -51,6 +51,7 @@ mod memcached;
 mod memcached_binary;
 mod options;
 mod ordered_types;
+mod paths;
 mod process;
 mod redis_8;
 mod released_paths;

@@ -279,7 +279,8 @@ fn health_and_status_have_the_documented_fields() {
     assert!(entropy.contains_key("last_round_ms") && entropy["divergent_keys"].is_u64(), "{status}");
     let expected = serde_json::json!([{
         "id": "a", "address": node.main, "admin": node.admin, "state": "alive", "leaving": false, "zone": "z", "weight": 2,
-        "partitions": 1024, "holds": 1024, "waits_for": [],
+        "partitions": 1024, "holds": 1024, "waits_for": [], "outbound_only": false, "path": "direct", "relay": null,
+        "rtt_ms": 0.0,
     }]);
     assert_eq!(status["members"], expected);
     assert_eq!(node.json("/v1/members"), serde_json::json!({ "members": expected }));

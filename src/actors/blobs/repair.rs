@@ -77,12 +77,13 @@ impl Blobs {
         let has_part = !self.state.chunks.is_empty() || own.own != ChunkStatus::default();
         let others = view.others().filter(|(peer, _)| has_part && view.is_alive(*peer)).map(async |(peer, details)| {
             let call = Call::ask(&Ask::Blob(&encode(&ChunkRequest::Status)));
-            let status = match timeout(STATUS_TIMEOUT, self.handles.ask_peer(peer, call)).await {
-                Ok(Some(ChunkReply::Status(status))) => Some(status),
-                // Release 0.2.0 does not know the request.
-                Ok(Some(_)) => Some(ChunkStatus::default()),
-                _ => None,
-            };
+            let status =
+                match timeout(self.handles.clock.allow(STATUS_TIMEOUT, 2), self.handles.ask_peer(peer, call)).await {
+                    Ok(Some(ChunkReply::Status(status))) => Some(status),
+                    // Release 0.2.0 does not know the request.
+                    Ok(Some(_)) => Some(ChunkStatus::default()),
+                    _ => None,
+                };
             (details.member.id.clone(), status)
         });
         ClusterChunks { others: join_all(others).await, ..own }

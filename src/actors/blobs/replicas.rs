@@ -32,7 +32,7 @@ impl Blobs {
             return ChunkReply::Failed;
         }
         let call = Call::ask(&Ask::Blob(&encode(&request)));
-        self.handles.ask_peer(peer, call).await.unwrap_or(ChunkReply::Failed)
+        self.handles.transfer(peer, call).await.unwrap_or(ChunkReply::Failed)
     }
 
     /// A member that misses the request catches up in its periodic sweep.

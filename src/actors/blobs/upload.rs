@@ -84,7 +84,8 @@ impl<S: Stream<Item = Result<Bytes>> + Unpin> Splitter<'_, S> {
             return Ok(Vec::new());
         }
         let average = if blobs.state.is_simulated { SIMULATED_CHUNK_BYTES } else { CHUNK_BYTES };
-        let (hashed, buffer) = (self.tail.len(), self.receive(BATCH_CHUNKS * average, &blobs.state.uploads).await);
+        let limit = BATCH_CHUNKS * blobs.handles.clock.round_trip.batch_factor() * average;
+        let (hashed, buffer) = (self.tail.len(), self.receive(limit, &blobs.state.uploads).await);
         self.size += (buffer.len() - hashed) as u64;
         if self.size > BLOB_BYTES_MAX {
             return Err(BlobError::TooLarge);
@@ -234,7 +235,8 @@ impl Blobs {
             upload.chunks.extend(stored);
             batch = next;
             let active_ms = self.handles.clock.unix_ms();
-            if (batch.is_empty() || active_ms >= saved_ms + CHECKPOINT_MS) && upload.size() >= offset {
+            let is_due = active_ms >= saved_ms + self.handles.clock.round_trip.allow_ms(CHECKPOINT_MS, 40);
+            if (batch.is_empty() || is_due) && upload.size() >= offset {
                 upload.state = State::Open { active_ms };
                 self.swap(id, Some(&saved), Some(&upload)).await?;
                 (saved, saved_ms) = (upload.clone(), active_ms);

@@ -98,7 +98,7 @@ pub(super) async fn delivered(handles: &Handles, node: &str) -> Option<Partition
     let view = handles.view.load_full();
     let (peer, _) = view.find(&node.parse().ok()?)?;
     let partitions = view.held_by(peer);
-    let wait = || AwaitDelivery { peers: vec![peer], partitions, timeout: DELIVERY_MAX };
+    let wait = || AwaitDelivery { peers: vec![peer], partitions, timeout: handles.clock.allow(DELIVERY_MAX, 1) };
     let shards = join_all(handles.local.replications.iter().map(|sender| sender.send(wait()))).await;
     shards.into_iter().all(|peers| peers.is_ok_and(|peers| peers.contains(&peer))).then_some(partitions)
 }

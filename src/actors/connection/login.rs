@@ -35,9 +35,14 @@ pub(super) fn require_authentication(context: &ConnectionContext, entry: &Connec
 }
 
 /// Performs the TLS handshake if TLS is enabled. A user's client certificate logs that user in.
-pub(super) async fn accept_tls(context: &ConnectionContext, entry: &ConnectionState, stream: Stream) -> Option<Stream> {
+pub(super) async fn accept_tls(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    stream: Stream,
+    marker: Option<u8>,
+) -> Option<Stream> {
     let Some(tls) = &context.handles.identity.tls else { return Some(stream) };
-    match tls.accept(stream).await {
+    match tls.accept_unless(stream, marker).await {
         Ok(stream) => {
             // List the users only if there is a certificate; most clients present none.
             if let Some(certificate) = stream.peer_certificate() {

@@ -39,6 +39,7 @@ use self::handles::Handles;
 use self::push::pubsub::{self, Subscriber};
 use self::push::{mailbox, monitor, tracking};
 use self::redis::{script_cache, statistics, waiters};
+use crate::actors::paths::Arrived;
 use crate::actors::router::{Router, RouterHandle};
 use crate::actors::runtime::admission::{Admission, Budget};
 use crate::actors::runtime::latency::Latencies;
@@ -47,6 +48,7 @@ use crate::actors::runtime::rates::RateSampler;
 use crate::actors::runtime::task::spawn;
 use crate::base::counters::{Counter, Counters};
 use crate::base::hlc::UnixMs;
+use crate::base::limits::HELLO_MAX;
 use crate::base::limits::{
     CLIENT_BYTES_PER_SEC_MIN, CLIENT_REQUEST_TIMEOUT, CLIENT_STALL_PRESSED, CLIENT_STALL_TIMEOUT,
     CONNECTIONS_BYTES_MAX, FIRST_BYTE_MAX, INFLIGHT_BYTES_MAX, INFLIGHT_OPS_MAX, LOGIN_MAX, PEER_INFLIGHT_OPS_MAX,
@@ -62,6 +64,7 @@ use crate::config::PipelineOrder;
 use crate::net::{Handover, Stream};
 use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::native::PREFACE;
+use crate::protocol::paths;
 use crate::protocol::resp::encode::ReplyBuf;
 
 pub(super) use self::flow::drain::drain;
@@ -358,9 +361,21 @@ async fn serve(context: Rc<ConnectionContext>, entry: Rc<ConnectionState>, mut s
     match first {
         Ok(0) | Err(_) => {}
         Ok(_) if buf[0] == PREFACE[0] => native::serve(&context, &entry, stream, buf).await,
+        Ok(_) if buf[0] == paths::MARKER => {
+            _ = tokio::time::timeout(HELLO_MAX, pass_to_paths(&context, stream, buf)).await
+        }
         Ok(_) if entry.permit.set_role(Role::Client) => redis::serve(&context, &entry, stream, buf).await,
         Ok(_) => refuse(&context, stream, Service::Main).await,
     }
+}
+
+/// Reads the token of a control connection or a leg, and hands the connection to the paths actor.
+async fn pass_to_paths(context: &ConnectionContext, mut stream: Stream, mut buf: BytesMut) -> Option<()> {
+    while buf.len() <= size_of::<paths::Token>() {
+        stream.read_buf(&mut buf).await.ok().filter(|read| *read > 0)?;
+    }
+    let arrived = Arrived(buf[1..].try_into().ok()?, stream.hand_over().ok()?);
+    context.handles.census.paths.get()?.try_send(arrived).ok()
 }
 
 /// Replies that the connection limit has been reached.
@@ -465,7 +480,9 @@ impl Handler<Serve> for Connections {
         let registration = Registration { context: self.context.clone(), id };
         let (context, served) = (self.context.clone(), entry.clone());
         let task = spawn(async move {
-            let Some(stream) = login::accept_tls(&context, &served, stream).await else { return drop(registration) };
+            // Control connections start TLS after their token, and legs carry it from end to end.
+            let marker = (service == Service::Main).then_some(paths::MARKER);
+            let Some(stream) = login::accept_tls(&context, &served, stream, marker).await else { return };
             match service {
                 Service::Main => serve(context, served, stream).await,
                 _ if !served.permit.set_role(Role::Client) => refuse(&context, stream, service).await,

@@ -48,6 +48,7 @@ pub struct ConnectionTracker {
     /// This node's Raft replicas.
     pub(crate) groups: std::sync::OnceLock<Arc<crate::actors::strong::Groups>>,
     pub(crate) blobs: std::sync::OnceLock<Arc<BlobState>>,
+    pub(crate) paths: std::sync::OnceLock<actix::Addr<crate::actors::paths::Paths>>,
     pub(crate) sentinel: SentinelState,
     /// Replies that clients have not read yet.
     pub(crate) replies: Arc<ReplyBudget>,
@@ -90,6 +91,7 @@ impl ConnectionTracker {
             drain: Drain::default(),
             groups: Default::default(),
             blobs: Default::default(),
+            paths: Default::default(),
             sentinel: SentinelState::default(),
             replies: Arc::default(),
             rates: NodeRates::default(),

@@ -10,6 +10,7 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::strong::{DISK_ERROR, LocalGroup};
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::partition_set::PartitionSet;
+use crate::cluster::reach;
 use crate::disk::Room;
 
 /// The answers of one kind of data, or of all.
@@ -73,6 +74,17 @@ impl Handles {
             .merge(self.shard_health(groups, has_joined))
             .merge(self.blob_health(chunks, has_joined))
             .merge(self.catalog_health(has_joined))
+            .merge(self.path_health(report))
+    }
+
+    fn path_health(&self, Report { view, .. }: &Report) -> Health {
+        Health {
+            not_ready: reach::not_ready(view, self.settings.consistency, self.clock.uptime()),
+            not_safe_to_stop: reach::not_safe_to_stop(view),
+            lacking: PartitionSet::EMPTY,
+            lacking_shards: 0,
+            problems: reach::problems(view, self.clock.uptime()),
+        }
     }
 
     fn catalog_health(&self, has_joined: bool) -> Health {

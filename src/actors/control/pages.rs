@@ -10,11 +10,14 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::task::join_all;
 use crate::base::error::Kind;
 use crate::base::feature::{Feature, Features};
+use crate::base::id::NodeId;
 use crate::base::slot::{Partition, Slot};
 use crate::base::system_key::is_system;
 use crate::base::user::User;
 use crate::cluster::leave::waits_for;
 use crate::cluster::membership::MemberState;
+use crate::cluster::paths::Path;
+use crate::cluster::reach;
 use crate::cluster::view::{Liveness, Peer, PeerIx, View};
 use crate::commands::equivalents;
 use crate::disk::Room;
@@ -105,6 +108,7 @@ async fn status(handles: &Handles, report: &Report) -> Value {
         "state": report.state(),
         "not_ready": health.not_ready,
         "problems": health.problems,
+        "warnings": reach::warnings(&report.view),
         "ring_epoch": report.view.epoch,
         "members": members(&report.view),
         "keys": report.store.keys,
@@ -156,10 +160,16 @@ fn members(view: &View) -> Vec<Value> {
 fn member(view: &View, ix: PeerIx, peer: &Peer) -> Value {
     let waits_for =
         waits_for(view, ix).into_iter().map(|(id, partitions)| json!({ "id": id.as_str(), "partitions": partitions }));
+    let (path, rtt) = reach::path_and_rtt(view, ix);
+    let relay = if let Some(Path::Relayed(relay)) = path { view.member_at(relay) } else { None };
     json!({
         "id": peer.member.id.as_str(),
         "address": peer.member.address,
         "admin": peer.member.admin,
+        "outbound_only": peer.member.is_outbound_only(),
+        "path": path.map(Path::name),
+        "relay": relay.map(NodeId::as_str),
+        "rtt_ms": rtt.map(|rtt| rtt.as_micros() as f64 / 1_000.0),
         "state": state(peer),
         "leaving": peer.member.state == MemberState::Leaving,
         "zone": peer.member.zone,

@@ -16,7 +16,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Returns the state of a replica's copy and its version.
 pub(super) async fn copy_on(handles: &Handles, view: &View, ix: PeerIx, key: &[u8]) -> (&'static str, Option<Version>) {
     let Some(node) = view.peer(ix).map(|peer| &peer.member.id) else { return ("unknown", None) };
-    match timeout(ANSWER_MAX, key_state(handles, node, key)).await {
+    match timeout(handles.clock.allow(ANSWER_MAX, 2), key_state(handles, node, key)).await {
         Ok(Ok(Some(KeyState::Present(version)))) => ("present", Some(version)),
         Ok(Ok(Some(KeyState::Deleted(version)))) => ("deleted", Some(version)),
         Ok(Ok(Some(KeyState::Absent))) => ("absent", None),

@@ -4,7 +4,9 @@
 //! Datagrams are read only as fast as they are processed; the kernel drops the excess.
 
 mod busy;
+mod names;
 mod probe;
+mod tunnel;
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -15,6 +17,7 @@ use actix::prelude::*;
 use tokio::time::Instant;
 
 use crate::access::seal::{Refused, Seals};
+use crate::actors::paths::Dialer;
 use crate::actors::ring::{LivenessChanged, OwnMembership, PullFrom, RingActor, SeedsMet};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
@@ -24,7 +27,7 @@ use crate::base::counters::{Counter, Counters};
 use crate::base::id::NodeId;
 use crate::base::limits::DATAGRAM_BYTES_MAX;
 use crate::cluster::busy::CHECK_EVERY;
-use crate::cluster::gossip::{Effect, Gossip, Member, MemberState, NamedSeed, Refusal, SeedWatch};
+use crate::cluster::gossip::{Effect, Gossip, Member, MemberState, NamedSeed, Refusal, SEEDS_MAX, SeedWatch};
 use crate::cluster::view::{Liveness, LivenessReport};
 use crate::net::Udp;
 use crate::protocol::datagram::VERSION_SEALED;
@@ -86,7 +89,10 @@ pub struct GossipActor {
     clock: Clock,
     started: Instant,
     identity: Identity,
-    socket: Rc<Udp>,
+    dialer: Dialer,
+    /// `None` on an outbound-only node.
+    socket: Option<Rc<Udp>>,
+    names: names::Names,
     outgoing: tokio::sync::mpsc::UnboundedSender<(SocketAddr, Vec<u8>)>,
     to_send: Option<tokio::sync::mpsc::UnboundedReceiver<(SocketAddr, Vec<u8>)>>,
     ring: Addr<RingActor>,
@@ -117,13 +123,15 @@ impl GossipActor {
         let (outgoing, to_send) = tokio::sync::mpsc::unbounded_channel();
         let seals = identity.guard.is_some().then(|| Seals::new(rand::random()));
         Self {
+            dialer: Dialer::direct(identity.clone(), clock.round_trip),
+            names: names::Names::new(core.address()),
             core,
             clock,
             started,
             seals,
             view: None,
             identity,
-            socket: Rc::new(socket),
+            socket: Some(Rc::new(socket)),
             outgoing,
             to_send: Some(to_send),
             ring,
@@ -200,11 +208,29 @@ impl GossipActor {
 
     fn send(&mut self, to: SocketAddr, bytes: Vec<u8>) {
         self.counters.inc(Counter::DatagramsSent);
-        let bytes = match (&mut self.seals, &self.identity.guard) {
+        let (by_udp, by_tunnel) = self.carriers(to);
+        // Each copy has its own seal, or the second would count as a replay.
+        if by_tunnel {
+            let sealed = self.sealed(bytes.clone());
+            self.dialer.tunnel(to, sealed);
+        }
+        if by_udp {
+            let sealed = self.sealed(bytes);
+            let _ = self.outgoing.send((to, sealed));
+        }
+    }
+
+    fn sealed(&mut self, bytes: Vec<u8>) -> Vec<u8> {
+        match (&mut self.seals, &self.identity.guard) {
             (Some(seals), Some(guard)) => seals.seal(&guard.keys(), self.clock.unix_ms(), &bytes),
             _ => bytes,
-        };
-        let _ = self.outgoing.send((to, bytes));
+        }
+    }
+
+    fn receive(&mut self, from: SocketAddr, bytes: &[u8]) {
+        if !self.receive_notice(bytes) {
+            self.core.receive(self.now_ms(), from, bytes);
+        }
     }
 
     /// Authenticates and unseals a datagram. Returns `None` if it is rejected.
@@ -236,7 +262,7 @@ impl GossipActor {
     }
 
     fn resolve(&self, ctx: &mut Context<Self>) {
-        let (net, seeds, me, own) = (self.identity.net, self.seeds.clone(), ctx.address(), self.core.address());
+        let (net, seeds, me, own) = (self.identity.net, self.seeds.clone(), ctx.address(), self.names.family);
         if seeds.is_empty() {
             return;
         }
@@ -287,22 +313,30 @@ async fn receive(socket: Rc<Udp>, to: Addr<GossipActor>) {
     }
 }
 
+async fn send_all(
+    socket: Rc<Udp>,
+    mut datagrams: tokio::sync::mpsc::UnboundedReceiver<(SocketAddr, Vec<u8>)>,
+    unsent: Rc<Cell<u64>>,
+) {
+    while let Some((to, bytes)) = datagrams.recv().await {
+        // The protocol tolerates lost datagrams.
+        if let Err(error) = socket.send(&bytes, to).await {
+            unsent.set(unsent.get() + 1);
+            tracing::debug!(%to, %error, "datagram not sent");
+        }
+    }
+}
+
 impl Actor for GossipActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        spawn(receive(self.socket.clone(), ctx.address()));
-        let mut to_send = self.to_send.take().expect("an actor starts once");
-        let (socket, unsent) = (self.socket.clone(), self.unsent.clone());
-        spawn(async move {
-            while let Some((to, bytes)) = to_send.recv().await {
-                // The protocol tolerates lost datagrams.
-                if let Err(error) = socket.send(&bytes, to).await {
-                    unsent.set(unsent.get() + 1);
-                    tracing::debug!(%to, %error, "datagram not sent");
-                }
-            }
-        });
+        ctx.set_mailbox_capacity(super::MAILBOX);
+        if let Some((socket, to_send)) = self.socket.clone().zip(self.to_send.take()) {
+            spawn(receive(socket.clone(), ctx.address()));
+            spawn(send_all(socket, to_send, self.unsent.clone()));
+        }
+        self.resolve_members_later(ctx);
         ctx.run_interval(CHECK_EVERY, |actor, _| actor.announce_if_busy());
         self.resolve(ctx);
         self.core.tick(self.now_ms());
@@ -318,8 +352,9 @@ impl Handler<Datagrams> for GossipActor {
         // Tick first, so that a reply that was queued while this node was paused does not count as late.
         self.core.tick(self.now_ms());
         for (from, bytes) in batch {
-            if let Some(bytes) = self.opened(from, bytes).filter(|bytes| !self.receive_notice(bytes)) {
-                self.core.receive(self.now_ms(), from, &bytes);
+            if let Some(bytes) = self.opened(from, bytes) {
+                self.dialer.table.with(from, |state| state.udp.received += 1);
+                self.receive(from, &bytes);
             }
         }
         self.run_effects(ctx);
@@ -332,12 +367,14 @@ impl Handler<Resolved> for GossipActor {
 
     fn handle(&mut self, Resolved(seeds): Resolved, ctx: &mut Self::Context) {
         let now_ms = self.now_ms();
+        self.names.seeds = seeds.iter().flat_map(|seed| seed.found.iter().flatten().copied()).take(SEEDS_MAX).collect();
+        self.share_addresses();
         self.core.seeds(now_ms, seeds.iter().flat_map(|seed| seed.found.iter().flatten().copied()).collect());
         self.run_effects(ctx);
         if self.watch.look(now_ms, &seeds, self.core.address(), self.core.answered()) {
-            let (identity, to_ask, me) = (self.identity.clone(), self.watch.to_ask(), ctx.address());
+            let (dialer, to_ask, me) = (self.dialer.clone(), self.watch.to_ask(), ctx.address());
             spawn(async move {
-                let probes = to_ask.iter().map(async |address| (*address, probe::diagnose(&identity, *address).await));
+                let probes = to_ask.iter().map(async |address| (*address, probe::diagnose(&dialer, *address).await));
                 me.do_send(SeedsProbed(join_all(probes).await));
             });
         }
@@ -373,6 +410,9 @@ impl Handler<ProbeMember> for GossipActor {
     type Result = ();
 
     fn handle(&mut self, ProbeMember(node): ProbeMember, ctx: &mut Self::Context) {
+        if let Some(member) = self.core.member(&node) {
+            self.dialer.check(member.address);
+        }
         self.core.suspect_hint(self.now_ms(), &node);
         self.run_effects(ctx);
     }

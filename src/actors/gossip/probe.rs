@@ -3,16 +3,16 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::actors::runtime::identity::Identity;
+use crate::actors::paths::Dialer;
 use crate::net::client::ClientError;
 
 /// Timeout for the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connects to `address` and returns a human-readable diagnosis.
-pub(super) async fn diagnose(identity: &Identity, address: SocketAddr) -> String {
-    let connected =
-        tokio::time::timeout(HANDSHAKE_TIMEOUT, identity.dial(address)).await.unwrap_or_else(|late| Err(late.into()));
+pub(super) async fn diagnose(dialer: &Dialer, address: SocketAddr) -> String {
+    let (identity, timeout) = (&dialer.identity, dialer.round_trip.allow(HANDSHAKE_TIMEOUT, 4));
+    let connected = tokio::time::timeout(timeout, dialer.client(address)).await.unwrap_or_else(|late| Err(late.into()));
     match connected.map(|client| client.welcomed) {
         Ok(welcomed) if welcomed.node == identity.node.as_str() => "the seed has this node's id".into(),
         Ok(welcomed) if welcomed.was_challenged && identity.guard.is_none() => {

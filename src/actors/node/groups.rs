@@ -5,6 +5,7 @@ use std::sync::Arc;
 use actix::Addr;
 
 use super::{DiskError, Placement, World, identity, subscribe};
+use crate::actors::replication::Replication;
 use crate::actors::ring::{RingActor, SetGroupChecks};
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::settings::RuntimeSettings;
@@ -43,7 +44,7 @@ impl RaftDirectory {
         (live, disk): (&RuntimeSettings, Option<&Disk>),
         data: &[Placement],
         view: &SharedView,
-        local: &Local,
+        (local, bulk_links): (&Local, Addr<Replication>),
         ring: &Addr<RingActor>,
     ) -> Arc<Groups> {
         let groups = Arc::new(Groups {
@@ -51,6 +52,7 @@ impl RaftDirectory {
             clock: world.clock,
             view: view.clone(),
             local: local.clone(),
+            bulk_links,
             files: self.files,
             memory: live.memory.clone(),
             scripts: live.scripts.clone(),

@@ -9,20 +9,24 @@ use ring::hmac;
 
 use super::disk::Recovered;
 use super::{StartError, World, settings, time};
+use crate::actors::paths::Dialer;
 use crate::actors::ring::{feature_table, known_incarnation};
 use crate::actors::runtime::auth::Authenticator;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::task::join_all;
+use crate::base::feature::Feature;
 use crate::cluster::features::{FeatureTable, UPGRADE_PATH};
 use crate::config::Config;
 use crate::net::tls::Tls;
+
+const NEEDS_PATHS: &str = "--outbound-only needs release 0.3.0 or later on every member";
 
 /// Builds the identity from `config` and any recovered state, and sets the clock to cluster time. `own` lists this
 /// node's addresses.
 pub(super) async fn of(
     config: &Config,
     world: World,
-    own: [SocketAddr; 2],
+    (own, is_outbound_only): ([SocketAddr; 2], bool),
     recovered: Option<&Recovered>,
 ) -> Result<Identity, StartError> {
     let guard = Authenticator::new(&config.guard.secrets, &config.cluster_name)?;
@@ -35,17 +39,19 @@ pub(super) async fn of(
     let mut identity = Identity { net: world.net, cluster, node, incarnation: 0, guard, tls };
     // Correct the clock before any timestamp is taken, including the incarnation.
     let last_run = recovered.map(Recovered::last_run).unwrap_or_default();
-    let adopt_time = time::adopt_cluster_time(&identity, world.clock, &config.seeds, own, last_run);
-    join(adopt_time, check_releases(&identity, &config.seeds, own)).await.1?;
+    let dialer = Dialer::direct(identity.clone(), world.clock.round_trip);
+    let adopt_time = time::adopt_cluster_time(&dialer, world.clock, &config.seeds, own, last_run);
+    join(adopt_time, check_releases(&dialer, &config.seeds, own, is_outbound_only)).await.1?;
     // The previous incarnation's clock may have been ahead.
     identity.incarnation = recovered.map_or(0, Recovered::next_incarnation).max(world.clock.unix_ms());
     if world.clock.moved_ms() < 0 && recovered.is_none_or(|disk| disk.id.is_none()) {
         // This machine's clock is ahead, and only the other members know whether an earlier incarnation used it.
         let ask = async |seed: &str| {
-            known_incarnation(&identity, *world.net.resolve_for(own[0], seed).await.ok()?.first()?).await
+            known_incarnation(&dialer, *world.net.resolve_for(own[0], seed).await.ok()?.first()?).await
         };
         let known =
-            join_all(config.seeds.iter().map(|seed| tokio::time::timeout(time::QUERY_TIMEOUT, ask(seed)))).await;
+            join_all(config.seeds.iter().map(|seed| tokio::time::timeout(time::query_timeout(&dialer), ask(seed))))
+                .await;
         identity.incarnation =
             known.into_iter().flatten().flatten().map(|last| last + 1).fold(identity.incarnation, u64::max);
     }
@@ -53,29 +59,40 @@ pub(super) async fn of(
 }
 
 /// Fails if a seed or one of its members runs release 0.1.0, because this node would split their cluster. A cluster
-/// that has moved on excludes such a node instead.
-async fn check_releases(identity: &Identity, seeds: &[String], own: [SocketAddr; 2]) -> Result<(), StartError> {
+/// that has moved on excludes such a node instead. An outbound-only node also needs seeds that can tunnel its gossip.
+async fn check_releases(
+    dialer: &Dialer,
+    seeds: &[String],
+    own: [SocketAddr; 2],
+    is_outbound_only: bool,
+) -> Result<(), StartError> {
     let queries = seeds.iter().take(time::QUERIED_MAX).map(|seed| async move {
-        let address = time::resolve_seed(identity, own, seed).await?;
-        let ask = async { feature_table(&mut identity.dial(address).await?).await };
-        Some((seed, tokio::time::timeout(time::QUERY_TIMEOUT, ask).await.ok()?.ok()?))
+        let address = time::resolve_seed(&dialer.identity, own, seed).await?;
+        let ask = async {
+            let mut client = dialer.client(address).await.ok()?;
+            Some((seed, feature_table(&mut client).await.ok()?, client.welcomed.node))
+        };
+        tokio::time::timeout(time::query_timeout(dialer), ask).await.ok()?
     });
     let tables: Vec<_> = join_all(queries).await.into_iter().flatten().collect();
-    let has_moved_on = tables.iter().flat_map(|(_, table)| table).any(FeatureTable::excludes_0_1_0);
-    let outdated = tables.iter().find_map(|(seed, table)| match table {
+    let has_moved_on = tables.iter().flat_map(|(_, table, _)| table).any(FeatureTable::excludes_0_1_0);
+    let outdated = tables.iter().find_map(|(seed, table, _)| match table {
         Some(table) => table.member_of_0_1_0().map(|id| format!("the cluster of member `{id}`")),
         None => Some((*seed).clone()),
     });
-    match outdated.filter(|_| !has_moved_on) {
-        Some(what) => Err(StartError::Listen { what, error: io::Error::other(UnsupportedRelease) }),
+    let lacks_paths = tables.iter().find_map(|(seed, table, node)| {
+        (is_outbound_only && table.as_ref()?.lacks(node, Feature::Paths)).then(|| ((*seed).clone(), NEEDS_PATHS))
+    });
+    match outdated.filter(|_| !has_moved_on).map(|what| (what, UPGRADE_PATH)).or(lacks_paths) {
+        Some((what, reason)) => Err(StartError::Listen { what, error: io::Error::other(UnsupportedRelease(reason)) }),
         None => Ok(()),
     }
 }
 
 /// The cause in [`StartError::Listen`], because that released enum cannot gain a variant.
 #[derive(Debug, thiserror::Error)]
-#[error("{UPGRADE_PATH}")]
-pub(super) struct UnsupportedRelease;
+#[error("{0}")]
+pub(super) struct UnsupportedRelease(&'static str);
 
 impl UnsupportedRelease {
     pub(super) fn caused(error: &io::Error) -> bool {

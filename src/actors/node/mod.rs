@@ -1,14 +1,15 @@
 //! Node startup and shutdown, and the placement of actors on arbiters.
 //!
-//! Startup order: listeners, data directory, clock, ring, replication and store per data arbiter, repair, routers,
-//! gossip, connections, accept loops, scheduler. Shutdown drains clients and deliveries, announces itself over gossip,
-//! drains the outboxes and closes the log.
+//! Startup order: listeners, data directory, clock, paths, ring, replication and store per data arbiter, repair,
+//! routers, gossip, connections, accept loops, scheduler. Shutdown drains clients and deliveries, announces itself over
+//! gossip, drains the outboxes and closes the log.
 
 mod catalog;
 mod deadline;
 mod disk;
 mod groups;
 mod identity;
+mod network;
 #[cfg(feature = "sim")]
 mod receiver;
 mod replay;
@@ -38,6 +39,7 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{ConnectionTracker, Connections, Open, Serve, Service, drain, pause_until_connected};
 use crate::actors::control::keyspaces::{declared, resolve_abandoned};
 use crate::actors::gossip::{GossipActor, SayGoodbye};
+use crate::actors::paths::Dialer;
 use crate::actors::pubsub::{Broker, Waiting};
 use crate::actors::repair::SyncActor;
 use crate::actors::replication::{Replication, ReportTo};
@@ -55,11 +57,14 @@ use crate::actors::scheduler::delivery::{OsTransport, Transport};
 use crate::actors::store::shards::Local;
 use crate::actors::store::{MakeRoom, StoreActor};
 use crate::actors::strong::Groups;
+use crate::base::feature::Features;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
-use crate::cluster::gossip::{BadTiming, Gossip, GossipConfig};
-use crate::cluster::membership::{Held, Membership};
+use crate::cluster::features::FeatureTable;
+use crate::cluster::gossip::BadTiming;
+use crate::cluster::membership::{Held, Member, Membership};
 use crate::cluster::sync::Planner;
+use crate::cluster::view::{View, ViewBuilder};
 use crate::config::{Config, Services};
 use crate::disk::Disk;
 use crate::net::shard_port::{self, Shard};
@@ -212,32 +217,26 @@ pub async fn start_with(
 async fn start_actors<T: Transport + 'static>(
     Bound { listener, udp, memcached, address }: Bound,
     config: &Config,
-    world: World,
+    mut world: World,
     admin_port: Option<u16>,
     services: Services,
     transport: impl FnOnce(Handles) -> T + Send + 'static,
 ) -> Result<Node, StartError> {
+    world.clock.round_trip = services.round_trip();
     let (sentinel, (unix, file)) = (sentinel::bind(config, world.net, &services).await?, bind_unix(config)?.unzip());
     let (recovered, raft) = (Recovered::open(config)?, groups::RaftDirectory::open(config)?);
     let config = &recovered.as_ref().map_or_else(|| config.clone(), |recovered| recovered.seeded(config));
-    let (advertised, reachable) = advertised(config, world.net, address).await?;
-    let identity = identity::of(config, world, [address, reachable], recovered.as_ref()).await?;
+    let (identity, advertised, reachable) =
+        network::identify(config, world, &services, address, recovered.as_ref()).await?;
     let draw = |salt: u64| identity::derive_seed(world, salt);
     let (require_join, mut live) = (services.require_join, settings::live(config, services, address));
     live.catalog = SharedCatalog::open(config, world.net).map_err(DiskError::Open)?;
     let live = Arc::new(live);
-    let gossip = detector(config, &identity, reachable, draw(3))?;
+    let gossip = network::detector(config, world, &identity, reachable, draw(3))?;
     let threads = if world.threads { config.threads.max(1) } else { config.threads.clamp(1, SIMULATED_SHARDS_MAX) };
-    let mut me = settings::member(config, &identity, &advertised, admin_port);
     let held = recovered.as_ref().and_then(Recovered::held);
-    if held.is_none() && me.durable {
-        // Override the previous incarnation's claim, whose data is not on this disk. Peers already assume this for
-        // nodes without persistence.
-        me.held.incarnation = identity.incarnation;
-    }
-    let (membership, view_builder, view) = recovered
-        .as_ref()
-        .map_or_else(|| ring::initial_view(&me, Membership::default()), |disk| disk.initial_view(&me));
+    let me = settings::member(config, &identity, (&advertised, admin_port), held.is_some());
+    let (membership, view_builder, view) = initial_view(&me, recovered.as_ref(), world.clock);
     let has_seeds = settings::seeds_name_others(config, world.net, [address, reachable]).await;
     let mut cores = settings::stores((config, &live), threads, &identity, &draw);
     let record = || ring::extended_record(&identity, &membership, &view);
@@ -257,7 +256,7 @@ async fn start_actors<T: Transport + 'static>(
         Placement { arbiter: handle }
     };
     let data: Vec<Placement> = (0..threads).map(|_| placement()).collect();
-    let liveness = placement();
+    let (network, liveness) = (placement(), placement());
 
     let view = Arc::new(ArcSwap::from_pointee(view));
     let departed = Arc::new(Notify::new());
@@ -268,20 +267,23 @@ async fn start_actors<T: Transport + 'static>(
         forget_after: config.forget_after,
         departed: departed.clone(),
     };
-    let shared = view.clone();
-    let ring = liveness.start(move |_| RingActor::new(ring_config, membership, view_builder, shared));
+    let (paths, dialer) = network::start(&network, &identity, world.clock, view.load_full(), reachable);
+    let (shared, own) = (view.clone(), dialer.clone());
+    let ring = liveness.start(move |_| RingActor::new(ring_config, membership, view_builder, shared).with_dialer(own));
     disk.iter().for_each(|disk| ring.do_send(PersistTo(disk.clone())));
-    let (local, sync) =
-        start_data(config, (world, &live), (&data, cores, &blobs), &identity, (&view, planner, &disk), &ring, &draw);
-    let groups = raft.start((config, world, &identity), (&live, disk.as_ref()), &data, &view, &local, &ring);
+    let (local, sync, bulk) =
+        start_data(config, (world, &live), (&data, cores, &blobs), &dialer, (&view, planner, &disk), &ring, &draw);
+    let groups = raft.start((config, world, &identity), (&live, disk.as_ref()), &data, &view, (&local, bulk), &ring);
     let routers = start_routers(&groups, require_join, &data, &ring, &|salt| draw(salt) ^ identity.incarnation);
     let (seeds, to, time) = (config.seeds.clone(), ring.clone(), (world.clock, world.clock.monotonic()));
-    let (own, shared) = (identity.clone(), view.clone());
-    let gossip = liveness.start(move |_| GossipActor::new(gossip, time, own, udp, to, seeds).with_view(shared));
+    let (own, shared, tunnel) = (identity.clone(), view.clone(), dialer.clone());
+    let gossip = liveness.start(move |_| {
+        GossipActor::new(gossip, time, own, udp, to, seeds).with_view(shared).with_dialer(tunnel, address)
+    });
     ring.do_send(AnnounceThrough(gossip.clone().recipient()));
     connect_replication(&local, &sync, &gossip);
 
-    spawn(time::track_cluster_time(identity.clone(), world.clock, view.clone(), local.replications.clone()));
+    spawn(time::track_cluster_time(dialer, world.clock, view.clone(), local.replications.clone()));
     let broker = start_broker((world.clock, config.notify), &data, &identity, &view, &local, &ring);
     let handles = Handles {
         identity,
@@ -302,12 +304,22 @@ async fn start_actors<T: Transport + 'static>(
         disk,
     };
     handles.census.groups.get_or_init(|| groups);
+    handles.census.paths.get_or_init(|| paths);
     handles.follow_users();
     let blob_task = crate::actors::blobs::start(&handles, blobs);
     let listeners = [(Some(listener), Service::Main), (unix, Service::Main), (memcached, Service::Memcached)];
     let acceptors = serve(&handles, listeners, sentinel).await;
     let scheduler = RunningScheduler::start(handles.clone(), world, transport);
     Ok(Node { handles, address, arbiters, scheduler, blob_task, acceptors, unix: file })
+}
+
+/// Builds the first view, from the data directory if there is one.
+fn initial_view(me: &Member, recovered: Option<&Recovered>, clock: Clock) -> (Membership, ViewBuilder, View) {
+    let (membership, builder, mut view) =
+        recovered.map_or_else(|| ring::initial_view(me, Membership::default()), |disk| disk.initial_view(me));
+    let own = FeatureTable::of(me.id.clone(), me.incarnation, Features::of_round_trip(clock.round_trip));
+    view.set_features(Arc::new(view.features.merged(&own, &membership)));
+    (membership, builder, view)
 }
 
 /// Tells each replication sender where to report.
@@ -330,6 +342,7 @@ async fn serve(
         connections.push(router.send(Open(handles.clone())).await.expect("it has just been started"));
     }
     handles.connections.set(connections.clone()).unwrap_or_else(|_| unreachable!("the value is set only once"));
+    network::connect_recipients(handles, connections.clone());
     pause_until_connected(handles);
     let (sentinel, port) = sentinel.unzip();
     let tasks = [
@@ -351,7 +364,7 @@ fn planner(config: &Config, world: World, has_seeds: bool, held: Option<Held>) -
         Some(held) => Planner::new(now, has_seeds).returning(held.partitions, held.founding),
         // No cluster looks for a member at a port that the operating system has just chosen.
         None if has_seeds || config.port == 0 || injected_bug!(EagerBootstrap) => Planner::new(now, has_seeds),
-        None => Planner::discovering(now),
+        None => Planner::discovering(now, world.clock.round_trip),
     };
     planner.with_rounds(world.rounds)
 }
@@ -401,34 +414,8 @@ fn bind_unix(config: &Config) -> Result<Option<(Listener, SocketFile)>, StartErr
     net::listen_unix(path).map(Some).map_err(refused)
 }
 
-fn detector(config: &Config, identity: &Identity, address: SocketAddr, seed: u64) -> Result<Gossip, BadTiming> {
-    let gossip = GossipConfig {
-        node: identity.node.clone(),
-        address,
-        incarnation: identity.incarnation,
-        heartbeat_interval_ms: config.heartbeat_interval.as_millis() as u64,
-        failure_timeout_ms: config.failure_timeout.as_millis() as u64,
-        cluster: config.cluster_name.clone(),
-        seeds: Vec::new(),
-    };
-    Gossip::new(0, gossip, seed)
-}
-
 /// Shards of a simulated node: enough for messages to cross between them.
 const SIMULATED_SHARDS_MAX: usize = 4;
-
-/// Returns the advertised name and its resolved address for gossip.
-async fn advertised(config: &Config, net: Net, bound: SocketAddr) -> Result<(String, SocketAddr), StartError> {
-    let Some(advertise) = &config.advertise else { return Ok((bound.to_string(), bound)) };
-    let name = format!("{}:{}", advertise.host, advertise.port.unwrap_or(bound.port()));
-    match net.resolve_for(bound, &name).await {
-        Ok(found) => match found.first() {
-            Some(address) => Ok((name, *address)),
-            None => Err(StartError::Advertise { name, error: io::ErrorKind::NotFound.into() }),
-        },
-        Err(error) => Err(StartError::Advertise { name, error }),
-    }
-}
 
 /// Subscribes an actor to view changes.
 fn subscribe<A>(ring: &Addr<RingActor>, actor: &Addr<A>)
@@ -444,23 +431,26 @@ fn start_data(
     config: &Config,
     (world, live): (World, &Arc<RuntimeSettings>),
     (placements, cores, blobs): (&[Placement], Vec<Store>, &BlobState),
-    identity: &Identity,
-    (view, planner, disk): (&Arc<ArcSwap<crate::cluster::view::View>>, Planner, &Option<Disk>),
+    dialer: &Dialer,
+    (view, planner, disk): (&Arc<ArcSwap<View>>, Planner, &Option<Disk>),
     ring: &Addr<RingActor>,
     draw: &impl Fn(u64) -> u64,
-) -> (Local, Addr<SyncActor>) {
+) -> (Local, Addr<SyncActor>, Addr<Replication>) {
     let shards = u16::try_from(placements.len()).expect("fewer threads than partitions");
     let mut local = Local { stores: Vec::new(), replications: Vec::new() };
-    for (index, placement) in placements.iter().enumerate() {
+    let start_links = |index: usize| {
         let shard = Shard { index, count: placements.len() };
-        let (identity, initial_view) = (identity.clone(), view.load_full());
+        let (dialer, initial_view) = (dialer.clone(), view.load_full());
         let hints = settings::hints(config, shards, draw(102));
         let outbox_bytes = settings::outbox_bytes(&live.memory, placements.len(), world.outbox_bytes_max);
         let new = move |_: &mut _| {
-            Replication::new(identity, world.clock, initial_view, outbox_bytes, hints).for_shard(shard)
+            Replication::new(dialer.identity.clone(), world.clock, initial_view, outbox_bytes, hints)
+                .for_shard(shard, dialer)
         };
-        local.replications.push(placement.start(new));
-    }
+        placements[index].start(new)
+    };
+    local.replications.extend((0..placements.len()).map(start_links));
+    let bulk = start_links(0);
     for ((shard, placement), core) in placements.iter().enumerate().zip(cores) {
         let (clock, view, disk, chunks) = (world.clock, view.clone(), disk.clone(), blobs.chunks.clone());
         let (leases, replication) = (Leases::new(draw(101)), local.replications[shard].clone());
@@ -474,15 +464,16 @@ fn start_data(
         .on_excess(move || stores.iter().filter_map(WeakAddr::upgrade).for_each(|store| store.do_send(MakeRoom)));
     let (initial_view, clock, own) = (view.load_full(), world.clock, local.clone());
     let (replication, to, live) = (local.replications[0].clone(), ring.clone(), live.clone());
-    let disk = disk.clone();
-    let sync =
-        placements[0].start(move |_| SyncActor::new(planner, initial_view, clock, own, (replication, to), live, disk));
-    for replication in &local.replications {
+    let (disk, links) = (disk.clone(), bulk.clone());
+    let sync = placements[0].start(move |_| {
+        SyncActor::new(planner, initial_view, clock, own, (replication, to), live, disk).with_bulk_links(links)
+    });
+    for replication in local.replications.iter().chain([&bulk]) {
         subscribe(ring, replication);
     }
     local.stores.iter().for_each(|store| subscribe(ring, store));
     subscribe(ring, &sync);
-    (local, sync)
+    (local, sync, bulk)
 }
 
 fn start_routers(
@@ -507,7 +498,7 @@ fn start_broker(
     (clock, classes): (Clock, Classes),
     placements: &[Placement],
     identity: &Identity,
-    view: &Arc<ArcSwap<crate::cluster::view::View>>,
+    view: &Arc<ArcSwap<View>>,
     local: &Local,
     ring: &Addr<RingActor>,
 ) -> Addr<Broker> {
@@ -541,12 +532,17 @@ async fn accept(listener: Listener, service: Service, connections: Vec<Addr<Conn
     }
 }
 
-/// Stops the arbiters and returns the names of those that hang. The liveness arbiter must be last.
+/// Stops the arbiters and returns the names of those that hang. The network and liveness arbiters must be last.
 async fn join(arbiters: Vec<Arbiter>) -> Vec<String> {
     for arbiter in &arbiters {
         arbiter.stop();
     }
-    let liveness = arbiters.len().saturating_sub(1);
+    let count = arbiters.len();
+    let name = |n: usize| match count - n {
+        1 => "liveness arbiter".to_owned(),
+        2 => "network arbiter".to_owned(),
+        _ => format!("data arbiter {n}"),
+    };
     let joined = arbiters.into_iter().enumerate().map(async |(n, arbiter)| {
         let (ended, wait) = tokio::sync::oneshot::channel();
         // `join` may block forever, so run it on a detached thread.
@@ -557,7 +553,7 @@ async fn join(arbiters: Vec<Arbiter>) -> Vec<String> {
                 tracing::error!("an arbiter ended in a panic");
                 None
             }
-            None => Some(if n == liveness { "liveness arbiter".to_owned() } else { format!("data arbiter {n}") }),
+            None => Some(name(n)),
         }
     });
     join_all(joined).await.into_iter().flatten().collect()

@@ -64,7 +64,7 @@ pub(super) async fn wait_for_statuses(handles: &Handles) {
             sleep(POLL_EVERY / 10).await;
         }
     };
-    let _ = timeout(STARTUP_MAX, complete).await;
+    let _ = timeout(handles.clock.allow(STARTUP_MAX, 15), complete).await;
 }
 
 /// Makes all members name another master while this node still serves.
@@ -74,7 +74,7 @@ pub(super) async fn announce_stop(handles: &Handles) {
         statuses.poll(view)
     });
     let sent = join_all(due.into_iter().map(|(peer, announcement)| announce(handles.clone(), peer, announcement)));
-    let _ = timeout(ANNOUNCE_STOP_MAX, sent).await;
+    let _ = timeout(handles.clock.allow(ANNOUNCE_STOP_MAX, 1), sent).await;
 }
 
 async fn follow_members(handles: &Handles) {
@@ -92,7 +92,8 @@ fn send_announcements(handles: &Handles) {
 
 async fn announce(handles: Handles, peer: PeerIx, announcement: Announcement) {
     let call = Call::ask(&Ask::Admin(&[PREFIX, &encode_payload(&announcement)].concat()));
-    let answer = timeout(ANSWER_MAX, handles.local.replications[0].send(CallPeer { peer, call })).await;
+    let answer =
+        timeout(handles.clock.allow(ANSWER_MAX, 5), handles.local.replications[0].send(CallPeer { peer, call })).await;
     let read = |answer: Answer<'_>| match answer {
         Answer::Reply(status) => decode_payload(status).ok(),
         _ => None,

@@ -88,11 +88,15 @@ pub(super) fn random_id(high: u64, low: u64) -> NodeId {
     id.to_string().parse().expect("a UUID is a valid name")
 }
 
-/// Builds this node's member record.
-pub(super) fn member(config: &Config, identity: &Identity, advertised: &str, admin_port: Option<u16>) -> Member {
+/// Builds this node's member record. `has_claim` says whether its data directory has one.
+pub(super) fn member(
+    config: &Config,
+    identity: &Identity,
+    (advertised, admin_port): (&str, Option<u16>),
+    has_claim: bool,
+) -> Member {
     let host = advertised.rsplit_once(':').map_or(advertised, |(host, _)| host);
-    Member {
-        admin: admin_port.map(|port| format!("{host}:{port}")),
+    let mut me = Member {
         weight: config.weight,
         zone: config.zone.clone().map(String::from),
         vnodes: config.vnodes,
@@ -103,7 +107,14 @@ pub(super) fn member(config: &Config, identity: &Identity, advertised: &str, adm
         incarnation: identity.incarnation,
         durable: config.data_dir.is_some(),
         ..Member::new(identity.node.clone(), advertised.to_owned())
+    };
+    me.admin = admin_port.filter(|_| !me.is_outbound_only()).map(|port| format!("{host}:{port}"));
+    if me.durable && !has_claim {
+        // Override the previous incarnation's claim, whose data is not on this disk. Peers already assume this for
+        // nodes without persistence.
+        me.held.incarnation = identity.incarnation;
     }
+    me
 }
 
 /// The capacity of one shard's outbox for one member: `bytes_max`, or less on a node with little memory.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use actix::Addr;
 
+use crate::actors::paths::Dialer;
 use crate::actors::replication::{ClockDrifted, Replication};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
@@ -20,7 +21,7 @@ use crate::cluster::view::Liveness;
 use crate::net::Net;
 
 /// Timeout for resolving a seed, and again for reading its time.
-pub(super) const QUERY_TIMEOUT: Duration = Duration::from_millis(400);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(400);
 /// Maximum members queried per round.
 pub(super) const QUERIED_MAX: usize = 16;
 /// Maximum tolerated clock skew.
@@ -33,6 +34,11 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Retry delay when no member answers. It is short because expiry times use the unverified clock meanwhile.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
+/// The timeout for one request on a new connection.
+pub(super) fn query_timeout(dialer: &Dialer) -> Duration {
+    dialer.round_trip.allow(QUERY_TIMEOUT, 10)
+}
+
 /// What the data directory recorded about the node's previous run. Zero without one.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LastRun {
@@ -42,13 +48,13 @@ pub(super) struct LastRun {
 
 /// Sets the clock of a starting node from its seeds and its data directory. `own` is where this node itself is reached.
 pub(super) async fn adopt_cluster_time(
-    identity: &Identity,
+    dialer: &Dialer,
     clock: Clock,
     seeds: &[String],
     own: [SocketAddr; 2],
     last: LastRun,
 ) {
-    let queries = seeds.iter().take(QUERIED_MAX).map(|seed| seed_ahead_ms(identity, clock, own, seed));
+    let queries = seeds.iter().take(QUERIED_MAX).map(|seed| seed_ahead_ms(dialer, clock, own, seed));
     // By node ID, because two seeds may name one node.
     let offsets: BTreeMap<String, i64> = join_all(queries).await.into_iter().flatten().collect();
     let disk_ahead_ms = i64::try_from(last.ended_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(clock.unix_ms());
@@ -85,13 +91,8 @@ fn correction_ms(mut seeds: Vec<i64>, disk: i64, members: usize) -> i64 {
 ///
 /// Uses the median of the members' clocks, including this one. The wall clock breaks a tie between two. The clock never
 /// moves back, because versions have already been issued.
-pub(super) async fn track_cluster_time(
-    identity: Identity,
-    clock: Clock,
-    view: SharedView,
-    links: Vec<Addr<Replication>>,
-) {
-    let wall_ahead_ms = || matches!(identity.net, Net::Os).then(|| clock.wall_ahead_ms());
+pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: SharedView, links: Vec<Addr<Replication>>) {
+    let wall_ahead_ms = || matches!(dialer.identity.net, Net::Os).then(|| clock.wall_ahead_ms());
     let (mut wall_was, mut needs_check) = (wall_ahead_ms(), false);
     let mut wall_at_handshake = wall_was;
     loop {
@@ -111,7 +112,7 @@ pub(super) async fn track_cluster_time(
             let living = view.others().filter(|(_, peer)| peer.liveness == Liveness::Alive);
             (living.filter_map(|(_, peer)| peer.address).take(QUERIED_MAX).collect(), view.others().next().is_none())
         };
-        let queries = living.into_iter().map(|member| ahead_ms(&identity, clock, member));
+        let queries = living.into_iter().map(|member| ahead_ms(&dialer, clock, member));
         let mut offsets: Vec<i64> = join_all(queries).await.into_iter().flatten().map(|(_, ms)| ms).collect();
         // A node that was disconnected sees all peers as down at first.
         needs_check = offsets.is_empty() && !is_alone;
@@ -138,8 +139,8 @@ pub(super) async fn track_cluster_time(
 }
 
 /// Returns a seed's node ID and clock offset, or `None` if it is this node or does not answer.
-async fn seed_ahead_ms(identity: &Identity, clock: Clock, own: [SocketAddr; 2], seed: &str) -> Option<(String, i64)> {
-    ahead_ms(identity, clock, resolve_seed(identity, own, seed).await?).await
+async fn seed_ahead_ms(dialer: &Dialer, clock: Clock, own: [SocketAddr; 2], seed: &str) -> Option<(String, i64)> {
+    ahead_ms(dialer, clock, resolve_seed(&dialer.identity, own, seed).await?).await
 }
 
 /// Returns a seed's address, or `None` if it is this node or has none.
@@ -149,8 +150,8 @@ pub(super) async fn resolve_seed(identity: &Identity, own: [SocketAddr; 2], seed
 }
 
 /// Returns the ID of the node at `to` and how far its clock is ahead.
-async fn ahead_ms(identity: &Identity, clock: Clock, to: SocketAddr) -> Option<(String, i64)> {
-    let member = tokio::time::timeout(QUERY_TIMEOUT, identity.dial(to)).await.ok()?.ok()?;
+async fn ahead_ms(dialer: &Dialer, clock: Clock, to: SocketAddr) -> Option<(String, i64)> {
+    let member = tokio::time::timeout(query_timeout(dialer), dialer.client(to)).await.ok()?.ok()?;
     let theirs = i64::try_from(member.welcomed.now_ms).ok()?;
     Some((member.welcomed.node, theirs.saturating_sub_unsigned(clock.unix_ms())))
 }

@@ -186,8 +186,9 @@ impl Broker {
             // This cannot fail: the receiver is still in scope.
             let _ = to.send(());
         } else {
-            self.confirmations.push(Confirmation { version, by: self.clock.monotonic() + CONFIRM_MAX, to });
-            ctx.run_later(CONFIRM_MAX, |broker, _| broker.confirm());
+            let wait = self.clock.allow(CONFIRM_MAX, 5);
+            self.confirmations.push(Confirmation { version, by: self.clock.monotonic() + wait, to });
+            ctx.run_later(wait, |broker, _| broker.confirm());
         }
         confirmed
     }

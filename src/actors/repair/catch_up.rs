@@ -77,7 +77,7 @@ impl Handler<AskBacklog> for SyncActor {
     type Result = ResponseActFuture<Self, Backlog>;
 
     fn handle(&mut self, AskBacklog(peer): AskBacklog, _: &mut Self::Context) -> Self::Result {
-        let drain = || Drain { peers: [peer].into(), timeout: DRAIN_MAX };
+        let drain = || Drain { peers: [peer].into(), timeout: self.clock.allow(DRAIN_MAX, 2) };
         let shards = join_all(self.local.replications.iter().map(|sender| sender.send(drain())));
         Box::pin(shards.into_actor(self).map(move |shards, sync, _| {
             let drained = shards.into_iter().all(|peers| peers.is_ok_and(|peers| peers.contains(&peer)));

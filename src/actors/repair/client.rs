@@ -28,12 +28,18 @@ impl<E: std::error::Error> From<E> for RepairAborted {
 pub(super) struct RepairClient {
     peer: PeerIx,
     replication: Addr<Replication>,
+    /// Carries requests. Records stay with `replication`, which tracks what the peer has missed.
+    links: Addr<Replication>,
     counters: Rc<RefCell<Counters>>,
 }
 
 impl RepairClient {
     pub(super) fn new(peer: PeerIx, replication: Addr<Replication>, counters: Rc<RefCell<Counters>>) -> Self {
-        Self { peer, replication, counters }
+        Self { peer, links: replication.clone(), replication, counters }
+    }
+
+    pub(super) fn with_request_links(self, links: Addr<Replication>) -> Self {
+        Self { links, ..self }
     }
 
     pub(super) fn peer(&self) -> PeerIx {
@@ -48,7 +54,7 @@ impl RepairClient {
     pub(super) async fn ask(&self, ask: &Ask<'_>) -> Result<Bytes, RepairAborted> {
         let call = Call::ask(ask);
         self.count(Counter::SyncBytes, LENGTH_BYTES + call.bytes());
-        let answer = self.replication.send(CallPeer { peer: self.peer, call });
+        let answer = self.links.send(CallPeer { peer: self.peer, call });
         let payload = tokio::time::timeout(REQUEST_TIMEOUT, answer).await???;
         self.count(Counter::SyncBytes, LENGTH_BYTES + payload.len());
         Ok(payload)

@@ -10,6 +10,7 @@ mod reconcile;
 mod session;
 mod stream;
 mod watermark;
+mod window;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -126,6 +127,8 @@ pub struct SyncActor {
     departing: bool,
     /// Allows one bulk transfer at a time across all sessions.
     pace: Rc<Semaphore>,
+    /// Carries the requests of sessions with distant peers.
+    bulk_links: Addr<Replication>,
     /// See [`Session::copied`].
     copied: Rc<RefCell<PartitionSet>>,
     streams: Rc<stream::Streams>,
@@ -149,6 +152,7 @@ impl SyncActor {
             view,
             clock,
             local,
+            bulk_links: replication.clone(),
             replication,
             ring,
             live,
@@ -167,6 +171,10 @@ impl SyncActor {
             gc: quorum_gc::QuorumGc::default(),
             counters: Rc::default(),
         }
+    }
+
+    pub(crate) fn with_bulk_links(self, bulk_links: Addr<Replication>) -> Self {
+        Self { bulk_links, ..self }
     }
 
     fn is_cache(&self) -> bool {
@@ -223,9 +231,13 @@ impl SyncActor {
             }
             Step::Compare(peer, partitions) => {
                 let Some(me) = self.view.peer(self.view.me) else { return };
+                let window = self.view.rtt_if_distant(peer).map(window::Window::new);
+                let links = if window.is_some() { &self.bulk_links } else { &self.replication };
                 let session = Session {
                     me: (ctx.address(), me.member.id.clone()),
-                    client: RepairClient::new(peer, self.replication.clone(), self.counters.clone()),
+                    client: RepairClient::new(peer, self.replication.clone(), self.counters.clone())
+                        .with_request_links(links.clone()),
+                    window,
                     clock: self.clock,
                     local: self.local.clone(),
                     evicts: self.is_cache(),

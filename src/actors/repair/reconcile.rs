@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use super::client::{RepairAborted, RepairClient};
+use super::window::Window;
 use crate::actors::replication::Outgoing;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::store::shards::Local;
@@ -81,6 +82,7 @@ pub(super) struct Reconciler<'s> {
     pub(super) is_foreign: bool,
     /// The node-wide permit for bulk transfers.
     pub(super) pace: &'s Semaphore,
+    pub(super) window: Option<&'s Window>,
 }
 
 impl Reconciler<'_> {
@@ -141,7 +143,9 @@ impl Reconciler<'_> {
         is_bulk: bool,
         page: impl Future<Output = Result<T, RepairAborted>>,
     ) -> Result<T, RepairAborted> {
-        if !is_bulk {
+        if let Some(window) = self.window {
+            return window.run(self.clock, page).await;
+        } else if !is_bulk {
             return page.await;
         }
         let _permit = self.pace.acquire().await?;

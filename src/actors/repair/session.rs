@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use super::client::{RepairAborted, RepairClient};
 use super::reconcile::Reconciler;
 use super::stream::Streams;
+use super::window::Window;
 use super::{Choose, SyncActor};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::store::shards::{Local, remix};
@@ -26,7 +27,7 @@ use crate::base::hlc::Version;
 use crate::base::id::NodeId;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::partition_set::PartitionSet;
-use crate::cluster::sync::{Compared, SessionEnd};
+use crate::cluster::sync::{Compared, DISTANT_PARTITIONS_PER_SESSION, SessionEnd};
 use crate::cluster::view::View;
 use crate::cluster::watermark::{RepairRules, Watermarks, is_witness};
 use crate::protocol::native::{
@@ -58,6 +59,8 @@ pub(super) struct Session {
     pub(super) route_fingerprint: u32,
     /// The node-wide permit for bulk transfers.
     pub(super) pace: Rc<Semaphore>,
+    /// Replaces all other throttling if the peer is distant.
+    pub(super) window: Option<Window>,
     /// The cluster view when the session began.
     pub(super) view: Arc<View>,
     /// Partitions that this node does not hold yet and has copied from one holder. Shared by all sessions.
@@ -173,7 +176,8 @@ impl Session {
             self.client.count(Counter::SyncsDifferent, 1);
             self.compare(pair).await.map(|outcome| (pair.partition, outcome))
         });
-        let mut sessions = futures_util::stream::iter(sessions).buffer_unordered(PARTITIONS_AT_ONCE);
+        let at_once = if self.window.is_some() { DISTANT_PARTITIONS_PER_SESSION } else { PARTITIONS_AT_ONCE };
+        let mut sessions = futures_util::stream::iter(sessions).buffer_unordered(at_once);
         while let Some(compared) = sessions.next().await {
             let (partition, outcome) = compared?;
             found.differing(partition, outcome);
@@ -279,6 +283,7 @@ impl Session {
             keyspaces: &self.view.keyspaces,
             is_foreign: self.foreign.contains(partition),
             pace: &self.pace,
+            window: self.window.as_ref(),
         };
         reconciler.reconcile_flushes(ours.floor, theirs.floor).await?;
         let mut outcome = Compared::default();

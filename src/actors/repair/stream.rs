@@ -12,7 +12,7 @@ use super::client::RepairAborted;
 use super::reconcile::{Reconciler, UNPACED_MAX};
 use crate::actors::runtime::clock::Clock;
 use crate::base::hlc::Version;
-use crate::base::limits::SLICE_ENTRIES_MAX;
+use crate::base::limits::{DISTANT_SLICE_ENTRIES_MAX, SLICE_ENTRIES_MAX};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::sync::Compared;
@@ -75,7 +75,9 @@ impl Streams {
         while let Some(from) = next {
             let slice;
             // Small partitions are not throttled, as in ordinary repair.
-            (slice, next) = if self.is_large.get() {
+            (slice, next) = if let Some(window) = reconciler.window {
+                window.run(reconciler.clock, copy_slice(reconciler, from, DISTANT_SLICE_ENTRIES_MAX)).await?
+            } else if self.is_large.get() {
                 self.paced(reconciler.clock, copy_slice(reconciler, from, SLICE_ENTRIES_MAX)).await?
             } else {
                 copy_slice(reconciler, from, UNPACED_MAX as u16).await?

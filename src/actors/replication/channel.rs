@@ -11,15 +11,17 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::link::LinkActivity;
+use super::link::{Dial, LinkActivity};
 use super::missed::Missed;
 use super::{LinkError, OpenLink};
 use crate::base::hlc::Version;
-use crate::base::limits::LINK_BYTES_MAX;
+use crate::base::limits::{BLOCKED_MAX, LINK_BYTES_MAX, SCRIPT_TIME_MAX};
+use crate::base::round_trip::RoundTrip;
 use crate::base::slot::Partition;
-use crate::cluster::link::{Link, LinkHealth, Moment, begins_until};
+use crate::cluster::link::{Link, LinkHealth, Moment};
 use crate::cluster::outbox::{Lost, Outbox, Posted, Ticket};
 use crate::cluster::partition_set::PartitionSet;
+use crate::cluster::paths::Path;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Ask, Refusal};
@@ -37,6 +39,10 @@ const SHARED_FRAMES_MAX: usize = 8;
 pub(super) const FRAME_INTERVAL: Duration = Duration::from_millis(1);
 /// Frames that a link may send after an idle period before `FRAME_INTERVAL` applies.
 const BURST_FRAMES: u32 = 16;
+/// How long the connection of an earlier path may take to acknowledge its records, and to answer its calls. After that,
+/// the link is closed.
+const PREVIOUS_RECORDS_MAX: Duration = Duration::from_secs(15);
+const PREVIOUS_CALLS_MAX: Duration = SCRIPT_TIME_MAX.saturating_add(BLOCKED_MAX);
 
 /// When buffered records should be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,13 +92,28 @@ pub(super) struct PeerChannel {
     /// Calls that wait for the link to open.
     queued: Vec<(u64, Call)>,
     drained: Vec<(u64, oneshot::Sender<()>)>,
+    pub(super) path: Path,
+    /// A connection on another path is being opened.
+    pub(super) is_switching: bool,
+    previous: Option<PreviousConnection>,
 }
+
+/// The connection that a link used before its path changed. It stays open until all its frames are answered.
+struct PreviousConnection {
+    _frames: Option<mpsc::UnboundedSender<Bytes>>,
+    next_call: u64,
+    last_sequence: u64,
+    since: Moment,
+}
+
+/// What a link's task needs: its generation, its progress state and its frames.
+type TaskParts = (u64, Rc<LinkActivity>, mpsc::UnboundedReceiver<Bytes>);
 
 impl PeerChannel {
     /// Creates a channel whose outbox rejects new batches at `outbox_bytes_max`.
-    pub(super) fn new(outbox_bytes_max: usize) -> Self {
+    pub(super) fn new(outbox_bytes_max: usize, round_trip: RoundTrip) -> Self {
         Self {
-            link: Link::default(),
+            link: Link::new(round_trip),
             frames: None,
             activity: Rc::default(),
             queued_frame_bytes: 0,
@@ -104,6 +125,9 @@ impl PeerChannel {
             next_call: 1,
             queued: Vec::new(),
             drained: Vec::new(),
+            path: Path::Direct,
+            is_switching: false,
+            previous: None,
         }
     }
 
@@ -134,8 +158,40 @@ impl PeerChannel {
         self.link.is_current(generation)
     }
 
-    /// Prepares a new link. Returns the generation, progress state and frame receiver for its task.
-    pub(super) fn dial(&mut self, now: Moment) -> (u64, Rc<LinkActivity>, mpsc::UnboundedReceiver<Bytes>) {
+    pub(super) fn set_path(&mut self, dial: &Dial) {
+        self.path = dial.path;
+        self.link.set_rtt(dial.dialer.table.with(dial.address, |state| state.rtt()).flatten().unwrap_or_default());
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.link.generation()
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.link.is_stalled()
+    }
+
+    /// Returns true while answers are still expected on the connection of an earlier path.
+    pub(super) fn has_previous_connection(&self) -> bool {
+        self.previous.is_some()
+    }
+
+    /// Directs later frames to a new connection. That must send nothing until the returned ping is answered, which
+    /// shows that the peer has read all earlier frames.
+    pub(super) fn switch(&mut self, now: Moment) -> Option<(oneshot::Receiver<Result<Bytes, LinkError>>, TaskParts)> {
+        let barrier = self.call(&Call::ask(&Ask::Ping), now).ok()?;
+        let (frames, receiver) = mpsc::unbounded_channel();
+        self.previous = Some(PreviousConnection {
+            _frames: self.frames.replace(frames),
+            next_call: self.next_call,
+            last_sequence: self.outbox.last_sealed(),
+            since: now,
+        });
+        Some((barrier, (self.generation(), self.activity.clone(), receiver)))
+    }
+
+    /// Prepares a new link.
+    pub(super) fn dial(&mut self, now: Moment) -> TaskParts {
         let (frames, receiver) = mpsc::unbounded_channel();
         self.frames = Some(frames);
         self.activity = Rc::default();
@@ -185,7 +241,7 @@ impl PeerChannel {
 
     /// Sends a call and returns the deadline for the peer to start it.
     fn send_call(&mut self, id: u64, call: &Call, now: Moment) -> Moment {
-        let begins_until = call.begins_until(begins_until(now, self.unwritten_bytes() + call.bytes() as u64));
+        let begins_until = call.begins_until(self.link.begins_until(now, self.unwritten_bytes() + call.bytes() as u64));
         self.send(call.frame(id, self.link.their_ms(begins_until)));
         begins_until
     }
@@ -206,7 +262,7 @@ impl PeerChannel {
     pub(super) fn close(&mut self, now: Moment) -> Lost {
         let was_open = self.is_open();
         self.link.close(now);
-        self.frames = None;
+        (self.frames, self.previous) = (None, None);
         for pending in std::mem::take(&mut self.calls).into_values() {
             // If the link never opened, the call was not sent.
             let broken = LinkError::Broken { within: pending.begins_until.saturating_sub(now) };
@@ -381,6 +437,7 @@ impl PeerChannel {
         self.link.is_stalled()
             || !self.calls.is_empty()
             || self.outbox.is_waiting()
+            || self.previous.is_some()
             || self.is_linked() && !self.is_open()
     }
 
@@ -395,6 +452,14 @@ impl PeerChannel {
         // A peer with a slow disk acknowledges late. Buffered writes must not stay unreplicated that long.
         self.flush_now();
         self.update_activity();
+        if let Some(previous) = &self.previous {
+            let has_records = !self.outbox.is_acknowledged_to(previous.last_sequence);
+            if !has_records && self.calls.range(..previous.next_call).next().is_none() {
+                self.previous = None;
+            } else if now > previous.since + if has_records { PREVIOUS_RECORDS_MAX } else { PREVIOUS_CALLS_MAX } {
+                return LinkHealth::Lost;
+            }
+        }
         let finding = self.link.check(self.is_waiting(), now);
         match finding {
             // ID 0 has no waiter. The reply only shows that the peer is alive.
@@ -456,7 +521,7 @@ mod tests {
     use crate::base::limits::{CALL_BEGINS_MAX, LINK_SILENCE_MAX};
 
     fn open() -> PeerChannel {
-        let mut channel = PeerChannel::new(OUTBOX_BYTES_MAX);
+        let mut channel = PeerChannel::new(OUTBOX_BYTES_MAX, RoundTrip::DEFAULT);
         let (generation, ..) = channel.dial(Moment::ZERO);
         assert!(channel.opened(generation, (0, Moment::ZERO), Moment::ZERO));
         channel
@@ -526,6 +591,23 @@ mod tests {
     }
 
     #[test]
+    fn the_previous_connection_stays_open_until_its_frames_are_answered() {
+        let mut channel = PeerChannel::new(OUTBOX_BYTES_MAX, RoundTrip::DEFAULT);
+        let (generation, _, old) = channel.dial(Moment::ZERO);
+        channel.opened(generation, (0, Moment::ZERO), Moment::ZERO);
+        assert_eq!(post(&mut channel, None), 1);
+        let (_barrier, (_, _, new)) = channel.switch(Moment::ZERO).expect("the link is open");
+        drop(call(&mut channel, Moment::ZERO));
+        assert_eq!([old.len(), new.len()], [2, 1], "the record and the ping, then the later call");
+        channel.answered(1, Bytes::new());
+        channel.check(Moment::ZERO);
+        assert!(!old.is_closed());
+        channel.acknowledged(1, &[], &[]);
+        channel.check(Moment::ZERO);
+        assert!(old.is_closed() && !new.is_closed());
+    }
+
+    #[test]
     fn closed_link_reports_remaining_start_time() {
         let mut channel = open();
         let mut answer = call(&mut channel, Moment::ZERO);
@@ -536,7 +618,7 @@ mod tests {
 
     #[test]
     fn a_link_with_too_many_unsent_bytes_takes_no_further_call() {
-        let mut channel = PeerChannel::new(OUTBOX_BYTES_MAX);
+        let mut channel = PeerChannel::new(OUTBOX_BYTES_MAX, RoundTrip::DEFAULT);
         channel.dial(Moment::ZERO);
         channel.queued_frame_bytes = LINK_BYTES_MAX;
         drop(call(&mut channel, Moment::ZERO));

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use actix::prelude::*;
 
-use super::channel::{self, PeerChannel};
+use super::channel::PeerChannel;
+use super::channel::{self};
 use super::missed::LacksWrites;
 use super::{AwaitReplicas, Diverged, Drain, Replication, WATCH_EVERY};
 use crate::actors::runtime::task::join_all;
@@ -22,7 +23,7 @@ impl Replication {
         ctx: &mut Context<Self>,
     ) -> impl Future<Output = Option<PeerIx>> + use<> {
         // A peer without a channel has no outstanding writes.
-        let channel = self.channels.entry(peer).or_insert_with(|| PeerChannel::new(self.outbox_bytes_max));
+        let channel = self.entry(peer);
         let (drained, handed_over, me) = (channel.drained(), self.handed_over(peer, ctx), ctx.address());
         async move {
             drained.await.ok()?;
@@ -86,7 +87,10 @@ impl Handler<Drain> for Replication {
         let mut waits = Vec::new();
         for peer in drain.peers {
             // A peer without a channel has no outstanding writes.
-            let channel = self.channels.entry(peer).or_insert_with(|| PeerChannel::new(self.outbox_bytes_max));
+            let channel = self
+                .channels
+                .entry(peer)
+                .or_insert_with(|| PeerChannel::new(self.outbox_bytes_max, self.clock.round_trip));
             let partitions = channel.take_diverged();
             if let Some(recipient) = self.diverged.as_ref().filter(|_| !partitions.is_empty()) {
                 recipient.do_send(Diverged { peer, partitions });

@@ -13,12 +13,14 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use super::{Identity, Replication};
+use super::Replication;
 use crate::access::handshake::HandshakeError;
+use crate::actors::paths::Dialer;
 use crate::actors::runtime::clock::Clock;
 use crate::base::id::NodeId;
-use crate::base::limits::{CLOCK_AHEAD_MAX, DIAL_TIMEOUT, FRAME_BYTES_MAX};
+use crate::base::limits::{CLOCK_AHEAD_MAX, FRAME_BYTES_MAX};
 use crate::cluster::link::Moment;
+use crate::cluster::paths::Path;
 use crate::cluster::view::PeerIx;
 use crate::net::Stream;
 use crate::net::handshake::{HandshakeFailure, handshake};
@@ -34,10 +36,11 @@ const FRAMES_PER_WRITE: usize = 256;
 /// The target and credentials of a link.
 #[derive(Clone, Debug)]
 pub(super) struct Dial {
-    pub(super) identity: Identity,
+    pub(super) dialer: Dialer,
     pub(super) shard: Shard,
     pub(super) clock: Clock,
     pub(super) address: SocketAddr,
+    pub(super) path: Path,
     pub(super) expects: NodeId,
     pub(super) expects_incarnation: u64,
     pub(super) peer: PeerIx,
@@ -102,6 +105,8 @@ pub(super) enum LinkEnd {
     Frame(#[from] FrameError),
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
+    #[error("closed")]
+    Closed,
     #[error("peer violated the protocol")]
     Protocol,
     #[error("peer identity mismatch: unexpected node ID or incarnation")]
@@ -126,40 +131,64 @@ pub(super) async fn run(
     owner: Addr<Replication>,
 ) {
     let (peer, generation) = (dial.peer, dial.generation);
-    let mut opening = std::pin::pin!(open(&dial));
-    let opened = loop {
-        match tokio::time::timeout(DIAL_TIMEOUT, &mut opening).await {
-            Err(_) if dial.clock.busy.blocked_at(peer, dial.clock.uptime()).is_some() => {}
-            result => break result.unwrap_or_else(|_| Err(timed_out())),
+    match open(&dial).await {
+        Ok(opened) => {
+            owner.do_send(LinkUp { peer, generation, their_ms: opened.their_ms, at: dial.clock.uptime() });
+            opened.run(dial, activity, frames, owner).await;
         }
-    };
-    let (was_open, end) = match opened {
-        Ok((stream, rest, their_ms)) => {
-            if their_ms > dial.clock.unix_ms() + CLOCK_AHEAD_MAX.as_millis() as u64 {
-                dial.clock.request_check();
-            }
-            owner.do_send(LinkUp { peer, generation, their_ms, at: dial.clock.uptime() });
-            (true, carry(stream, rest, frames, (&dial, &activity), &owner).await)
-        }
-        Err(end) => (false, Err(end)),
-    };
-    let reason = end.err().map_or_else(|| "closed".to_owned(), |end| end.to_string());
-    owner.do_send(LinkDown { peer, generation, was_open, reason });
+        Err(end) => owner.do_send(LinkDown { peer, generation, was_open: false, reason: end.to_string() }),
+    }
 }
 
-fn timed_out() -> LinkEnd {
-    io::Error::from(io::ErrorKind::TimedOut).into()
+/// A connection that has completed its handshake.
+pub(super) struct Opened {
+    stream: Stream,
+    rest: Assembly,
+    their_ms: u64,
 }
 
-async fn open(dial: &Dial) -> Result<(Stream, Assembly, u64), LinkEnd> {
-    let me = &dial.identity;
-    let mut stream = me.connector().connect_from(dial.shard, dial.address, Some(&dial.expects), DIAL_TIMEOUT).await?;
+impl Opened {
+    /// Carries frames, and reports a failure to the owner.
+    pub(super) async fn run(
+        self,
+        dial: Dial,
+        activity: Rc<LinkActivity>,
+        frames: UnboundedReceiver<Bytes>,
+        owner: Addr<Replication>,
+    ) {
+        if let Err(end) = carry(self.stream, self.rest, frames, (&dial, &activity), &owner).await {
+            let (peer, generation) = (dial.peer, dial.generation);
+            owner.do_send(LinkDown { peer, generation, was_open: true, reason: end.to_string() });
+        }
+    }
+}
+
+/// Connects and performs the handshake. Each step has its own timeout, so a hung peer fails after the first.
+pub(super) async fn open(dial: &Dial) -> Result<Opened, LinkEnd> {
+    let (me, clock) = (&dial.dialer.identity, dial.clock);
+    let mut stream = dial.dialer.connect(dial.address, dial.path, dial.shard, Some(&dial.expects)).await?;
     let peer = PeerHello { node: me.node.as_str(), incarnation: me.incarnation, expects: Some(dial.expects.as_str()) };
-    let mut rest = BytesMut::new();
     let hello = (me.pass(), me.cluster.as_str(), Some(peer));
-    let welcomed = handshake(&mut stream, &mut rest, hello, || {}).await?;
-    let expected = welcomed.node == dial.expects.as_str() && welcomed.incarnation == dial.expects_incarnation;
-    if expected { Ok((stream, Assembly::new(rest), welcomed.now_ms)) } else { Err(LinkEnd::IdentityMismatch) }
+    let (mut rest, deadline) = (BytesMut::new(), Cell::new(clock.monotonic()));
+    let next_step = || deadline.set(clock.monotonic() + clock.round_trip.dial_timeout());
+    next_step();
+    let welcomed = {
+        let mut steps = std::pin::pin!(handshake(&mut stream, &mut rest, hello, next_step));
+        loop {
+            match tokio::time::timeout_at(deadline.get(), &mut steps).await {
+                Err(_) if clock.monotonic() < deadline.get() => {}
+                Err(_) if clock.busy.blocked_at(dial.peer, clock.uptime()).is_some() => next_step(),
+                result => break result.map_err(io::Error::from)??,
+            }
+        }
+    };
+    if welcomed.node != dial.expects.as_str() || welcomed.incarnation != dial.expects_incarnation {
+        return Err(LinkEnd::IdentityMismatch);
+    }
+    if welcomed.now_ms > clock.unix_ms() + CLOCK_AHEAD_MAX.as_millis() as u64 {
+        clock.request_check();
+    }
+    Ok(Opened { stream, rest: Assembly::new(rest), their_ms: welcomed.now_ms })
 }
 
 async fn carry(
@@ -193,7 +222,7 @@ async fn read(
             owner.do_send(LinkFrames { peer: dial.peer, generation: dial.generation, frames: arrived });
         }
         if from.read_buf(frames.read_target()).await? == 0 {
-            return Ok(());
+            return Err(LinkEnd::Closed);
         }
         // Any byte counts as activity, because a large frame may take longer than the silence timeout.
         activity.alive_at.set(dial.clock.uptime());

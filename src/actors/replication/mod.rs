@@ -11,6 +11,7 @@ mod link;
 mod messages;
 mod missed;
 mod pending;
+mod switch;
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
@@ -29,6 +30,7 @@ pub use self::messages::*;
 pub(crate) use self::missed::Repair;
 use self::pending::Pending;
 use crate::actors::gossip::ProbeMember;
+use crate::actors::paths::Dialer;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::view;
@@ -50,7 +52,7 @@ pub(super) const WATCH_EVERY: Duration = Duration::from_millis(40);
 
 /// Sends one shard's writes and calls to peers.
 pub struct Replication {
-    identity: Identity,
+    dialer: Dialer,
     outbox_bytes_max: usize,
     clock: Clock,
     view: Arc<View>,
@@ -73,7 +75,7 @@ impl Replication {
     /// The sender of one data arbiter, whose outboxes take `outbox_bytes_max` each.
     pub fn new(identity: Identity, clock: Clock, view: Arc<View>, outbox_bytes_max: usize, hints: Hints) -> Self {
         Self {
-            identity,
+            dialer: Dialer::direct(identity, clock.round_trip),
             outbox_bytes_max,
             clock,
             view,
@@ -93,32 +95,44 @@ impl Replication {
     }
 
     /// Connects the links to the same shard on each peer.
-    pub(crate) fn for_shard(self, shard: Shard) -> Self {
-        Self { shard, ..self }
+    pub(crate) fn for_shard(self, shard: Shard, dialer: Dialer) -> Self {
+        Self { shard, dialer, ..self }
+    }
+
+    fn entry(&mut self, peer: PeerIx) -> &mut PeerChannel {
+        self.channels.entry(peer).or_insert_with(|| PeerChannel::new(self.outbox_bytes_max, self.clock.round_trip))
+    }
+
+    /// Describes a connection to `peer` on its current path.
+    fn dial_for(&self, peer: PeerIx) -> Option<link::Dial> {
+        let known = self.view.peer(peer)?;
+        let address = known.address?;
+        Some(link::Dial {
+            dialer: self.dialer.clone(),
+            shard: self.shard,
+            clock: self.clock,
+            address,
+            path: self.dialer.table.path(address),
+            expects: known.member.id.clone(),
+            expects_incarnation: known.member.incarnation,
+            peer,
+            generation: 0,
+        })
     }
 
     /// Returns the channel to a peer, dialling if necessary, or `None` if the peer is unreachable.
     fn channel(&mut self, peer: PeerIx, ctx: &mut Context<Self>) -> Option<&mut PeerChannel> {
-        let known = self.view.peer(peer)?;
-        let address = known.address?;
-        let channel = self.channels.entry(peer).or_insert_with(|| PeerChannel::new(self.outbox_bytes_max));
-        if !channel.is_linked() {
+        self.view.peer(peer)?.address?;
+        if !self.entry(peer).is_linked() {
             let now = self.clock.uptime();
-            if !channel.may_dial(now) {
+            if !self.entry(peer).may_dial(now) {
                 return None;
             }
+            let dial = self.dial_for(peer)?;
+            let channel = self.entry(peer);
             let (generation, activity, frames) = channel.dial(now);
-            let dial = link::Dial {
-                identity: self.identity.clone(),
-                shard: self.shard,
-                clock: self.clock,
-                address,
-                expects: known.member.id.clone(),
-                expects_incarnation: known.member.incarnation,
-                peer,
-                generation,
-            };
-            actix::spawn(link::run(dial, activity, frames, ctx.address()));
+            channel.set_path(&dial);
+            actix::spawn(link::run(link::Dial { generation, ..dial }, activity, frames, ctx.address()));
         }
         self.watch(ctx);
         self.channels.get_mut(&peer)
@@ -158,7 +172,7 @@ impl Replication {
     }
 
     fn mark_diverged(&mut self, peer: PeerIx, partition: Partition) {
-        self.channels.entry(peer).or_insert_with(|| PeerChannel::new(self.outbox_bytes_max)).mark_diverged(partition);
+        self.entry(peer).mark_diverged(partition);
     }
 
     /// Counts one replica's results, and notifies the waiters of the batches that they decide.
@@ -253,6 +267,7 @@ impl Replication {
             self.counters.inc(Counter::LinksSilent);
             tracing::info!(peer = self.name(peer), "link silent");
             self.request_probe(peer);
+            self.leave_old_path(peer);
         }
         for peer in lost {
             self.break_link(peer, "peer timed out");
@@ -430,6 +445,11 @@ impl Handler<view::ViewChanged> for Replication {
         for (_, channel) in self.channels.iter_mut().filter(|(peer, _)| view.may_answer(**peer) && is_back(**peer)) {
             channel.allow_dial();
         }
+        // Between distant sites, a handshake takes too long to wait for the first request.
+        if self.clock.round_trip.is_raised() {
+            let alive = view.others().map(|(peer, _)| peer).filter(|peer| view.is_alive(*peer));
+            alive.for_each(|peer| _ = self.channel(peer, ctx));
+        }
         // Start handoff at once for members that have returned.
         if self.hand_over(ctx) {
             self.watch(ctx);
@@ -476,6 +496,7 @@ impl Handler<LinkUp> for Replication {
         {
             self.counters.inc(Counter::LinksOpened);
             self.hand_over(ctx);
+            self.follow_path(up.peer, ctx);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Identity;
+use crate::actors::paths::Dialer;
 use crate::base::id::NodeId;
 use crate::base::limits::MEMBERSHIP_BYTES_MAX;
 use crate::cluster::features::{FeatureTable, UPGRADE_PATH};
@@ -74,10 +74,10 @@ pub(crate) fn decode_tables(bytes: &[u8]) -> Result<(Option<FeatureTable>, RuleT
 }
 
 /// Asks the member at `to` for this node's latest incarnation.
-pub(crate) async fn known_incarnation(identity: &Identity, to: SocketAddr) -> Option<u64> {
+pub(crate) async fn known_incarnation(dialer: &Dialer, to: SocketAddr) -> Option<u64> {
     let nothing = encode_payload(&Membership::default());
-    let (theirs, ..) = exchange(identity, to, &nothing, &FeatureTable::default(), &RuleTable::default()).await.ok()?;
-    theirs.member(&identity.node).map(|me| me.incarnation.max(me.held.incarnation))
+    let (theirs, ..) = exchange(dialer, to, &nothing, &FeatureTable::default(), &RuleTable::default()).await.ok()?;
+    theirs.member(&dialer.identity.node).map(|me| me.incarnation.max(me.held.incarnation))
 }
 
 /// Returns the node's feature table, or `None` if it runs release 0.1.0.
@@ -92,14 +92,14 @@ pub(crate) async fn feature_table(client: &mut Client) -> Result<Option<FeatureT
 
 /// Sends `ours` to `to` and returns the peer's membership and tables. The peer may have merged `ours` even on error.
 pub(super) async fn exchange(
-    identity: &Identity,
+    dialer: &Dialer,
     to: SocketAddr,
     ours: &[u8],
     features: &FeatureTable,
     rules: &RuleTable,
 ) -> Result<(Membership, FeatureTable, RuleTable), ClientError> {
     let exchange = async {
-        let mut client = identity.dial(to).await?.with_frame_limit(MEMBERSHIP_BYTES_MAX);
+        let mut client = dialer.client(to).await?.with_frame_limit(MEMBERSHIP_BYTES_MAX);
         let id: NodeId = client.welcomed.node.parse().map_err(|_| ClientError::Protocol("invalid node ID".into()))?;
         if !features.admits(&id, client.welcomed.incarnation) && feature_table(&mut client).await?.is_none() {
             return Err(ClientError::Refused(format!("`{id}`: {UPGRADE_PATH}")));
@@ -112,5 +112,5 @@ pub(super) async fn exchange(
         let (membership, table, rules) = client.ask(Ask::Membership(&request), read_membership).await?;
         Ok((membership, table.unwrap_or_default(), rules))
     };
-    tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await?
+    tokio::time::timeout(dialer.round_trip.allow(EXCHANGE_TIMEOUT, 10), exchange).await?
 }

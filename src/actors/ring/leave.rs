@@ -106,17 +106,18 @@ impl RingActor {
     /// Tells every other member that this node is gone.
     fn announce_departure(&mut self, ctx: &mut Context<Self>) {
         let others: Vec<_> = self.view.load().others().filter_map(|(_, peer)| peer.address).collect();
-        let (identity, ours) = (self.config.identity.clone(), encode_payload(&self.membership));
+        let timeout = self.config.clock.allow(ANNOUNCE_TIMEOUT, 8);
+        let (dialer, ours) = (self.dialer.clone(), encode_payload(&self.membership));
         let (me, features) = (ctx.address(), self.features.clone());
         spawn(async move {
-            let (identity, ours, features, notified) = (&identity, &ours, &features, &Cell::new(0));
+            let (dialer, ours, features, notified) = (&dialer, &ours, &features, &Cell::new(0));
             let announcements = others.into_iter().map(async |to| {
-                if exchange::exchange(identity, to, ours, features, &RuleTable::default()).await.is_ok() {
+                if exchange::exchange(dialer, to, ours, features, &RuleTable::default()).await.is_ok() {
                     notified.update(|notified| notified + 1);
                 }
             });
             let announcements = futures_util::stream::iter(announcements).buffer_unordered(PULLS_MAX).collect::<()>();
-            let _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, announcements).await;
+            let _ = tokio::time::timeout(timeout, announcements).await;
             me.do_send(DepartureAnnounced(notified.get()));
         });
     }

@@ -29,6 +29,7 @@ pub use self::leave::{Depart, Leave, Reshare, Stay};
 pub(crate) use self::persist::extended_record;
 pub use self::persist::{PersistTo, read_membership, record};
 pub(crate) use self::rules::ChangeRules;
+use crate::actors::paths::Dialer;
 use crate::actors::runtime::blob_state::BlobState;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
@@ -146,6 +147,7 @@ pub struct RingConfig {
 /// Owns the membership and publishes cluster views.
 pub struct RingActor {
     config: RingConfig,
+    dialer: Dialer,
     membership: Membership,
     liveness_reports: BTreeMap<NodeId, LivenessReport>,
     features: Arc<FeatureTable>,
@@ -216,6 +218,7 @@ impl RingActor {
         let (ring, features) = (view.load().ring.clone(), view.load().features.clone());
         let rules = view.load().rules.clone();
         Self {
+            dialer: Dialer::direct(config.identity.clone(), config.clock.round_trip),
             config,
             membership,
             liveness_reports: BTreeMap::new(),
@@ -240,6 +243,10 @@ impl RingActor {
             disk: None,
             counters: Counters::default(),
         }
+    }
+
+    pub(crate) fn with_dialer(self, dialer: Dialer) -> Self {
+        Self { dialer, ..self }
     }
 
     /// Merges a membership, the features of its members and the keyspace rules.
@@ -308,14 +315,11 @@ impl RingActor {
             return;
         }
         self.pulling.insert(from);
-        let identity = self.config.identity.clone();
+        let dialer = self.dialer.clone();
         let ours = encode_payload(&self.membership);
         let (me, features, rules) = (ctx.address(), self.features.clone(), self.rules.clone());
         actix::spawn(async move {
-            me.do_send(Pulled {
-                from,
-                membership: exchange::exchange(&identity, from, &ours, &features, &rules).await,
-            });
+            me.do_send(Pulled { from, membership: exchange::exchange(&dialer, from, &ours, &features, &rules).await });
         });
     }
 
@@ -363,7 +367,7 @@ impl RingActor {
             view.standby.begin();
         } else if was == Liveness::Down && view.standby.current().is_none() && !injected_bug!(StaleCoordinator) {
             self.returned.insert(id.clone());
-            ctx.run_later(RETURN_GRACE, move |ring, _| {
+            ctx.run_later(self.config.clock.allow(RETURN_GRACE, 2), move |ring, _| {
                 ring.returned.remove(&id);
                 ring.publish(false);
             });

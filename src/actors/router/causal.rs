@@ -26,6 +26,6 @@ pub(super) async fn catch_up(router: &Rc<RouterContext>, shard: usize, ops: &[Op
         let queries = keys.iter().map(|(key, _)| (key.clone(), ReadRequest::default())).collect();
         let view = router.view.load_full();
         let read = quorum_read::run(router, &view, shard, queries, (level, Version::ZERO));
-        let _ = tokio::time::timeout(FETCH_TIMEOUT, read).await;
+        let _ = tokio::time::timeout(router.clock.allow(FETCH_TIMEOUT, 2), read).await;
     }
 }

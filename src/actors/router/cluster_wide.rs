@@ -437,7 +437,7 @@ async fn query_peer(
         }
         Query::RandomKey { .. } => Ask::RandomKey(bits),
         Query::Flush(_) => {
-            let begin_by = router.clock.unix_ms() + FLUSH_BEGINS_WITHIN.as_millis() as UnixMs;
+            let begin_by = router.clock.unix_ms() + router.clock.allow(FLUSH_BEGINS_WITHIN, 2).as_millis() as UnixMs;
             Ask::Flush { partitions: bits, level: options.level, begin_by }
         }
         Query::Wait { replicas, timeout } => Ask::Wait {

@@ -32,7 +32,7 @@ use crate::base::slot::Partition;
 use crate::cluster::view::{Route, View};
 use crate::commands::generic;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::version_limit;
+use crate::storage::version_limit_for;
 
 /// Maximum proposals of a write before its outcome is reported as unknown.
 const PROPOSALS_MAX: usize = 3;
@@ -40,7 +40,7 @@ const PROPOSALS_MAX: usize = 3;
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(40)];
 /// How long to retry unresponsive replicas that are not marked down. This is enough to detect and replace a silently
 /// failed link, or to mark the peer down.
-pub(super) const NO_RESPONSE_MAX: Duration = LINK_STALL_MAX
+const NO_RESPONSE_MAX: Duration = LINK_STALL_MAX
     .saturating_add(WATCH_EVERY)
     .saturating_add(LINK_RETRY_AFTER)
     .saturating_add(DIAL_TIMEOUT)
@@ -158,6 +158,11 @@ pub(super) fn execute(ops: Ops, options: RequestOptions, quorum_context: Option<
     .with_holder(options.holder)
 }
 
+/// When a request stops retrying unresponsive replicas.
+pub(super) fn no_response_deadline(router: &RouterContext, deadline: Instant) -> Instant {
+    router.clock.extend(deadline).min(router.clock.monotonic() + router.clock.allow(NO_RESPONSE_MAX, 7))
+}
+
 /// The retry delay and deadlines of one request.
 struct Backoff {
     pause: Duration,
@@ -167,7 +172,7 @@ struct Backoff {
 
 impl Backoff {
     fn new(router: &RouterContext, deadline: Instant) -> Self {
-        let response_deadline = router.clock.extend(deadline).min(router.clock.monotonic() + NO_RESPONSE_MAX);
+        let response_deadline = no_response_deadline(router, deadline);
         Self { pause: RETRY_DELAYS[0], response_deadline, deadline }
     }
 
@@ -263,7 +268,7 @@ async fn prepare_and_execute(
             Err(_) => return Err(refusal(router, &QuorumError::Conflict(above))),
         };
         // A quorum read is valid only for a limited time.
-        let fresh = with_quorum.then(|| begun + QUORUM_READ_AGE_MAX);
+        let fresh = with_quorum.then(|| begun + router.clock.allow(QUORUM_READ_AGE_MAX, 2));
         let options = RequestOptions {
             start_by: if all { fresh } else { options.start_by.into_iter().chain(fresh).min() },
             ..options
@@ -433,7 +438,8 @@ async fn confirm_reads(
             match quorum_read::run(router, &view, shard, key_queries, (options.level, Version::ZERO)).await {
                 Ok(read) if found.is_reused => {
                     // Whoever wrote after the lease ended had to exceed its versions.
-                    return read.newest.entries.iter().all(|(_, newest)| *newest < version_limit(found.ballot));
+                    let limit = version_limit_for(found.ballot, view.assumed_round_trip);
+                    return read.newest.entries.iter().all(|(_, newest)| *newest < limit);
                 }
                 Ok(_) => return true,
                 Err(_) if yields_for_disk(&view, ops) => return false,

@@ -16,7 +16,7 @@ use crate::base::counters::Counter;
 use crate::base::error::{Applied, BUSY, Kind, RequestError};
 use crate::base::id::RequestId;
 use crate::base::level::Level;
-use crate::base::limits::{BATCH_OPS_MAX, CALL_BEGINS_MAX, FRAME_BYTES_MAX};
+use crate::base::limits::{BATCH_OPS_MAX, FRAME_BYTES_MAX};
 use crate::base::op::{Op, OpRef};
 use crate::base::reply::{ReplyRef, ReplySink, Wire};
 use crate::base::slot::Partition;
@@ -348,7 +348,8 @@ async fn send(
         Ok(Ok(Ok(payload))) => {
             let outcome = read(router, view, peer, &payload, (group.ops.len(), options));
             let is_late = matches!(&outcome, AttemptOutcome::Replies(replies) if !late_mask(replies).is_empty());
-            let had_time = options.start_by.is_none() && router.clock.monotonic() < sent + CALL_BEGINS_MAX;
+            let had_time =
+                options.start_by.is_none() && router.clock.monotonic() < sent + router.clock.round_trip.call_begins();
             if is_late && had_time && options.level == Level::One {
                 // The call arrived in time, so the estimate of the peer's clock used for its start deadline is wrong.
                 router.replication.do_send(ClockDrifted(Some(peer)));

@@ -6,9 +6,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use tokio::time::Instant;
 
-use super::RouterContext;
+use super::{RouterContext, zone_reads};
 use crate::actors::replication::CallPeer;
 use crate::actors::runtime::task::{join_all, spawn};
 use crate::base::slot::Partition;
@@ -74,18 +75,22 @@ async fn run(router: Rc<RouterContext>) {
 
 async fn round(router: &RouterContext, number: u64) -> Option<Round> {
     let view = router.view.load_full();
-    let (standby, expires) = (view.standby.latest(), router.clock.monotonic() + STALENESS_MAX);
-    let mut confirmed: PartitionSet = view.owned().iter().filter(|partition| is_stable(&view, *partition)).collect();
-    if confirmed.is_empty() || view.standby.current().is_some() {
+    let (standby, expires) = (view.standby.latest(), router.clock.monotonic() + router.clock.allow(STALENESS_MAX, 4));
+    let answers = join(confirmed(router, &view), zone_reads::confirmed(router, &view));
+    let (own, in_zone) = tokio::time::timeout_at(expires, answers).await.ok()?;
+    Some(Round { number, confirmed: own.unwrap_or_default().union(&in_zone), view, standby, expires })
+}
+
+/// Returns the partitions in which this node has all the writes that were acknowledged before this call.
+pub(super) async fn confirmed(router: &RouterContext, view: &View) -> Option<PartitionSet> {
+    let stable: PartitionSet = view.owned().iter().filter(|partition| is_stable(view, *partition)).collect();
+    if stable.is_empty() || view.standby.current().is_some() {
         return None;
     }
     // A member that is no longer a replica may still have writes to deliver.
     let peers = view.others().map(|(peer, _)| peer).filter(|peer| view.may_answer(*peer));
-    let answers = join_all(peers.map(|peer| delivered(router, &view, peer)));
-    for answer in tokio::time::timeout_at(expires, answers).await.ok()? {
-        confirmed = confirmed.intersection(&answer?);
-    }
-    Some(Round { number, confirmed, view, standby, expires })
+    let answers = join_all(peers.map(|peer| delivered(router, view, peer))).await;
+    answers.into_iter().try_fold(stable, |confirmed, answer| Some(confirmed.intersection(&answer?)))
 }
 
 /// Returns true if all replicas are alive and complete. One that failed may have sent a write to only some others.

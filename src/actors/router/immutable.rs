@@ -105,7 +105,9 @@ pub(super) async fn read_decided(
         Box::pin(quorum_read::run(router, view, shard, candidates.iter().map(query).collect(), (level, above)))
     };
     if !found.undecided.is_empty() {
-        let _ = tokio::time::timeout(READ_ALL_MAX, read_again(&found.undecided, false, Level::All)).await;
+        let _ =
+            tokio::time::timeout(router.clock.allow(READ_ALL_MAX, 2), read_again(&found.undecided, false, Level::All))
+                .await;
         found.undecided.retain(|candidate| !candidate.is_decided(router));
     }
     if found.undecided.is_empty() {

@@ -4,7 +4,8 @@ use actix::MailboxError;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::{Batch, ClientOptions, RouterHandle, freshness, gather, read_repair};
+use super::lanes::Destination;
+use super::{Batch, ClientOptions, RouterHandle, freshness, gather, read_repair, zone_reads};
 use crate::actors::store::{ReadReplica, ReplicaReplies};
 use crate::base::feature::Feature;
 use crate::base::item::ItemOpKind;
@@ -23,8 +24,8 @@ use crate::protocol::resp::encode::ReplyBuf;
 /// Multi-key reads are split only while their batch stays within this many operations, which bounds its replies.
 const SPLIT_OPS_MAX: usize = 2 * BATCH_OPS_MAX;
 
-/// The local shard that answers each request, or `None` for its coordinator.
-type Shards = SmallVec<[Option<u16>; 32]>;
+/// The local shard or the member of this zone that answers each request, or `None` for its coordinator.
+type Shards = SmallVec<[Option<Destination>; 32]>;
 
 /// Returns true for a read that has the same reply on every replica with the same entry.
 #[inline]
@@ -162,7 +163,7 @@ impl RouterHandle {
         readable: &PartitionSet,
     ) -> Result<ReplyBuf, MailboxError> {
         let shards = self.local_shards(&batch, names_level, readable);
-        let mut reads = SmallVec::<[(u16, Vec<Op>); 4]>::new();
+        let mut reads = SmallVec::<[(Destination, Vec<Op>); 4]>::new();
         for (request, shard) in std::mem::take(&mut batch.requests).into_iter().zip(&shards) {
             match (request, *shard) {
                 (Request::One(op), Some(shard)) => {
@@ -191,16 +192,25 @@ impl RouterHandle {
 
     fn local_shards(&self, batch: &Batch, names_level: bool, readable: &PartitionSet) -> Shards {
         let view = self.context.view.load();
+        // The view may be newer than `readable`, and have partitions that this node has yet to copy.
+        let owned = view.owned().intersection(&view.claimed());
         let shard = |request: &Request| {
             let Request::One(op) = request else { return None };
             let partition = is_eligible(&view.keyspaces, op, names_level).then(|| Partition::of(&op.key))?;
-            readable.contains(partition).then(|| self.context.local.shard_of(partition) as u16)
+            match readable.contains(partition).then(|| owned.contains(partition))? {
+                true => Some(Destination::Shard(self.context.local.shard_of(partition) as u16)),
+                false => zone_reads::replica_in_zone(&view, partition).map(Destination::Peer),
+            }
         };
         batch.requests.iter().map(shard).collect()
     }
 
-    fn send_reads(&self, shard: u16, ops: Vec<Op>, batch: &Batch) -> oneshot::Receiver<ReplicaReplies> {
+    fn send_reads(&self, to: Destination, ops: Vec<Op>, batch: &Batch) -> oneshot::Receiver<ReplicaReplies> {
         let router = &self.context;
+        let shard = match to {
+            Destination::Shard(shard) => shard,
+            Destination::Peer(peer) => return zone_reads::send(router, peer, ops, batch),
+        };
         read_repair::sample(router, &ops);
         let (to, replies) = oneshot::channel();
         let reads = ReadReplica { ops, wire: batch.wire, deadline: batch.deadline, to };
@@ -215,7 +225,7 @@ impl RouterHandle {
         mut rest: Batch,
         names_level: bool,
         shards: &Shards,
-        mut results: Vec<(u16, ReplicaReplies)>,
+        mut results: Vec<(Destination, ReplicaReplies)>,
     ) -> Result<ReplyBuf, MailboxError> {
         let mut requests = std::mem::take(&mut rest.requests).into_iter();
         // The index in `results` of each reply. One past the end stands for the coordinators.

@@ -29,6 +29,7 @@ mod quorum_read;
 mod read_repair;
 mod scripts;
 mod transaction;
+mod zone_reads;
 
 pub use cluster_wide::cursor_at;
 pub use handle::RouterHandle;
@@ -56,7 +57,7 @@ use crate::base::error::{Kind, LATE, RequestError, STOPPING};
 use crate::base::hlc::UnixMs;
 use crate::base::id::RequestId;
 use crate::base::level::Level;
-use crate::base::limits::{LINK_RETRY_AFTER, LINK_SILENCE_MAX, REQUEST_TIMEOUT, VALUE_BYTES_DEFAULT};
+use crate::base::limits::{LINK_RETRY_AFTER, REQUEST_TIMEOUT, VALUE_BYTES_DEFAULT};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyRef, ReplySink, Wire};
 use crate::base::slot::Partition;
@@ -323,7 +324,10 @@ impl RouterContext {
         let paused = now.saturating_duration_since(self.last_run.replace(now));
         let uptime = self.clock.uptime_at(now);
         self.heartbeat.advance_to(uptime);
-        if paused > LINK_SILENCE_MAX && view.is_replicated() && !self.clock.busy.was_announced(paused, uptime) {
+        if paused > self.clock.round_trip.link_silence()
+            && view.is_replicated()
+            && !self.clock.busy.was_announced(paused, uptime)
+        {
             if let Some((pauses, longest)) = self.pauses.borrow_mut().record(now, paused) {
                 tracing::warn!(pauses, longest_ms = longest.as_millis() as u64, "process pause detected");
             }

@@ -37,9 +37,10 @@ pub(crate) struct TransferPermits {
 }
 
 impl TransferPermits {
-    fn new(memory: &NodeMemory, (min, max, bytes): (usize, usize, usize)) -> Self {
+    /// Each permit buffers `factor` times as much as usual.
+    fn new(memory: &NodeMemory, (min, max, bytes): (usize, usize, usize), factor: usize) -> Self {
         Self {
-            permits: Arc::new(Semaphore::new(memory.share(TRANSFER_SHARE * bytes, min, max))),
+            permits: Arc::new(Semaphore::new(memory.share(TRANSFER_SHARE * bytes * factor, min.div_ceil(factor), max))),
             waiting: Arc::default(),
         }
     }
@@ -91,8 +92,8 @@ impl BlobState {
             has_caught_up: false.into(),
             is_simulated: !matches!(net, Net::Os),
             next_upload: seed.into(),
-            uploads: TransferPermits::new(memory, UPLOADS),
-            downloads: TransferPermits::new(memory, DOWNLOADS),
+            uploads: TransferPermits::new(memory, UPLOADS, clock.round_trip.batch_factor()),
+            downloads: TransferPermits::new(memory, DOWNLOADS, 1),
             hashers: Mutex::default(),
             needs_sweep: false.into(),
             counters: Mutex::default(),

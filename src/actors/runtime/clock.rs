@@ -9,6 +9,7 @@ use tokio::time::error::Elapsed;
 
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{BLOCKED_MAX, SCRIPT_TIME_MAX};
+use crate::base::round_trip::RoundTrip;
 use crate::cluster::busy::Busy;
 
 /// The most that long requests add to a deadline. It exceeds the longest script and the longest blocked thread.
@@ -24,6 +25,8 @@ pub struct Clock {
     correction: &'static Correction,
     /// Shared in the same way. Timeouts depend on it.
     pub(crate) busy: &'static Busy,
+    /// Timeouts between members depend on it too.
+    pub(crate) round_trip: RoundTrip,
 }
 
 #[derive(Debug, Default)]
@@ -50,7 +53,7 @@ impl Clock {
 
     fn starting(started_unix: Duration) -> Self {
         let (correction, busy) = (Box::leak(Box::default()), Box::leak(Box::default()));
-        Self { started: Instant::now(), started_unix, correction, busy }
+        Self { started: Instant::now(), started_unix, correction, busy, round_trip: RoundTrip::DEFAULT }
     }
 
     /// Sets this clock and all its copies forward, or back.
@@ -110,6 +113,12 @@ impl Clock {
     #[inline]
     pub(crate) fn uptime_at(&self, instant: Instant) -> Duration {
         instant.saturating_duration_since(self.started)
+    }
+
+    /// Lengthens a timeout that has to cover this many round trips to another member.
+    #[inline]
+    pub(crate) fn allow(&self, timeout: Duration, trips: u64) -> Duration {
+        self.round_trip.allow(timeout, trips)
     }
 
     /// Extends a request's deadline past the long requests that it may be waiting for, or that it is one of.

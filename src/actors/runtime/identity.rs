@@ -8,8 +8,8 @@ use crate::access::handshake::AuthMethod;
 use crate::base::id::{ClusterName, NodeId};
 use crate::base::limits::DIAL_TIMEOUT;
 use crate::net::client::{Client, ClientError};
-use crate::net::tls::Tls;
-use crate::net::{Connector, Net};
+use crate::net::tls::{MEMBER, Tls, is_for};
+use crate::net::{Connector, Net, Stream};
 
 /// A node's names, credentials and transport settings.
 #[derive(Clone, Debug)]
@@ -47,6 +47,13 @@ impl Identity {
     /// Returns the network and TLS settings for outgoing connections.
     pub fn connector(&self) -> Connector {
         Connector { net: self.net, tls: self.tls.as_deref().and_then(Tls::client_config).cloned() }
+    }
+
+    /// Returns false if members use mutual TLS and the other side has no certificate for `node`, or for any member.
+    pub(crate) fn is_certified(&self, stream: &Stream, node: Option<&str>) -> bool {
+        let name = node.map_or_else(|| MEMBER.to_owned(), |node| format!("{node}.{MEMBER}"));
+        self.tls.as_ref().is_none_or(|tls| !tls.is_mutual())
+            || stream.peer_certificate().is_some_and(|certificate| is_for(&certificate, &name))
     }
 
     /// Opens a connection for a single exchange, without requiring a particular node ID.

@@ -47,7 +47,8 @@ pub(super) async fn start_all(shared: Rc<Shared>, route_id: String, jobs: Vec<Du
 /// Reads the route for each batch, so that a change applies at once on every node.
 async fn read_route(shared: &Shared, id: &str) -> Lookup {
     let cached = shared.slots.borrow_mut().cached_route(id).clone();
-    let wait = if cached.is_some() { ROUTE_WAIT } else { Duration::from_millis(LEASE_MS) };
+    let wait =
+        if cached.is_some() { shared.handles.clock.allow(ROUTE_WAIT, 3) } else { Duration::from_millis(LEASE_MS) };
     let Ok(Ok(route)) = tokio::time::timeout(wait, Records(&shared.handles).route(id)).await else {
         return cached.map_or(Lookup::Unavailable, Lookup::Found);
     };

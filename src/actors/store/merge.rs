@@ -6,14 +6,11 @@ use actix::prelude::*;
 use super::{DeferredReply, Merge, MergeFrame, MergeResult, Merged, Record, StoreActor};
 use crate::base::entry::Body;
 use crate::base::hlc::{UnixMs, Version};
-use crate::base::limits::{CLOCK_AHEAD_MAX, LEASE_MAX};
+use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::system_key::is_system;
 use crate::disk::Room;
 use crate::protocol::native::{CachedReply, QuorumWriteMeta, Refusal};
-use crate::storage::{Applied, Incoming, KeyLocation, PREFETCH_BATCH};
-
-/// How long a lease counts as recent, allowing for clock skew.
-const RECENT_LEASE_MS: u64 = LEASE_MAX.saturating_add(CLOCK_AHEAD_MAX).as_millis() as u64;
+use crate::storage::{Applied, Incoming, KeyLocation, PREFETCH_BATCH, lease_ms};
 
 impl StoreActor {
     pub(super) fn merge_one(&mut self, record: &Record, now: UnixMs) -> MergeResult {
@@ -43,7 +40,8 @@ impl StoreActor {
         }
         // A coordinator with a recent lease has just read a quorum, so its write may bypass the GC watermark. Other
         // writes may be delayed and could resurrect a deleted key.
-        let is_recent = |ballot: Version| ballot.unix_ms() + RECENT_LEASE_MS > now;
+        let recent_ms = || lease_ms(self.leases.round_trip) + CLOCK_AHEAD_MAX.as_millis() as u64;
+        let is_recent = |ballot: Version| ballot.unix_ms() + recent_ms() > now;
         let check_fence = !(known || counted.and_then(|counted| counted.lease).is_some_and(is_recent));
         let Some(applied) = self.core.merge_incoming(incoming, check_fence, now) else {
             return MergeResult::Refused(Refusal::Missing);

@@ -259,7 +259,7 @@ impl Actor for StoreActor {
         ctx.run_interval(blocking::SWEEP_EVERY, Self::sweep_blocked);
         ctx.run_interval(eviction::TICK, Self::tick_transfers);
         ctx.run_interval(eviction::TICK, Self::tick_tokens);
-        ctx.run_interval(locks::TICK, Self::tick_locks);
+        ctx.run_interval(self.clock.round_trip.tick(locks::TICK), Self::tick_locks);
         crate::storage::release_large_by(crate::actors::runtime::lazy_free::release);
         if self.persistence.is_some() {
             // Recovered data may have other replicas, so deletes must leave tombstones from the start.

@@ -22,7 +22,7 @@ use crate::commands::generic;
 use crate::disk::Room;
 use crate::protocol::native::{QuorumWriteMeta, Refusal};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{KeyLocation, Leased, PREFETCH_BATCH, version_limit};
+use crate::storage::{KeyLocation, Leased, PREFETCH_BATCH, version_limit_for};
 
 impl QuorumContext {
     /// Returns the quorum metadata for operation `n`, which overwrites version `base`.
@@ -37,7 +37,8 @@ impl StoreActor {
         let Some(quorum) = &batch.grounds else { return true };
         let view = self.view.load();
         let stamp = self.core.next_stamp(now);
-        let in_time = !quorum.leased.contains(&true) || stamp < version_limit(quorum.ballot);
+        let in_time =
+            !quorum.leased.contains(&true) || stamp < version_limit_for(quorum.ballot, view.assumed_round_trip);
         // A duplicate of the request may have been executed here since this quorum read.
         let done_since = |request: &RequestId| {
             !quorum.settled.contains_key(request) && self.recent.recall(*request, now).is_some_and(Outcome::has_changed)
@@ -164,7 +165,7 @@ impl StoreActor {
     fn should_abstain(&self, view: &View, question: &KeyQuery, now: UnixMs) -> bool {
         let refuses_writes =
             |disk: &Persistence| disk.is_failed() || disk.room() == Room::Critical && !view.standby.has_peers_behind();
-        self.transfers.is_slow(&question.key, now)
+        self.transfers.is_slow(&question.key, now, self.clock.round_trip)
             || question.lease
                 && self.persistence.as_ref().is_some_and(refuses_writes)
                 && view.route(Partition::of(&question.key)).replicas().all(|peer| view.is_alive(peer))
@@ -193,6 +194,7 @@ impl Handler<QuorumRead> for StoreActor {
         };
         let is_remote = matches!(read_request.ballot, Ballot::Of(_));
         let (view, count) = (self.view.load_full(), read_request.questions.len());
+        self.leases.round_trip = view.granted_round_trip;
         let (mut held, mut known) = (Vec::with_capacity(count), Vec::with_capacity(count));
         let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
         for questions in read_request.questions.chunks(PREFETCH_BATCH) {
@@ -230,7 +232,7 @@ impl Handler<Restamp> for StoreActor {
         for (at, (n, key, ours)) in restamp.keys.iter().enumerate() {
             let counted = restamp.grounds.counted(at, *ours);
             let is_still_valid = self.leases.covers(key, restamp.grounds.ballot, now)
-                && self.core.next_stamp(now) < version_limit(restamp.grounds.ballot)
+                && self.core.next_stamp(now) < version_limit_for(restamp.grounds.ballot, view.assumed_round_trip)
                 && view.route(Partition::of(key)).mark == counted.route;
             if is_still_valid {
                 let mut stamped = Version::ZERO;

@@ -14,7 +14,7 @@ use crate::commands::eval::RERUN;
 use crate::commands::session::subscriptions::PubSubCommand;
 use crate::commands::store::send;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::version_limit;
+use crate::storage::version_limit_for;
 
 /// The time after which the remaining scripts of a batch run as a transaction, which does not block the thread.
 const BATCH_MS_MAX: u64 = 1_000;
@@ -66,8 +66,9 @@ impl StoreActor {
         let lease = batch.grounds.as_ref().filter(|quorum| quorum.leased.contains(&true));
         // The router may have used a view whose `ViewChanged` is still queued.
         let supports_locks = self.supports_transactions || self.view.load().supports(Feature::Transactions);
+        let limit = lease.map(|quorum| version_limit_for(quorum.ballot, self.view.load().assumed_round_trip));
         let scripts = &mut self.core.scripts;
-        scripts.deadline = Some(lease.map_or(now + BATCH_MS_MAX, |quorum| version_limit(quorum.ballot).unix_ms()));
+        scripts.deadline = Some(limit.map_or(now + BATCH_MS_MAX, |limit| limit.unix_ms()));
         scripts.needs_quorum = batch.grounds.is_some();
         scripts.may_renew_lease = lease.is_some() && !batch.together;
         scripts.may_need_locks = supports_locks && !batch.together;

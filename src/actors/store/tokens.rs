@@ -138,7 +138,7 @@ impl StoreActor {
         // A late release is harmless, so the call may fail as soon as the link is silent.
         let call = Call::ask(&Ask::Release(&encode_payload(request))).begun_before(Some(Duration::ZERO));
         let answer = view.may_answer(peer).then(|| self.replication.send(CallPeer { peer, call }));
-        let (clock, deadline) = (self.clock, self.clock.monotonic() + RELEASE_MAX);
+        let (clock, deadline) = (self.clock, self.clock.monotonic() + self.clock.allow(RELEASE_MAX, 6));
         async move {
             let Ok(Ok(Ok(payload))) = clock.timeout_at(deadline, answer.ok_or(peer)?).await else {
                 return Err(peer);
@@ -178,7 +178,11 @@ impl StoreActor {
         let Some(peer) = peer.filter(|_| !partitions.is_empty()) else { return };
         // Open a link for asking the tokens back. A stopping node accepts no new one.
         self.replication.do_send(CallPeer { peer, call: Call::ask(&Ask::Ping) });
-        let delivery = self.replication.send(AwaitDelivery { peers: vec![peer], partitions, timeout: DELIVERY_MAX });
+        let delivery = self.replication.send(AwaitDelivery {
+            peers: vec![peer],
+            partitions,
+            timeout: self.clock.allow(DELIVERY_MAX, 2),
+        });
         spawn(async move {
             let _ = delivery.await;
             drop(done);

@@ -32,7 +32,7 @@ impl Groups {
         self.ask_through(&links[group.spread(links.len())], node, group, request).await
     }
 
-    async fn ask_through(
+    pub(super) async fn ask_through(
         &self,
         links: &Addr<Replication>,
         node: &NodeId,
@@ -167,7 +167,7 @@ impl GroupClient {
                 }
                 _ => {}
             }
-            if self.groups.clock.is_due_within(deadline, ATTEMPT_MIN) {
+            if self.groups.clock.is_due_within(deadline, self.groups.clock.allow(ATTEMPT_MIN, 2)) {
                 break;
             } else if attempt > 0 {
                 sleep(RETRY_DELAY_MAX.min(RETRY_STEP * attempt)).await;

@@ -10,7 +10,6 @@ use super::Groups;
 use crate::actors::runtime::task::join_all;
 use crate::base::database::KeyCount;
 use crate::base::id::NodeId;
-use crate::base::limits::LINK_STALL_MAX;
 use crate::cluster::raft::TICK;
 use crate::cluster::raft::placement::wanted_nodes;
 use crate::protocol::keyspace::GroupId;
@@ -60,7 +59,7 @@ impl Groups {
         let (view, request) = (self.view.load_full(), Arc::new(GroupRequest::Status));
         let ask = async |node: NodeId| {
             view.find(&node).filter(|(peer, _)| view.is_alive(*peer))?;
-            let response = timeout(LINK_STALL_MAX, self.ask(&node, group, &request)).await;
+            let response = timeout(self.clock.round_trip.link_stall(), self.ask(&node, group, &request)).await;
             if let Ok(GroupResponse::Status(status)) = response { Some(status) } else { None }
         };
         let replicas = join_all(wanted_nodes(&view, group).into_iter().map(&ask)).await;

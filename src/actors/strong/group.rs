@@ -118,7 +118,7 @@ impl Group {
             self.step()?;
             let is_idle =
                 self.replica.is_idle() && self.expire_at > self.groups.clock.unix_ms() + SWEEP_EVERY.as_millis() as u64;
-            let tick_at = self.ticked_at + if is_idle { SWEEP_EVERY } else { TICK };
+            let tick_at = self.ticked_at + if is_idle { SWEEP_EVERY } else { self.groups.clock.round_trip.tick(TICK) };
             if timer.deadline() != tick_at {
                 timer.as_mut().reset(tick_at);
             }

@@ -86,7 +86,7 @@ impl Groups {
         let (view, request) = (self.view.load_full(), Arc::new(GroupRequest::Status));
         let ask = async |node| {
             view.find(node).filter(|(peer, _)| view.may_answer(*peer))?;
-            timeout(STATUS_TIMEOUT, self.ask(node, group, &request)).await.ok()
+            timeout(self.clock.allow(STATUS_TIMEOUT, 2), self.ask(node, group, &request)).await.ok()
         };
         for (node, response) in join_all(nodes.map(async |node| (node.clone(), ask(node).await))).await {
             match response {

@@ -29,6 +29,7 @@ pub(crate) use self::client::{CallError, GroupClient};
 use self::group::{Group, Input};
 pub(crate) use self::health::LocalGroup;
 pub(crate) use self::lifecycle::DISK_ERROR;
+use crate::actors::replication::Replication;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::task::{join_all, spawn};
 use crate::actors::runtime::view::{SharedView, ViewChanged};
@@ -57,6 +58,8 @@ pub(crate) struct Groups {
     pub(crate) clock: Clock,
     pub(crate) view: SharedView,
     pub(crate) local: Local,
+    /// Separate links for bulk transfers, so that requests do not queue behind them.
+    pub(crate) bulk_links: actix::Addr<Replication>,
     /// `None` without a data directory.
     pub(crate) files: Option<Arc<dyn FileSystem>>,
     pub(crate) space: Option<Arc<Space>>,

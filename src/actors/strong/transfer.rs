@@ -118,7 +118,8 @@ async fn receive_blocks(
     let may_pipeline = view.find(&offer.node).is_some_and(|(peer, _)| view.peer_supports(peer, Feature::LongRequests));
     let window_max = if may_pipeline { WINDOW_BLOCKS_MAX } else { 1 };
     let request = async |block| {
-        groups.ask(&offer.node, id, &Arc::new(GroupRequest::ReadSnapshot { reader, index: offer.index, block })).await
+        let request = Arc::new(GroupRequest::ReadSnapshot { reader, index: offer.index, block });
+        groups.ask_through(&groups.bulk_links, &offer.node, id, &request).await
     };
     let (mut numbers, mut responses, mut window) = (0.., FuturesOrdered::new(), 1_usize);
     loop {

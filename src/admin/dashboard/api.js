@@ -4,10 +4,11 @@ const TIMEOUT_MS = 8000;
 
 /**
  * @typedef {{id: string, address: string, admin: ?string, state: string, leaving: boolean, zone: ?string,
- *   weight: number, partitions: number, holds: number}} Member
+ *   weight: number, partitions: number, holds: number, outbound_only: boolean, path: ?string, relay: ?string,
+ *   rtt_ms: ?number}} Member
  * @typedef {{node_id: string, cluster: string, version: string, uptime_ms: number, not_ready: ?string,
  *   members: Member[], keys: number, hints_pending: number, under_replicated_partitions: number,
- *   not_safe_to_stop: ?string, problems: string[],
+ *   not_safe_to_stop: ?string, problems: string[], warnings: string[],
  *   rebalance: ?{partitions_left: number, partitions_moved: number, left_ms: ?number}}} Status
  */
 

@@ -15,7 +15,11 @@ function memberRow(member, ownId) {
     const state = member.state === "alive" && member.leaving ? "leaving" : member.state;
     const link = member.admin ? el("a", { href: `${location.protocol}//${member.admin}/` }, member.admin) : "off";
     const dashboard = member.id === ownId ? "this node" : link;
-    return [member.id, badge(state), member.address, member.zone ?? "–", count(member.partitions), dashboard];
+    const address = member.outbound_only ? "outbound-only" : member.address;
+    const path = member.relay ? `relayed by ${member.relay}` : (member.path ?? "none");
+    const rtt = member.rtt_ms === null ? "–" : duration(member.rtt_ms);
+    const reach = member.id === ownId ? ["–", "–"] : [path, rtt];
+    return [member.id, badge(state), address, member.zone ?? "–", ...reach, count(member.partitions), dashboard];
 }
 
 /** @type {import("./main.js").View} */
@@ -24,9 +28,9 @@ export function overview(root) {
         const members = status.members.filter((member) => member.state !== "left");
         const alive = members.filter((member) => member.state === "alive").length;
         const lacking = status.under_replicated_partitions;
-        const problems = [...status.problems];
+        const problems = [...status.problems, ...status.warnings];
         if (status.not_ready && !problems.includes(status.not_ready)) problems.push(`Not ready: ${status.not_ready}`);
-        const headings = ["Node", "State", "Address", "Zone", "Partitions", "Dashboard"];
+        const headings = ["Node", "State", "Address", "Zone", "Path", "Round trip", "Partitions", "Dashboard"];
         const limit = latest("memory_max_bytes");
         update(
             root,

@@ -52,7 +52,7 @@ pub(crate) async fn plan(cluster: &Cluster, change: Option<&PlannedChange>) -> R
 pub(crate) async fn leave(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), Failure> {
     let id = target_id(cluster, id).await?;
     let members = cluster.admin_ok(b"v1/members").await?;
-    let others = list(&members).iter().filter(|member| member["id"] != id.as_str());
+    let others = list(&members).iter().filter(|member| member["id"] != id.as_str() && member["outbound_only"] != true);
     let others = others.filter_map(|member| member["address"].as_str().map(str::to_owned));
     let mut addresses: Vec<String> = std::iter::once(cluster.server.clone()).chain(others).collect();
     let held = held_by(&members, &id);

@@ -21,6 +21,7 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
     let reason = page["not_ready"].as_str().map_or_else(String::new, |reason| format!(", {reason}"));
     fact("state", format!("{}{reason}", text(&page["state"])));
     list(&page["problems"]).iter().for_each(|problem| fact("problem", text(problem)));
+    list(&page["warnings"]).iter().for_each(|warning| fact("warning", text(warning)));
     fact("up", page["uptime_ms"].as_u64().map_or("-".into(), uptime));
     fact("ring epoch", text(&page["ring_epoch"]));
     fact("keys", format!("{} in the cluster, {} here", text(&keys.into()), text(&page["keys"])));
@@ -44,19 +45,22 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
             _ => "-".into(),
         },
     );
-    let mut table = table(&["MEMBER", "ADDRESS", "ADMIN", "STATE", "ZONE", "WEIGHT", "PARTITIONS", "OWNS"], 5);
+    let mut table =
+        table(&["MEMBER", "ADDRESS", "ADMIN", "STATE", "ZONE", "WEIGHT", "PARTITIONS", "OWNS", "PATH", "RTT"], 5);
     for member in list(&page["members"]) {
         let partitions = &member["partitions"];
         let owns = partitions.as_u64().map_or("-".into(), |held| percent(held, u64::from(PARTITIONS)));
         table.add_row([
             text(&member["id"]),
-            text(&member["address"]),
+            if member["outbound_only"] == true { "outbound-only".into() } else { text(&member["address"]) },
             text(&member["admin"]),
             state(member),
             text(&member["zone"]),
             text(&member["weight"]),
             text(partitions),
             owns,
+            text(&member["path"]),
+            member["rtt_ms"].as_f64().map_or("-".into(), |ms| format!("{ms:.1}ms")),
         ]);
     }
     format!("{out}\n{}{}", lines(&table), groups(page))
@@ -248,7 +252,7 @@ mod tests {
             shown.starts_with("node - cluster - version - state - up - ring epoch - keys - in the cluster, - here"),
             "{shown}"
         );
-        assert!(shown.ends_with("MEMBER ADDRESS ADMIN STATE ZONE WEIGHT PARTITIONS OWNS"), "{shown}");
+        assert!(shown.ends_with("MEMBER ADDRESS ADMIN STATE ZONE WEIGHT PARTITIONS OWNS PATH RTT"), "{shown}");
         let shown = words(shares(&json!([])));
         assert_eq!(shown, "ring epoch - MEMBER ADDRESS STATE ZONE WEIGHT PARTITIONS FIRST FOR SHARE");
         assert_eq!(words(replicas(&json!("x"))), "slot -, partition - REPLICA ADDRESS STATE HOLDS");

@@ -7,6 +7,7 @@ use std::time::Duration;
 use foca::PeriodicParams;
 
 use crate::base::id::{ClusterName, NodeId};
+use crate::base::round_trip::RoundTrip;
 use crate::config::{FAILURE_MS, HEARTBEAT_MS};
 use crate::protocol::datagram::PAYLOAD_BYTES_MAX;
 
@@ -127,6 +128,18 @@ impl Timing {
             quiet_ms: probe_ms * 5,
             stall_ms: probe_ms,
         })
+    }
+
+    /// Lengthens the timings, so that a direct probe covers one round trip and an indirect one two more.
+    pub(super) fn allow(self, round_trip: RoundTrip) -> Self {
+        Self {
+            probe_ms: round_trip.allow_ms(self.probe_ms, 4),
+            rtt_ms: self.rtt_ms + round_trip.excess_ms() * 3 / 2,
+            suspect_ms: round_trip.allow_ms(self.suspect_ms, 6),
+            backstop_ms: round_trip.allow_ms(self.backstop_ms, 6),
+            quiet_ms: round_trip.allow_ms(self.quiet_ms, 20),
+            ..self
+        }
     }
 
     /// Builds foca's configuration.

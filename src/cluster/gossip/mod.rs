@@ -33,6 +33,7 @@ pub use seed_watch::{NamedSeed, SeedWatch};
 use view::{ChangeTrackingCodec, View};
 
 use crate::base::id::NodeId;
+use crate::base::round_trip::RoundTrip;
 use crate::protocol::datagram::Stamp;
 
 /// A timer event.
@@ -103,7 +104,16 @@ impl Gossip {
     /// # Errors
     /// [`BadTiming`] if the settings are invalid.
     pub fn new(now_ms: u64, config: GossipConfig, seed: u64) -> Result<Self, BadTiming> {
-        let timing = Timing::derive(config.heartbeat_interval_ms, config.failure_timeout_ms)?;
+        Self::with_round_trip(now_ms, config, seed, RoundTrip::DEFAULT)
+    }
+
+    pub(crate) fn with_round_trip(
+        now_ms: u64,
+        config: GossipConfig,
+        seed: u64,
+        round_trip: RoundTrip,
+    ) -> Result<Self, BadTiming> {
+        let timing = Timing::derive(config.heartbeat_interval_ms, config.failure_timeout_ms)?.allow(round_trip);
         if !identity::can_write_to(config.address) {
             return Err(BadTiming::Address);
         }
@@ -211,6 +221,25 @@ impl Gossip {
             let gossip_result = self.foca.gossip(&mut self.buffer);
             self.count_error(gossip_result);
         }
+    }
+
+    /// Moves this node to a new address, and tells the members.
+    pub(crate) fn move_to(&mut self, now_ms: u64, address: SocketAddr) {
+        self.wake(now_ms);
+        if !self.has_left && identity::can_write_to(address) {
+            let moved =
+                self.foca.change_identity(Identity { address, ..self.foca.identity().next() }, &mut self.buffer);
+            self.count_error(moved);
+            self.drain_foca();
+            let members = self.view.members().map(|member| member.address).take(SEEDS_MAX).collect();
+            self.announce_at(members);
+        }
+    }
+
+    /// Announces this node at addresses where members may be.
+    pub(crate) fn announce_at(&mut self, mut addresses: Vec<SocketAddr>) {
+        addresses.retain(|address| !self.has_left && *address != self.address() && identity::can_write_to(*address));
+        addresses.into_iter().for_each(|address| self.announce_to(address));
     }
 
     /// Announces this node's departure. All later input is ignored.

@@ -50,9 +50,9 @@ impl Source {
         self.drained == Some(false) || !self.missed.is_empty()
     }
 
-    fn is_done(&self, now: UnixMs) -> bool {
+    fn is_done(&self, view: &View, now: UnixMs) -> bool {
         self.drained.is_some() && !self.has_backlog()
-            || self.failing_since.is_some_and(|at| at + UNREACHABLE_MS_MAX <= now)
+            || self.failing_since.is_some_and(|at| at + view.granted_round_trip.allow_ms(UNREACHABLE_MS_MAX, 6) <= now)
     }
 }
 
@@ -162,7 +162,7 @@ impl Planner {
         }
         self.update_sources(view);
         let CatchUp { standby, sources, .. } = &mut self.catch_up;
-        if !view.standby.is_held() && sources.values().all(|source| source.is_done(now)) {
+        if !view.standby.is_held() && sources.values().all(|source| source.is_done(view, now)) {
             sources.clear();
             view.standby.end(*standby);
         } else {

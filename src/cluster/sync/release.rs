@@ -1,6 +1,6 @@
 //! Decides when to release partitions that this node no longer owns, and when a leaving node may exit.
 
-use super::{OWNERSHIP_GRACE_MS, Pair, Planner, Step, alive};
+use super::{Pair, Planner, Step, alive, grace_ms};
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
 use crate::cluster::membership::MemberState;
@@ -25,7 +25,7 @@ impl Planner {
                 if is_safe {
                     released.insert(partition);
                 }
-            } else if self.changed_ms.get(&partition).is_none_or(|at| *at + OWNERSHIP_GRACE_MS <= now) {
+            } else if self.changed_ms.get(&partition).is_none_or(|at| *at + grace_ms(view) <= now) {
                 if is_safe {
                     drop.insert(partition);
                 }
@@ -78,6 +78,6 @@ impl Planner {
         let last = self.changed_ms.values().copied().fold(since, UnixMs::max);
         self.held.union(&view.claimed()).union(filled).is_empty()
             && self.busy.is_empty()
-            && last + OWNERSHIP_GRACE_MS <= now
+            && last + grace_ms(view) <= now
     }
 }

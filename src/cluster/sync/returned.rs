@@ -27,7 +27,9 @@ impl Planner {
     pub(super) fn reclaim(&mut self, view: &View, now: UnixMs) {
         self.recovered = self.recovered.difference(&self.held);
         let is_alone = view.others().next().is_none();
-        if self.recovered.is_empty() || !is_alone && now < self.started_ms + HEARD_AFTER_MS {
+        if self.recovered.is_empty()
+            || !is_alone && now < self.started_ms + view.granted_round_trip.allow_ms(HEARD_AFTER_MS, 12)
+        {
             return;
         }
         let (owned, kept, is_late) = (view.owned(), self.recovered, now >= self.started_ms + AWAITED_MS_MAX);

@@ -11,6 +11,8 @@ use crate::cluster::view::{PeerIx, View};
 
 /// Maximum partitions repaired per session.
 pub const PARTITIONS_PER_SESSION: usize = 64;
+/// The same with a distant peer, where each session costs several long round trips.
+pub(crate) const DISTANT_PARTITIONS_PER_SESSION: usize = 256;
 /// Retry delay after a failure.
 pub(super) const RETRY_MS: u64 = 500;
 /// Retry delay after a lock conflict. Jitter of up to the same amount avoids repeated conflicts.
@@ -44,7 +46,8 @@ impl Planner {
         let first =
             *self.next_choice.entry(peer).or_insert_with(|| Partition(jitter(view, peer, 0) as u16 % PARTITIONS));
         let around = free.iter().filter(|p| *p >= first).chain(free.iter().filter(|p| *p < first));
-        let chosen: Vec<Partition> = around.take(PARTITIONS_PER_SESSION).collect();
+        let count = view.rtt_if_distant(peer).map_or(PARTITIONS_PER_SESSION, |_| DISTANT_PARTITIONS_PER_SESSION);
+        let chosen: Vec<Partition> = around.take(count).collect();
         if let Some(last) = chosen.last() {
             self.next_choice.insert(peer, Partition((last.0 + 1) % PARTITIONS));
         }

@@ -21,6 +21,7 @@ use foldhash::fast::FixedState;
 use super::fifo_map::FifoMap;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::{ACTIVE_LEASES_MAX, LEASE_MAX, LEASE_STAMPS_MAX, LEASES_MAX};
+use crate::base::round_trip::RoundTrip;
 use crate::storage::execute::prefetch::PREFETCH_BATCH;
 
 #[cfg(test)]
@@ -61,30 +62,40 @@ struct Lease {
 }
 
 impl Lease {
-    fn new(id: u64, ballot: Version, now: UnixMs) -> Self {
+    fn new(id: u64, ballot: Version, now: UnixMs, round_trip: RoundTrip) -> Self {
         Self {
             id,
             since: ballot,
-            version_limit: version_limit(ballot),
-            until: now + LEASE_MS,
+            version_limit: version_limit_for(ballot, round_trip),
+            until: now + lease_ms(round_trip),
             wanted: None,
             chain: (Version::ZERO, Version::ZERO),
         }
     }
 
     /// A lease that would outlast a new one predates a backward clock jump and counts as expired.
-    fn is_active(&self, now: UnixMs) -> bool {
-        now < self.until && self.until <= now + LEASE_MS
+    fn is_active(&self, now: UnixMs, round_trip: RoundTrip) -> bool {
+        now < self.until && self.until <= now + lease_ms(round_trip)
     }
 
-    fn is_contended(&self, now: UnixMs) -> bool {
-        self.wanted.is_some_and(|at| now.abs_diff(at) < CONTENDED_MS)
+    fn is_contended(&self, now: UnixMs, round_trip: RoundTrip) -> bool {
+        self.wanted.is_some_and(|at| now.abs_diff(at) < round_trip.allow_ms(CONTENDED_MS, 2))
     }
 }
 
-/// Exclusive upper bound of the versions written under a ballot.
+#[inline]
+pub(crate) fn lease_ms(round_trip: RoundTrip) -> u64 {
+    round_trip.allow_ms(LEASE_MS, 3)
+}
+
+/// Exclusive upper bound of the versions written under a ballot, with the default `--max-round-trip`.
 pub fn version_limit(ballot: Version) -> Version {
-    Version::earliest_at(ballot.unix_ms() + STAMPS_MS)
+    version_limit_for(ballot, RoundTrip::DEFAULT)
+}
+
+#[inline]
+pub(crate) fn version_limit_for(ballot: Version, round_trip: RoundTrip) -> Version {
+    Version::earliest_at(ballot.unix_ms() + round_trip.allow_ms(STAMPS_MS, 2))
 }
 
 /// The leases granted by one store, in a bounded table.
@@ -98,13 +109,22 @@ pub struct Leases {
     /// Leases age by their own time, which lags by `suspended_ms` and stands still while this is set.
     suspended_at: Option<UnixMs>,
     suspended_ms: u64,
+    /// Determines the length of new leases.
+    pub(crate) round_trip: RoundTrip,
 }
 
 impl Leases {
     /// Creates an empty table. `seed` must be secret, so that clients cannot craft collisions.
     pub fn new(seed: u64) -> Self {
         let (held, hash) = (FifoMap::new(ACTIVE_LEASES_MAX, 0), FixedState::with_seed(!seed));
-        Self { held, hash, forgotten: Version::ZERO, suspended_at: None, suspended_ms: 0 }
+        Self {
+            held,
+            hash,
+            forgotten: Version::ZERO,
+            suspended_at: None,
+            suspended_ms: 0,
+            round_trip: RoundTrip::DEFAULT,
+        }
     }
 
     /// Stops or resumes the ageing of all leases. A longer lease is always safe.
@@ -121,29 +141,34 @@ impl Leases {
         self.suspended_at.unwrap_or(now).saturating_sub(self.suspended_ms)
     }
 
+    #[inline]
+    fn is_active(&self, lease: &Lease, now: UnixMs) -> bool {
+        lease.is_active(self.lease_time(now), self.round_trip)
+    }
+
     /// Grants the lease on `key` to the ballot's coordinator, or renews it if uncontended.
     ///
     /// # Errors
     /// [`Leased`] if another coordinator holds or awaits it, or `ballot` is below the previous lease's version bound.
     pub fn acquire(&mut self, key: &[u8], ballot: Version, now: UnixMs) -> Result<(), Leased> {
-        let (id, now) = (self.hash.hash_one(key), self.lease_time(now));
+        let (id, now, round_trip) = (self.hash.hash_one(key), self.lease_time(now), self.round_trip);
         let Some(lease) = self.touch(id, now) else {
             if ballot < self.forgotten {
                 return Err(Leased { above: self.forgotten });
             }
             self.make_room(now);
-            self.held.push(id, Lease::new(id, ballot, now));
+            self.held.push(id, Lease::new(id, ballot, now, round_trip));
             return Ok(());
         };
         let refused = Err(Leased { above: lease.version_limit });
-        let (active, wanted) = (lease.is_active(now), lease.is_contended(now));
+        let (active, wanted) = (lease.is_active(now, round_trip), lease.is_contended(now, round_trip));
         if lease.since.origin == ballot.origin {
             if ballot < lease.since || wanted && !active {
                 return refused;
             }
-            lease.version_limit = lease.version_limit.max(version_limit(ballot));
+            lease.version_limit = lease.version_limit.max(version_limit_for(ballot, round_trip));
             if !wanted {
-                lease.until = now + LEASE_MS;
+                lease.until = now + lease_ms(round_trip);
             }
             return Ok(());
         }
@@ -153,7 +178,7 @@ impl Leases {
         if active || ballot < lease.version_limit {
             return refused;
         }
-        *lease = Lease { chain: lease.chain, ..Lease::new(id, ballot, now) };
+        *lease = Lease { chain: lease.chain, ..Lease::new(id, ballot, now, round_trip) };
         Ok(())
     }
 
@@ -187,7 +212,7 @@ impl Leases {
             return true;
         }
         let lease = self.get(key);
-        lease.is_some_and(|l| l.since.origin == ballot.origin && l.since <= ballot && l.is_active(self.lease_time(now)))
+        lease.is_some_and(|l| l.since.origin == ballot.origin && l.since <= ballot && self.is_active(l, now))
     }
 
     /// Checks whether a write without a lease may be accepted.
@@ -202,7 +227,7 @@ impl Leases {
         match self.get(key) {
             // The holder's writes from before the lease get no special treatment.
             Some(lease) if lease.since.origin == version.origin && version >= lease.since => Ok(()),
-            Some(lease) if lease.is_active(self.lease_time(now)) || version < lease.version_limit => {
+            Some(lease) if self.is_active(lease, now) || version < lease.version_limit => {
                 Err(Leased { above: lease.version_limit })
             }
             None if version < self.forgotten => Err(Leased { above: self.forgotten }),
@@ -213,7 +238,7 @@ impl Leases {
     /// Returns true if the key is leased to a coordinator other than `origin`.
     pub fn is_held_by_other(&self, key: &[u8], origin: u32, now: UnixMs) -> bool {
         let lease = self.get(key);
-        lease.is_some_and(|lease| lease.since.origin != origin && lease.is_active(self.lease_time(now)))
+        lease.is_some_and(|lease| lease.since.origin != origin && self.is_active(lease, now))
     }
 
     /// Prefetches the leases of up to [`PREFETCH_BATCH`] keys.
@@ -258,7 +283,7 @@ impl Leases {
             let Some(oldest) = self.held.get(0) else { return };
             let is_kept = match self.held.len() {
                 ..LEASES_MAX => now < oldest.until.saturating_add(RETENTION_MS),
-                LEASES_MAX..ACTIVE_LEASES_MAX => oldest.is_active(now),
+                LEASES_MAX..ACTIVE_LEASES_MAX => oldest.is_active(now, self.round_trip),
                 _ => false,
             };
             if is_kept {

@@ -130,7 +130,9 @@ const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Pauses clients at startup until the node reaches a replica of every partition, and has the current catalog.
 /// Otherwise reads would miss existing keys, writes would go to the wrong node, and functions would be unknown.
 pub fn pause_until_connected(handles: &Handles) {
-    let until = handles.pause_clients(STARTUP_PAUSE_MAX, false);
+    let (pause, remaining) =
+        (handles.clock.allow(STARTUP_PAUSE_MAX, 12), handles.clock.allow(REMAINING_MEMBERS_MAX, 3));
+    let until = handles.pause_clients(pause, false);
     let (view, tracker, catalog) = (handles.view.clone(), handles.census.clone(), handles.catalog().clone());
     spawn(async move {
         let wait_for = async |condition: &dyn Fn(&View) -> bool| {
@@ -138,10 +140,10 @@ pub fn pause_until_connected(handles: &Handles) {
                 tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
             }
         };
-        let _ = tokio::time::timeout(STARTUP_PAUSE_MAX, wait_for(&View::reaches_all)).await;
+        let _ = tokio::time::timeout(pause, wait_for(&View::reaches_all)).await;
         let all_alive = |view: &View| view.current_members().all(|(peer, _)| view.is_alive(peer));
-        let _ = tokio::time::timeout(REMAINING_MEMBERS_MAX, wait_for(&all_alive)).await;
-        let _ = tokio::time::timeout(STARTUP_PAUSE_MAX, wait_for(&|view| catalog.uncompared(view).is_empty())).await;
+        let _ = tokio::time::timeout(remaining, wait_for(&all_alive)).await;
+        let _ = tokio::time::timeout(pause, wait_for(&|view| catalog.uncompared(view).is_empty())).await;
         tracker.pause_state.end_if_unchanged(until);
     });
 }

@@ -14,7 +14,7 @@ use crate::commands::equivalents;
 use crate::commands::session::login::{Login, Unauthorized};
 use crate::jobs::endpoint::{Endpoint, split_request};
 use crate::net::Stream;
-use crate::net::tls::{MEMBER, is_for};
+use crate::net::tls::MEMBER;
 use crate::protocol::blob_request;
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{Ask, AuthMessage, Forward, Message, Nonce, Welcome};
@@ -42,9 +42,8 @@ pub(super) async fn authenticate_native<'a>(
                 audit_rejection(context, entry, Some(b"(a member)"), "invalid cluster key");
                 "cluster key mismatch: members need the same --cluster-key-file, or the same --password-file"
             })?;
-            let name = peer.as_ref().map_or_else(|| MEMBER.to_owned(), |peer| format!("{}.{MEMBER}", peer.node));
-            let is_mutual = context.handles.identity.tls.as_ref().is_some_and(|tls| tls.is_mutual());
-            if is_mutual && !stream.peer_certificate().is_some_and(|certificate| is_for(&certificate, &name)) {
+            if !context.handles.identity.is_certified(stream, peer.as_ref().map(|peer| peer.node)) {
+                let name = peer.as_ref().map_or_else(|| MEMBER.to_owned(), |peer| format!("{}.{MEMBER}", peer.node));
                 context.count(Counter::MembersUnproven);
                 audit_rejection(context, entry, Some(b"(a member)"), &format!("no certificate for {name}"));
                 return Err("no member certificate for that node ID: see --tls-cert and --node-id");

@@ -67,13 +67,14 @@ pub(in crate::actors::connection) fn routes(view: &View, settings: &Settings, kn
         members: Vec::new(),
         serving: Vec::new(),
     };
-    for (index, (ix, peer)) in (0u16..).zip(view.peers()) {
+    for (index, (ix, peer)) in (0u16..).zip(view.peers().filter(|(ix, _)| view.is_public(*ix))) {
         indexes.insert(ix, index);
         routes.members.push(&peer.member.address);
     }
     let members_for = |partition| {
         let serving = view.route(partition).serving.iter().take(ROUTE_MEMBERS_MAX);
-        serving.filter_map(|peer| indexes.get(peer).copied()).collect()
+        // The client has a request relayed if its coordinator is outbound-only. Another replica must not execute it.
+        serving.map_while(|peer| indexes.get(peer).copied()).collect()
     };
     routes.serving = Partition::all().map(members_for).collect();
     // Fingerprint 0 means that the client has no table.

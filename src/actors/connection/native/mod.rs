@@ -36,7 +36,7 @@ use crate::net::Stream;
 use crate::net::write::write_chunks_noting;
 use crate::protocol::native::assembly::Assembly;
 use crate::protocol::native::frame::{self, FrameError};
-use crate::protocol::native::{AuthMessage, Message, OTHER_CLUSTER, PREFACE, VERSION, Welcome};
+use crate::protocol::native::{Answer, AuthMessage, Message, OTHER_CLUSTER, PREFACE, VERSION, Welcome};
 
 /// Maximum size of a handshake frame, including a password.
 const HELLO_BYTES_MAX: usize = 1024 + PASSWORD_BYTES_MAX;
@@ -44,6 +44,8 @@ const HELLO_BYTES_MAX: usize = 1024 + PASSWORD_BYTES_MAX;
 const REFUSAL_LOG_EVERY: Duration = Duration::from_secs(10);
 /// Maximum frames in flight from one peer. Reading stops at this limit.
 const PEER_INFLIGHT_FRAMES_MAX: usize = 64 * 1024;
+/// How often a peer is told that a large frame of its own is arriving.
+const PROGRESS_EVERY: Duration = Duration::from_millis(80);
 
 /// How long and how often to check for the features of a peer that has just started.
 const FEATURES_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -76,7 +78,7 @@ pub(super) async fn serve(
     mut buf: BytesMut,
 ) {
     entry.wait_state.set(WaitState::Request { since: context.handles.clock.monotonic(), bytes: 0 });
-    let handshake_timeout = if entry.is_member.get() { HELLO_MAX } else { LOGIN_MAX };
+    let handshake_timeout = if entry.is_member.get() { context.handles.clock.allow(HELLO_MAX, 2) } else { LOGIN_MAX };
     let outcome = tokio::time::timeout(handshake_timeout, handshake(context, entry, &mut stream, &mut buf)).await;
     let outcome = outcome.unwrap_or(Err(CloseReason::Rejected("handshake timed out".into())));
     let reason = match outcome {
@@ -183,7 +185,7 @@ async fn check_release(context: &ConnectionContext, node: &str, incarnation: u64
             format!("the peer has not reported its features yet. If this persists, {UPGRADE_PATH}").into(),
         )
     };
-    tokio::time::timeout(FEATURES_WAIT_MAX, admitted).await.map_err(rejected)
+    tokio::time::timeout(context.handles.clock.allow(FEATURES_WAIT_MAX, 1), admitted).await.map_err(rejected)
 }
 
 /// Reads one handshake frame.
@@ -246,6 +248,7 @@ async fn read(
     let mut frames = Assembly::new(buf);
     let is_peer = entry.is_peer();
     let moved_ms = context.handles.clock.moved_ms();
+    let mut answered_at = context.handles.clock.monotonic();
     let frames_max = if is_peer { PEER_INFLIGHT_FRAMES_MAX } else { CLIENT_INFLIGHT_FRAMES_MAX };
     loop {
         while answers.has_room(frames_max)
@@ -276,6 +279,14 @@ async fn read(
                 answers.progress().await;
             }
             return Ok(());
+        }
+        // On a slow link, the peer's pings wait behind a large frame. Unasked answers show that it is arriving.
+        if is_peer
+            && let WaitState::Request { since, .. } = entry.wait_state.get()
+            && now() > since.max(answered_at) + PROGRESS_EVERY
+        {
+            answered_at = now();
+            answers.send(frame::to_bytes(&Message::Answer { id: 0, answer: Answer::Pong }));
         }
         context.bytes_in.set(context.bytes_in.get() + read as u64);
         entry.session.borrow_mut().note("native", context.now());

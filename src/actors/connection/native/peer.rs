@@ -39,6 +39,7 @@ use crate::protocol::native::{
 };
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::zone_read::ZoneRequest;
 use crate::protocol::{backup, blob_request, record};
 
 /// Decodes a frame and starts handling it.
@@ -290,6 +291,10 @@ async fn answer(
         }
         Ask::Script(request) => script_members::answer(context, entry, request, &reply),
         Ask::Group(request) => super::groups::answer(handles, request, &reply).await,
+        Ask::Rules(request) if request.starts_with(ZoneRequest::PREFIX) => {
+            let answer = context.router.answer_zone(&request[ZoneRequest::PREFIX.len()..]).await;
+            reply(answer.as_deref().map_or(Answer::Failed("ERR the replica cannot serve local reads"), Answer::Reply));
+        }
         Ask::Rules(request) => super::groups::answer_rules(handles, request, &reply).await,
         Ask::Blob(request) => reply(Answer::Reply(&handles.blobs().answer_peer(request).await)),
         Ask::Jobs(query) => list_jobs(context, query, &reply).await,

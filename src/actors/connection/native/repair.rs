@@ -12,7 +12,7 @@ use crate::actors::store::{
     Ages, ApplyReads, AskRangeDigests, AskRetention, Discard, Match, Peek, ReadChunk, ReleaseTokens, SliceKeys,
 };
 use crate::base::hlc::Version;
-use crate::base::limits::{CLOCK_AHEAD_MAX, SLICE_ENTRIES_MAX, SYNC_ENTRIES_PER_FRAME};
+use crate::base::limits::{CLOCK_AHEAD_MAX, DISTANT_SLICE_ENTRIES_MAX, SYNC_ENTRIES_PER_FRAME};
 use crate::base::reply::STOPPING;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
@@ -151,7 +151,7 @@ async fn slice(
     if partition.0 >= PARTITIONS {
         return refused(reply, NOT_PARTITIONS);
     }
-    let (store, count) = (local.store_of(partition), count.clamp(1, SLICE_ENTRIES_MAX).into());
+    let (store, count) = (local.store_of(partition), count.clamp(1, DISTANT_SLICE_ENTRIES_MAX).into());
     let (keys, next) = store.send(SliceKeys { partition, from, count }).await?;
     let Ok(held) = store.send(Peek(keys.clone())).await? else {
         return refused(reply, Answer::Failed("ERR values can't be fetched from disk now"));

@@ -1,10 +1,14 @@
 //! Polls a member's watch logs.
 
+use std::time::Duration;
+
+use actix::Addr;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use crate::actors::connection::handles::Handles;
 use crate::actors::replication::CallPeer;
+use crate::actors::replication::Replication;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::frame::{self, Call};
@@ -27,9 +31,19 @@ impl Handles {
 
     /// Sends a listing or watch request to a member. Returns `None` on any failure.
     pub(crate) async fn ask_peer<T: DeserializeOwned>(&self, peer: PeerIx, call: Call) -> Option<T> {
-        let answer = self.local.replications[0].send(CallPeer { peer, call });
-        let payload = timeout(REQUEST_TIMEOUT, answer).await.ok()?.ok()?.ok()?;
-        let Some(Answer::Reply(reply)) = frame::decode_answer(&payload) else { return None };
-        decode(reply)
+        ask_through(&self.local.replications[0], CallPeer { peer, call }, REQUEST_TIMEOUT).await
     }
+
+    /// Like [`Self::ask_peer`], for a large request or answer.
+    pub(crate) async fn transfer<T: DeserializeOwned>(&self, peer: PeerIx, call: Call) -> Option<T> {
+        let links = self.groups().map_or(&self.local.replications[0], |groups| &groups.bulk_links);
+        // It may queue behind a whole batch of chunks.
+        ask_through(links, CallPeer { peer, call }, self.clock.allow(REQUEST_TIMEOUT, 100)).await
+    }
+}
+
+async fn ask_through<T: DeserializeOwned>(links: &Addr<Replication>, call: CallPeer, wait: Duration) -> Option<T> {
+    let payload = timeout(wait, links.send(call)).await.ok()?.ok()?.ok()?;
+    let Some(Answer::Reply(reply)) = frame::decode_answer(&payload) else { return None };
+    decode(reply)
 }

@@ -9,7 +9,6 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use crate::actors::connection::{ConnectionContext, ConnectionState, login};
 use crate::actors::pubsub::{decode_response, members};
 use crate::actors::replication::CallPeer;
-use crate::base::limits::LINK_STALL_MAX;
 use crate::base::user::{Denied, Right};
 use crate::commands::eval::{Script, Sha, sha1_hex};
 use crate::commands::{ErrorText, access};
@@ -131,9 +130,10 @@ fn ask_members(
     let peers = members(&view).filter(|(.., is_alive)| *is_alive);
     let calls =
         peers.map(|(peer, ..)| context.handles.local.replications[0].send(CallPeer { peer, call: call.clone() }));
+    let wait = context.handles.clock.round_trip.link_stall();
     calls
         .map(|sent| async move {
-            let response = tokio::time::timeout(LINK_STALL_MAX, sent).await.ok()?;
+            let response = tokio::time::timeout(wait, sent).await.ok()?;
             decode_response(
                 response,
                 |answer| if let Answer::Reply(bytes) = answer { Some(bytes.to_vec()) } else { None },

@@ -80,9 +80,10 @@ fn whole(view: &View) -> Topology {
 }
 
 fn topology(view: &View, ranges: Vec<SlotRange>) -> Topology {
-    let places: Vec<PeerIx> = view.peers().map(|(ix, _)| ix).collect();
+    let listed = || view.peers().filter(|(ix, _)| view.is_public(*ix) || *ix == view.me);
+    let places: Vec<PeerIx> = listed().map(|(ix, _)| ix).collect();
     let place = |ix: &PeerIx| places.binary_search(ix).ok();
-    let nodes = view.peers().map(|(ix, peer)| node(peer, slots::led_by(&ranges, ix).to_vec())).collect();
+    let nodes = listed().map(|(ix, peer)| node(peer, slots::led_by(&ranges, ix).to_vec())).collect();
     let range = |range: &SlotRange| Range {
         first: range.first.0,
         last: range.last.0,
@@ -100,7 +101,13 @@ fn node(peer: &Peer, leads: Vec<(u16, u16)>) -> Node {
         Liveness::Suspect => Health::Suspected,
         Liveness::Down => Health::Failed,
     };
-    Node { id: peer.member.id.cluster_id(), host: host.to_owned(), port, health, leads }
+    Node {
+        id: peer.member.id.cluster_id(),
+        host: if peer.member.is_outbound_only() { "" } else { host }.to_owned(),
+        port,
+        health,
+        leads,
+    }
 }
 
 /// Lists the outgoing links of all data arbiters.

@@ -101,8 +101,8 @@ pub(super) async fn answer(handles: &Handles, request: Request) -> std::result::
             return keys.map_err(|_| reply::STOPPING)?.map(|keys| encode_payload(&keys)).ok_or(MISSED_CHANGES);
         }
         Request::PauseClients => {
-            let until = handles.pause_clients(PAUSE_MAX, false);
-            let drained = timeout(DRAIN_MAX, async {
+            let until = handles.pause_clients(handles.clock.allow(PAUSE_MAX, 8), false);
+            let drained = timeout(handles.clock.allow(DRAIN_MAX, 3), async {
                 while inflight_ops(handles).await > 0 {
                     sleep(DRAIN_POLL_INTERVAL).await;
                 }
@@ -165,15 +165,16 @@ impl<'a> Conversion<'a> {
 
     async fn copy_all(&self) -> Result<()> {
         let (clock, mut previous, mut round) = (self.handles.clock, Duration::MAX, 0);
+        let short = clock.allow(SHORT_ROUND, 8);
         loop {
             let started = clock.monotonic();
             self.copy_round(round).await?;
             let took = clock.monotonic() - started;
             round += 1;
             let is_overdue = round >= ROUNDS_MAX;
-            if (took <= SHORT_ROUND || is_overdue) && self.stop_writes(is_overdue).await? {
+            if (took <= short || is_overdue) && self.stop_writes(is_overdue).await? {
                 break;
-            } else if took > SHORT_ROUND && took > previous / 3 * 2 {
+            } else if took > short && took > previous / 3 * 2 {
                 self.throttle.set((self.throttle.get() + 1).min(THROTTLES_MS.len() - 1));
             }
             previous = took;

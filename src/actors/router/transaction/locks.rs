@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Abort;
 use crate::actors::replication::{CallPeer, LinkError, SendToPeer};
-use crate::actors::router::coordinate::NO_RESPONSE_MAX;
+use crate::actors::router::coordinate::no_response_deadline;
 use crate::actors::router::{NO_QUORUM_BEFORE, NOT_JOINED, RequestOptions, RouterContext, STOPPING};
 use crate::actors::runtime::task::join_all;
 use crate::actors::store::{READ_ONLY, lock_in_order};
@@ -104,8 +104,7 @@ impl<'a> Locks<'a> {
         if self.router.awaits_join() {
             return Err(NOT_JOINED.into());
         }
-        let gives_up_at =
-            self.router.clock.extend(self.options.deadline).min(self.router.clock.monotonic() + NO_RESPONSE_MAX);
+        let gives_up_at = no_response_deadline(self.router, self.options.deadline);
         loop {
             match self.lock(slots, &keys, true).await {
                 Ok(observed) => return Ok(keys.into_iter().zip(observed).collect()),

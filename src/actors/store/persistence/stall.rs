@@ -63,7 +63,8 @@ impl Handler<DiskStalled> for StoreActor {
             return;
         }
         let peers = view.others().filter(|(_, peer)| peer.member.durable).map(|(peer, _)| peer).collect();
-        let delivered = self.replication.send(AwaitDelivery { peers, partitions, timeout: DELIVERY_MAX });
+        let delivered =
+            self.replication.send(AwaitDelivery { peers, partitions, timeout: self.clock.allow(DELIVERY_MAX, 2) });
         ctx.spawn(delivered.into_actor(self).map(move |peers, store, _| {
             let (Ok(peers), Some(persistence)) = (peers, &store.persistence) else { return };
             for level in [Level::One, Level::Quorum] {

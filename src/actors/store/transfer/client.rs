@@ -149,7 +149,7 @@ impl Client {
                 }
                 return Ending::Installed;
             }
-            tokio::time::sleep(INSTALL_WAIT_MAX / INSTALL_ATTEMPTS_MAX).await;
+            tokio::time::sleep(self.view.granted_round_trip.allow(INSTALL_WAIT_MAX, 6) / INSTALL_ATTEMPTS_MAX).await;
         }
         Ending::Failed
     }

@@ -20,6 +20,7 @@ use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{Entry, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::round_trip::RoundTrip;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::protocol::native::{QuorumWriteMeta, Refusal};
@@ -81,8 +82,9 @@ impl Transfers {
         keys.cloned().collect::<Vec<_>>().iter().for_each(|key| self.remove(key));
     }
 
-    pub(super) fn is_slow(&self, key: &[u8], now: UnixMs) -> bool {
-        self.fetches.get(key).is_some_and(|fetch| !fetch.backlog.is_empty() && fetch.begun + SLOW_AFTER_MS <= now)
+    pub(super) fn is_slow(&self, key: &[u8], now: UnixMs, round_trip: RoundTrip) -> bool {
+        let slow_ms = round_trip.allow_ms(SLOW_AFTER_MS, 1);
+        self.fetches.get(key).is_some_and(|fetch| !fetch.backlog.is_empty() && fetch.begun + slow_ms <= now)
     }
 }
 

@@ -148,9 +148,9 @@ impl StoreActor {
         }
         records.retain(|(n, _)| missing.contains(n));
         let keys = records.iter().filter_map(|(_, record)| record.key());
-        let keys = keys.filter(|key| !self.transfers.is_slow(key, now)).cloned().collect();
+        let keys = keys.filter(|key| !self.transfers.is_slow(key, now, self.clock.round_trip)).cloned().collect();
         let (reply, result) = oneshot::channel();
-        let until = self.clock.monotonic() + Duration::from_millis(SLOW_AFTER_MS);
+        let until = self.clock.monotonic() + self.clock.allow(Duration::from_millis(SLOW_AFTER_MS), 1);
         self.transfers.waiting.push_back(Waiter { keys, until, work: Work::Merge(records, merged, reply) });
         self.resume_waiters(ctx);
         DeferredReply(ReplyState::Later(result))

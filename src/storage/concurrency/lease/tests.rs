@@ -328,3 +328,16 @@ proptest! {
         world.check()?;
     }
 }
+
+#[test]
+fn a_raised_round_trip_lengthens_the_lease_and_its_versions() {
+    let (mut leases, far) = (Leases::new(1), RoundTrip::new(std::time::Duration::from_millis(300)));
+    leases.round_trip = far;
+    let ours = ballot(T0, 1);
+    assert_eq!(leases.acquire(b"k", ours, T0), Ok(()));
+    assert!(leases.covers(b"k", ours, T0 + 999) && !leases.covers(b"k", ours, T0 + 1_000));
+    let above = Version::earliest_at(T0 + 700);
+    assert_eq!(leases.acquire(b"k", ballot(T0 + 699, 2), T0 + 1_000), Err(Leased { above }));
+    leases.round_trip = RoundTrip::DEFAULT;
+    assert_eq!(leases.admits(b"k", ballot(T0 + 699, 2), T0 + 1_000), Err(Leased { above }), "the limit is kept");
+}

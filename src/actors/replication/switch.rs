@@ -1,0 +1,93 @@
+//! Moves a link to its member's new path. A link that still works loses no request, because failing one would make its
+//! router choose a second coordinator.
+
+use std::time::Duration;
+
+use actix::prelude::*;
+
+use super::Replication;
+use super::link::{self, Dial, Opened};
+use crate::actors::paths::PathChanged;
+use crate::actors::runtime::task::spawn;
+use crate::cluster::view::PeerIx;
+
+/// The pause after an attempt to switch, before the path is checked again.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+impl Replication {
+    /// Closes a link, and permits a new one at once.
+    fn replace_link(&mut self, peer: PeerIx) {
+        self.break_link(peer, "the path has changed");
+        self.entry(peer).allow_dial();
+    }
+
+    /// Returns the member's path if it is known to work and the link uses another.
+    fn new_path(&mut self, peer: PeerIx) -> Option<Dial> {
+        let path = self.view.path_to(peer)?.path()?;
+        self.dial_for(peer).filter(|_| path != self.entry(peer).path)
+    }
+
+    /// Replaces a link that has stalled on an earlier path, instead of waiting for it to time out.
+    pub(super) fn leave_old_path(&mut self, peer: PeerIx) {
+        if self.new_path(peer).is_some() || self.entry(peer).has_previous_connection() {
+            self.replace_link(peer);
+        }
+    }
+
+    /// Opens a connection on the member's current path, if an open link uses another.
+    pub(super) fn follow_path(&mut self, peer: PeerIx, ctx: &mut Context<Self>) {
+        let Some(dial) = self.new_path(peer) else { return };
+        let channel = self.entry(peer);
+        if !channel.is_open() || std::mem::replace(&mut channel.is_switching, true) {
+            return;
+        }
+        let dial = Dial { generation: channel.generation(), ..dial };
+        let open = async { (link::open(&dial).await, dial) };
+        ctx.spawn(open.into_actor(self).map(move |(opened, dial), actor, ctx| {
+            if let Some(channel) = actor.channels.get_mut(&peer) {
+                channel.is_switching = false;
+                if let Ok(opened) = opened {
+                    actor.switch(opened, dial, ctx);
+                }
+                ctx.run_later(RETRY_AFTER, move |actor, ctx| actor.follow_path(peer, ctx));
+            }
+        }));
+    }
+
+    fn switch(&mut self, opened: Opened, dial: Dial, ctx: &mut Context<Self>) {
+        let (now, owner) = (self.clock.uptime(), ctx.address());
+        let channel = self.entry(dial.peer);
+        if !channel.is_generation(dial.generation) || channel.has_previous_connection() {
+            return;
+        }
+        let Some((barrier, (_, activity, frames))) = channel.switch(now) else { return };
+        channel.set_path(&dial);
+        spawn(async move {
+            // The ping fails only if the link is closed or has stalled, which closes it too.
+            if let Ok(Ok(_)) = barrier.await {
+                opened.run(dial, activity, frames, owner).await;
+            }
+        });
+        self.watch(ctx);
+    }
+}
+
+impl Handler<PathChanged> for Replication {
+    type Result = ();
+
+    fn handle(&mut self, PathChanged(address): PathChanged, ctx: &mut Self::Context) {
+        let is_there = |peer: &PeerIx| self.view.peer(*peer).is_some_and(|peer| peer.address == Some(address));
+        for peer in Vec::from_iter(self.channels.keys().copied().filter(is_there)) {
+            let has_moved = self.new_path(peer).is_some();
+            let channel = self.entry(peer);
+            if !channel.is_linked() || has_moved && (channel.is_stalled() || !channel.is_open()) {
+                self.replace_link(peer);
+            } else {
+                self.follow_path(peer, ctx);
+            }
+        }
+        if self.hand_over(ctx) {
+            self.watch(ctx);
+        }
+    }
+}

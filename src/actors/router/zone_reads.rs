@@ -1,0 +1,95 @@
+//! Extends local reads to partitions that this node does not replicate, but another member of its zone does.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use serde::de::DeserializeOwned;
+use tokio::sync::oneshot;
+
+use super::{Batch, RouterContext, RouterHandle, freshness};
+use crate::actors::replication::CallPeer;
+use crate::actors::runtime::task::{join_all, spawn};
+use crate::actors::store::ReplicaReplies;
+use crate::base::feature::Feature;
+use crate::base::level::Level;
+use crate::base::op::Op;
+use crate::base::slot::Partition;
+use crate::cluster::partition_set::PartitionSet;
+use crate::cluster::view::{PeerIx, View};
+use crate::commands::request::Request;
+use crate::protocol::native::frame::{self, Call};
+use crate::protocol::native::{Answer, Ask, decode_payload, encode_payload};
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::strong::call::EncodedReplies;
+use crate::protocol::zone_read::ZoneRequest;
+
+/// Larger replies are left to the coordinators, which split them into frames.
+const REPLIES_BYTES_MAX: usize = 16 << 20;
+
+/// The member of this node's zone that replicates a partition, unless this node does or has no zone.
+pub(super) fn replica_in_zone(view: &View, partition: Partition) -> Option<PeerIx> {
+    let (owners, zone) = (&view.route(partition).owners, view.peer(view.me)?.member.zone.as_ref()?);
+    let is_near = |peer: &PeerIx| view.peer(*peer).is_some_and(|peer| peer.member.zone.as_ref() == Some(zone));
+    owners.iter().copied().find(is_near).filter(|_| !owners.contains(&view.me))
+}
+
+async fn ask<T: DeserializeOwned>(router: &RouterContext, peer: PeerIx, request: &ZoneRequest) -> Option<T> {
+    let call = Call::ask(&Ask::Rules(&request.encode()));
+    let payload = router.replication.send(CallPeer { peer, call }).await.ok()?.ok()?;
+    let Some(Answer::Reply(reply)) = frame::decode_answer(&payload) else { return None };
+    decode_payload(reply).ok()
+}
+
+/// Returns the partitions in which the replica in this zone has all writes so far.
+pub(super) async fn confirmed(router: &RouterContext, view: &View) -> PartitionSet {
+    let mut shares = BTreeMap::<PeerIx, PartitionSet>::new();
+    for partition in Partition::all() {
+        if let Some(peer) = replica_in_zone(view, partition) {
+            shares.entry(peer).or_default().insert(partition);
+        }
+    }
+    shares.retain(|peer, _| view.is_alive(*peer) && view.peer_supports(*peer, Feature::Paths));
+    let answers = join_all(shares.into_iter().map(async |(peer, share)| {
+        ask::<PartitionSet>(router, peer, &ZoneRequest::Confirm).await.unwrap_or_default().intersection(&share)
+    }));
+    answers.await.iter().fold(PartitionSet::EMPTY, |all, part| all.union(part))
+}
+
+/// Sends reads to a replica. If that fails, all of them count as declined.
+pub(super) fn send(
+    router: &Rc<RouterContext>,
+    peer: PeerIx,
+    ops: Vec<Op>,
+    batch: &Batch,
+) -> oneshot::Receiver<ReplicaReplies> {
+    let ((to, replies), router, wire, deadline) = (oneshot::channel(), router.clone(), batch.wire, batch.deadline);
+    spawn(async move {
+        let request = ZoneRequest::Read(wire, ops.clone());
+        let answer = router.clock.timeout_at(deadline, ask::<EncodedReplies>(&router, peer, &request)).await;
+        let replies = answer.ok().flatten().and_then(|replies| replies.decode(wire));
+        let _ = to.send(match replies.filter(|replies| replies.replies() == ops.len()) {
+            Some(replies) => ReplicaReplies { replies, declined: Default::default() },
+            None => ReplicaReplies { replies: ReplyBuf::new(wire), declined: ops.into_iter().map(Some).collect() },
+        });
+    });
+    replies
+}
+
+impl RouterHandle {
+    /// Answers a request from another member of this zone, or returns `None` to refuse it.
+    pub(crate) async fn answer_zone(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let (router, view) = (&self.context, self.context.view.load_full());
+        router.refresh(&view, router.clock.monotonic());
+        match decode_payload(request).ok()? {
+            ZoneRequest::Confirm => Some(encode_payload(&freshness::confirmed(router, &view).await?)),
+            ZoneRequest::Read(..) if view.standby.current().is_some() => None,
+            ZoneRequest::Read(wire, ops) => {
+                let batch =
+                    Batch::new(ops.into_iter().map(Request::One).collect(), wire, Level::One, router.clock.monotonic());
+                let replies = self.read_locally(batch, true, &view.owned().intersection(&view.claimed())).await.ok()?;
+                let fits = replies.slices_len(0..replies.replies()) <= REPLIES_BYTES_MAX;
+                fits.then(|| encode_payload(&EncodedReplies::new(&replies, REPLIES_BYTES_MAX)))
+            }
+        }
+    }
+}
