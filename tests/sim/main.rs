@@ -30,6 +30,7 @@ fn runs_are_deterministic() {
         Scenario::Collections,
         Scenario::Strong,
         Scenario::Transactions,
+        Scenario::Networks,
     ] {
         assert_eq!(run(scenario, 1).hash, run(scenario, 1).hash, "{scenario:?}");
     }
@@ -65,6 +66,7 @@ scenarios! {
     causal_keys_immutable_keys_and_blobs_survive_faults => Objects,
     transactions_are_serializable => Transactions,
     procedures_lose_no_kind_of_data => Operations,
+    partial_meshes_are_relayed => Networks,
 }
 
 /// These seeds cover the other modes of the scenario, at both levels.

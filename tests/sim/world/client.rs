@@ -58,7 +58,7 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) async fn open(to: SocketAddr, level: Level) -> io::Result<Self> {
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await.map_err(|_| timed_out())??;
-        let mut connection = Self { stream, buf: BytesMut::new(), reader: ReplyReader::new(1 << 20) };
+        let mut connection = Self { stream, buf: BytesMut::new(), reader: ReplyReader::new(8 << 20) };
         let consistency = level.to_string();
         let response =
             tokio::time::timeout(REQUEST_TIMEOUT, connection.call(&["TRELLIS", "CONSISTENCY", &consistency])).await;

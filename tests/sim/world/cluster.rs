@@ -114,6 +114,8 @@ pub(crate) struct Host {
     memory: Option<(u64, Eviction)>,
     volatile: Option<&'static str>,
     has_disk: bool,
+    is_outbound_only: bool,
+    max_round_trip: Option<Duration>,
     seed: u64,
     frozen: Cell<bool>,
     suspended_at: Cell<Option<Duration>>,
@@ -154,6 +156,8 @@ impl Host {
             memory: plan.memory,
             volatile: plan.volatile,
             has_disk: plan.is_strong || plan.has_objects,
+            is_outbound_only: plan.outbound_only.contains(&n),
+            max_round_trip: plan.distance.map(|(_, bound)| bound),
             seed,
             frozen: Cell::new(false),
             suspended_at: Cell::default(),
@@ -246,7 +250,8 @@ impl Host {
             threads: false,
         };
         let bound = node::bind(&config, world.net).await?;
-        let services = self.volatile.into_iter().try_fold(Services::default(), Services::eviction)?;
+        let mut services = self.volatile.into_iter().try_fold(Services::default(), Services::eviction)?;
+        (services.is_outbound_only, services.max_round_trip) = (self.is_outbound_only, self.max_round_trip);
         let node = node::start_simulated(bound, (&config, services), world, None, super::jobs::receive).await?;
         *self.handles.borrow_mut() = Some(node.handles.clone());
         loop {

@@ -176,6 +176,7 @@ impl Run {
         }
         let events = self.load.history.events();
         self.failures.extend(checks::reads_match_writes(&events));
+        self.check_calm_periods(&events);
         type Checker<'a> = (&'a str, &'a dyn Fn(&str, &[&Event]) -> Vec<String>);
         let mut checkers: Vec<Checker<'_>> = vec![
             ("cq", &checks::counter),

@@ -11,7 +11,7 @@ use super::scenario::Fault;
 /// Number of active cuts on each directed link. A link is restored when its last cut ends.
 pub(super) type Cuts = BTreeMap<(usize, usize), usize>;
 
-fn name(n: usize) -> String {
+pub(super) fn name(n: usize) -> String {
     format!("node-{n}")
 }
 
@@ -63,6 +63,9 @@ impl Run {
             Fault::CutOneWay(..) => {}
             Fault::Cut(links) => links.into_iter().for_each(|(from, to)| self.cut(from, to)),
             Fault::Uncut(links) => links.into_iter().for_each(|(from, to)| self.uncut(from, to)),
+            Fault::ExpectNoErrors(ms) => {
+                self.calm.push(self.sim.elapsed()..self.sim.elapsed() + Duration::from_millis(ms))
+            }
             Fault::HealNetwork => self.heal_network(),
             Fault::Recover => self.recover(),
             Fault::LoseDatagrams(per_mille) => trellis::net::lose_datagrams(per_mille, self.seed),

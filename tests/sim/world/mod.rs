@@ -13,6 +13,7 @@ mod history;
 mod jobs;
 mod level_one;
 mod local_reads;
+mod networks;
 mod objects;
 mod operations;
 mod replication_factor;

@@ -93,6 +93,8 @@ pub(super) struct Run {
     pub(super) load: Rc<Workload>,
     pub(super) pace: Rc<Cell<u64>>,
     pub(super) cuts: Cuts,
+    /// The periods in which no operation may fail.
+    pub(super) calm: Vec<std::ops::Range<Duration>>,
     pub(super) rolling: Option<RollingRestart>,
     /// Number of times a node lost its data through `CrashIfHealthy` or a rolling restart.
     pub(super) losses: usize,
@@ -162,6 +164,7 @@ impl Run {
             load,
             pace,
             cuts: Cuts::new(),
+            calm: Vec::new(),
             rolling: None,
             losses: 0,
             left: 0,
@@ -256,6 +259,7 @@ impl Run {
     fn form(&mut self) -> bool {
         let mut starts: Vec<(u64, usize)> = self.plan.starts_ms.iter().copied().zip(0..self.plan.nodes).collect();
         starts.sort_unstable();
+        self.spread_out();
         if self.plan.load_at_once {
             self.begin_load();
         }

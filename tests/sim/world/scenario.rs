@@ -68,10 +68,12 @@ pub(crate) enum Scenario {
     Operations,
     /// As `Cache`, with a policy that evicts only keys with a TTL. The other keys are checked as in `Combined`.
     Volatile,
+    /// Partial meshes, outbound-only nodes, relays that crash, and long delays. The seed selects the kind of data.
+    Networks,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 23] = [
+    pub(crate) const ALL: [Self; 24] = [
         Self::Calm,
         Self::Form,
         Self::Crash,
@@ -95,6 +97,7 @@ impl Scenario {
         Self::Transactions,
         Self::Operations,
         Self::Volatile,
+        Self::Networks,
     ];
 
     /// Returns the name used by `--scenario`.
@@ -160,6 +163,8 @@ pub(crate) enum Fault {
     Cut(Vec<(usize, usize)>),
     /// Undoes one `Cut`. Overlapping cuts remain in effect.
     Uncut(Vec<(usize, usize)>),
+    /// Lets this many milliseconds pass, in which every operation on a plain key must succeed.
+    ExpectNoErrors(u64),
     /// Ends all network faults.
     HealNetwork,
     /// Ends all network faults, and resumes or restarts failed nodes.
@@ -238,6 +243,9 @@ pub(crate) struct Plan {
     pub(crate) has_transactions: bool,
     /// The clients of jobs, objects and the strong keyspace all run, with others for keys that are not evicted.
     pub(crate) runs_procedures: bool,
+    pub(crate) outbound_only: Vec<usize>,
+    /// The delay of each link until the network is healed, and the nodes' `--max-round-trip`.
+    pub(crate) distance: Option<(Duration, Duration)>,
 }
 
 impl Plan {
@@ -292,6 +300,7 @@ impl Plan {
             Scenario::Objects => plan.objects(&mut rng),
             Scenario::Transactions => plan.transactions(seed, &mut rng),
             Scenario::Operations => plan.operations(&mut rng),
+            Scenario::Networks => plan.networks(seed, &mut rng),
         }
         plan.faults.push((plan.load_ms, Fault::HealNetwork));
         plan.faults.sort_by_key(|(at, _)| *at);
@@ -342,6 +351,8 @@ impl Plan {
             has_objects: false,
             has_transactions: false,
             runs_procedures: false,
+            outbound_only: Vec::new(),
+            distance: None,
         }
     }
 

@@ -64,7 +64,9 @@ pub(crate) async fn request(load: &Workload, rng: &mut SimRng, request: &str) ->
         Answer::Admin { status, body } => Some((status, String::from_utf8_lossy(body).into_owned())),
         _ => None,
     });
-    let (answer, at_us) = (timeout(REQUEST_TIMEOUT, answer).await.ok().and_then(Result::ok), now_us());
+    // A new hook waits for every member several times, which takes long between distant sites.
+    let wait = if request.starts_with("PUT v1/hooks") { 2 * REQUEST_TIMEOUT } else { REQUEST_TIMEOUT };
+    let (answer, at_us) = (timeout(wait, answer).await.ok().and_then(Result::ok), now_us());
     let (status, body) = answer.unwrap_or((504, "null".to_owned()));
     load.history.record(&format!("{start_us:>11} {at_us:>11} {to} {} -> {status} {body}", request.replace('\n', " ")));
     let body: Value = serde_json::from_str(&body).expect("replies are JSON");
