@@ -52,7 +52,8 @@ impl ClusterChunks {
 impl Blobs {
     /// Returns true if this node should have the chunk by now.
     fn is_overdue(&self, view: &View, chunk: &MissingChunk, now: UnixMs) -> bool {
-        let is_uploading = chunk.written_ms > self.state.started_ms && now < chunk.written_ms + UPLOAD_MS;
+        let is_uploading = chunk.written_ms > self.state.started_ms
+            && now < chunk.written_ms + self.handles.clock.round_trip.allow_ms(UPLOAD_MS, 100);
         !is_uploading && view.owned().contains(chunk.partition)
     }
 

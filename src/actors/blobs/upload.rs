@@ -228,11 +228,11 @@ impl Blobs {
         };
         let mut splitter =
             Splitter { body, tail, start, hasher: self.take_hasher(id, offset), size: offset, is_over: false };
-        let (mut batch, mut saved_ms) = (splitter.next_batch(self).await?, self.handles.clock.unix_ms());
+        let (mut batch, mut saved_ms) = (self.next_chunks(id, &mut splitter).await?, self.handles.clock.unix_ms());
         while !batch.is_empty() {
-            let stores = try_join_all(batch.into_iter().map(|data| self.store_chunk(id, data)));
-            let (stored, next) = try_join(stores, splitter.next_batch(self)).await?;
-            upload.chunks.extend(stored);
+            let copies = try_join_all(batch.iter().map(|(hash, data)| retry(|| self.replicate(*hash, data))));
+            let (_, next) = try_join(copies, self.next_chunks(id, &mut splitter)).await?;
+            upload.chunks.extend(batch.iter().map(|(hash, data)| (*hash, data.len() as u64)));
             batch = next;
             let active_ms = self.handles.clock.unix_ms();
             let is_due = active_ms >= saved_ms + self.handles.clock.round_trip.allow_ms(CHECKPOINT_MS, 40);
@@ -250,12 +250,18 @@ impl Blobs {
         Ok(splitter.size)
     }
 
-    async fn store_chunk(&self, id: UploadId, data: Bytes) -> Result<(Hash, u64)> {
-        let (hash, data) = self.state.run(move |_| (Hash::of(&data), data)).await?;
-        // The reference comes first, so that no sweep removes a copy that this upload counts.
-        self.set_reference(Name::Chunk(hash), id, true).await?;
-        retry(|| self.replicate(hash, &data)).await?;
-        Ok((hash, data.len() as u64))
+    /// Receives a batch and stores its references. They come first, so that no sweep removes a copy that this upload
+    /// counts.
+    async fn next_chunks(
+        &self,
+        id: UploadId,
+        splitter: &mut Splitter<'_, impl Stream<Item = Result<Bytes>> + Unpin>,
+    ) -> Result<Vec<(Hash, Bytes)>> {
+        let refer = async |data: Bytes| {
+            let (hash, data) = self.state.run(move |_| (Hash::of(&data), data)).await?;
+            self.set_reference(Name::Chunk(hash), id, true).await.map(|()| (hash, data))
+        };
+        try_join_all(splitter.next_batch(self).await?.into_iter().map(refer)).await
     }
 
     /// Returns the hash state after `size` bytes, if they all passed through this node.
