@@ -16,7 +16,7 @@ groups:
         expr: trellis_member_round_trip_seconds > on (job, instance) group_left () 0.8 * trellis_max_round_trip_seconds
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "The round trip from {{ $labels.instance }} to {{ $labels.member }} is close to --max-round-trip"}
+        annotations: {summary: "The round trip from {{ $labels.instance }} to {{ $labels.member }} is close to the configured maximum"}
       - alert: TrellisNoQuorum
         expr: rate(trellis_requests_noquorum_total[5m]) > 0
         for: 2m
