@@ -181,6 +181,7 @@ def host_names(network):
 
 
 REQUESTS = {
+    "PING, for comparison": ("one", lambda client, n, turn: client.ping()),
     "local GET": ("one", lambda client, n, turn: client.get(f"read:{turn % 1000}")),
     "SET at one": ("one", lambda client, n, turn: client.set(f"read:{turn % 1000}", turn)),
     "quorum SET": ("quorum", lambda client, n, turn: client.set(f"set:{n}:{turn}", turn)),
