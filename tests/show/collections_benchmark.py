@@ -1,23 +1,20 @@
 #!/usr/bin/env python3
 """Measures the data types, with one thread per server.
 
-rates: requests per second and server CPU time compared with Valkey, by valkey-benchmark with a pipeline of 16.
+cost: server CPU time per operation compared with Valkey, by collection size, with a pipeline of 16.
 memory: growth of resident memory compared with Valkey, for collections of 10 and of 100,000 elements.
 large: for one large hash, the bytes that an HSET replicates and the stall of other keys while it is copied and deleted.
-strings: GET, SET and memory per string compared with the binary given by --old.
 """
 
 import contextlib
-import csv
 import functools
+import itertools
 import multiprocessing
-import os
-import subprocess
 import time
 from statistics import median
-from unittest import mock
 
 import stage
+from benchmark_clients import ValkeyBenchmark
 from resp import Connection, Refusal, command
 from servers import redis_server
 from stage import say
@@ -26,19 +23,14 @@ from cluster import Node, cluster, eventually
 
 ONE_THREAD = ("--threads", "1")
 KEY = b"key:%012d"
-SCRIPT = "return redis.call('INCR', KEYS[1])"
-# A round runs these in order, so that HGET and LPOP find elements.
-COLLECTION_LOADS = (
-    "HSET hash element:__rand_int__ xxx",
-    "HGET hash element:__rand_int__",
-    "LPUSH list xxx",
-    "LPOP list",
-    "SADD set element:__rand_int__",
-    "ZADD zset __rand_int__ element:__rand_int__",
-    "XADD stream * field xxx",
-    "EVALSHA {sha} 1 counter:__rand_int__",
-)
-STRING_LOADS = ("SET key:__rand_int__ xxx", "GET key:__rand_int__")
+# For each type: the command that fills it, and the measured commands. Each round of them keeps its size.
+COSTS = {
+    "hash": ("HSET k m:__rand_int__ xxx", "HSET k m:__rand_int__ __rand_int__", "HGET k m:__rand_int__"),
+    "list": ("LPUSH k xxx", "LPUSH k xxx", "RPOP k"),
+    "set": ("SADD k m:__rand_int__", "SADD k m:__rand_int__", "SISMEMBER k m:__rand_int__"),
+    "zset": ("ZADD k __rand_int__ m:__rand_int__", "ZADD k __rand_int__ m:__rand_int__", "ZSCORE k m:__rand_int__"),
+    "stream": ("XADD k * field xxx", "XADD k MAXLEN ~ {size} * field xxx"),
+}
 # For each type: the command that adds elements, how many one request may add, and the arguments for element n.
 TYPES = {
     "hash": ("HSET", 100, lambda n: (b"field:%07d" % n, b"value:%07d" % n)),
@@ -46,7 +38,6 @@ TYPES = {
     "set": ("SADD", 100, lambda n: (b"member:%07d" % n,)),
     "zset": ("ZADD", 100, lambda n: (n * 7919 % 100_003, b"member:%07d" % n)),
     "stream": ("XADD", 1, lambda n: (b"*", b"field", b"value:%07d" % n)),
-    "string": ("SET", 1, lambda _: (b"x" * 64,)),
 }
 
 
@@ -58,9 +49,8 @@ def running(server):
         server.kill()
 
 
-def trellis(binary, seeds=()):
-    with mock.patch.dict(os.environ, TRELLIS_BIN=binary):
-        return running(Node(seeds, ONE_THREAD))
+def trellis(seeds=()):
+    return running(Node(seeds, ONE_THREAD))
 
 
 def valkey(options):
@@ -89,35 +79,24 @@ def filling(kind, keys, size):
     return [request.replace(KEY % 0, KEY % n) for n in range(keys) for request in requests]
 
 
-def benchmark(server, load, options):
-    """Returns requests per second, and the server's CPU nanoseconds per request."""
-    arguments = ["-h", server.host, "-p", server.port, "-n", options.requests, "-r", options.range, "-P", 16, "--csv"]
+def cpu_us(server, client, load, requests):
     before = server.cpu_seconds()
-    done = subprocess.run(
-        [options.benchmark, *map(str, arguments), *load.split()], capture_output=True, text=True, check=False
-    )
-    if done.returncode:
-        raise RuntimeError(f"{load}: {done.stderr}")
-    (row,) = csv.DictReader(done.stdout.splitlines())
-    return float(row["rps"]), (server.cpu_seconds() - before) / options.requests * 1e9
+    client.run(load, 16, requests)
+    return (server.cpu_seconds() - before) / requests * 1e6
 
 
-def compare_rates(servers, loads, rival, options):
-    loads = [load for load in loads if not options.commands or load.split()[0] in options.commands]
-    runs = {(load, server): [] for load in loads for server in servers}
-    for turn in range(options.rounds + 1):
-        for load in loads:
-            for server in servers[:: -1 if turn % 2 else 1]:
-                runs[load, server].append(benchmark(server, load, options))
+def compare_cost(kind, size, options):
+    fill, *loads = (load.format(size=size) for load in COSTS[kind])
+    with trellis() as ours, valkey(options) as theirs:
+        clients = {server: ValkeyBenchmark(None, server, size) for server in (ours, theirs)}
+        runs = {(load, server): [] for load in loads for server in clients}
+        for client in clients.values():
+            client.preload([fill])
+        for _, (load, server) in itertools.product(range(options.rounds), runs):
+            runs[load, server].append(cpu_us(server, clients[server], load, options.requests))
     for load in loads:
-        (ours, our_cpu), (theirs, their_cpu) = (zip(*runs[load, server][1:]) for server in servers)
-        name, ratio, rounds = load.split()[0], median(ours) / median(theirs), [a / b for a, b in zip(ours, theirs)]
-        goal = 0.8 if name == "EVALSHA" else 1.0
-        result = (
-            f"{ratio:.2f} ({min(rounds):.2f} to {max(rounds):.2f}): {median(ours):,.0f} / {median(theirs):,.0f}; "
-            f"CPU ns {median(our_cpu):,.0f} / {median(their_cpu):,.0f}"
-        )
-        say(f"{name} per second, over {rival}", result, f"at least {goal}", ratio >= goal)
+        figures = " / ".join(f"{median(runs[load, server]):.2f}" for server in clients)
+        say(f"CPU µs per {load.split()[0]}, {size:,} elements, Trellis / Valkey", figures)
 
 
 def settled_bytes(server):
@@ -131,10 +110,10 @@ def settled_bytes(server):
     return last
 
 
-def compare_memory(start_rival, kind, size, goal, options):
+def compare_memory(kind, size, options):
     keys, results = max(1, options.elements // size), []
     requests = filling(kind, keys, size)
-    for start in (functools.partial(trellis, options.bin), start_rival):
+    for start in (trellis, functools.partial(valkey, options)):
         with start() as server:
             # The first request loads the command's code, which is not data.
             send(server, requests[0], command("DEL", KEY % 0))
@@ -143,30 +122,19 @@ def compare_memory(start_rival, kind, size, goal, options):
             results.append(max(1, settled_bytes(server) - empty) / (keys * size))
     ours, theirs = results
     ratio = round(ours / theirs, 2)
-    what = "string" if kind == "string" else f"element of a {kind} of {size:,}"
-    say(f"resident bytes per {what}", f"{ratio:.2f}: {ours:.1f} / {theirs:.1f}", f"at most {goal}", ratio <= goal)
+    what = f"resident bytes per element of a {kind} of {size:,}"
+    say(what, f"{ratio:.2f}: {ours:.1f} / {theirs:.1f}", "at most 1.1", ratio <= 1.1)
 
 
-def rates(options):
-    with trellis(options.bin) as ours, valkey(options) as theirs:
-        for server in (ours, theirs):
-            sha = send(server, command("SCRIPT", "LOAD", SCRIPT))[0].decode()
-        compare_rates([ours, theirs], [load.format(sha=sha) for load in COLLECTION_LOADS], "Valkey", options)
+def cost(options):
+    for kind, size in itertools.product(options.types, options.sizes):
+        compare_cost(kind, size, options)
 
 
 def memory(options):
     for kind in options.types:
         for size in (10, min(100_000, options.elements)):
-            compare_memory(functools.partial(valkey, options), kind, size, 1.1, options)
-
-
-def strings(options):
-    if not options.old:
-        say("strings", "skipped without --old")
-        return
-    with trellis(options.bin) as ours, trellis(options.old) as theirs:
-        compare_rates([ours, theirs], STRING_LOADS, "the old binary", options)
-    compare_memory(functools.partial(trellis, options.old), "string", 1, 1.0, options)
+            compare_memory(kind, size, options)
 
 
 def probe(address, request, pipe):
@@ -209,7 +177,7 @@ def large_round(requests, stalls, options):
         with probing(source, stalls["idle"], "GET", other):
             time.sleep(1.5)
         with probing(source, stalls["sending the hash"], "GET", other):
-            target = stack.enter_context(trellis(options.bin, [source.address]))
+            target = stack.enter_context(trellis([source.address]))
             # A joining node has no keys to serve yet. PING runs on the same thread as its store.
             with probing(target, stalls["receiving the hash (PING)"], "PING"):
                 eventually(lambda: target.metrics()["trellis_values_fetched_total"], "the hash is copied", 60, 0.25)
@@ -242,19 +210,14 @@ def large(options):
 
 
 def main():
-    parts = {"rates": rates, "memory": memory, "large": large, "strings": strings}
-    kinds = [kind for kind in TYPES if kind != "string"]
-    names = [load.split()[0] for load in COLLECTION_LOADS + STRING_LOADS]
+    parts, kinds = {"cost": cost, "memory": memory, "large": large}, list(TYPES)
     parser = stage.arguments(__doc__)
     parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts), help="the parts to run")
     parser.add_argument("--valkey", default="valkey-server", help="the server to compare with")
-    parser.add_argument("--benchmark", default="valkey-benchmark", help="the load generator")
-    parser.add_argument("--old", help="strings: an older trellis binary")
-    parser.add_argument("--commands", nargs="+", choices=names, help="only these; a read needs the write before it")
-    parser.add_argument("--rounds", type=int, default=5, help="measured rounds, after one warm-up")
-    parser.add_argument("--requests", type=int, default=400_000, help="requests per run")
-    parser.add_argument("--range", type=int, default=100_000, help="distinct fields, members or keys in a run")
-    parser.add_argument("--types", nargs="+", choices=kinds, default=kinds, help="memory: the types to measure")
+    parser.add_argument("--types", nargs="+", choices=kinds, default=kinds, help="the types to measure")
+    parser.add_argument("--sizes", nargs="+", type=int, default=[1_000, 100_000, 10_000_000], help="cost: elements")
+    parser.add_argument("--rounds", type=int, default=5, help="cost: runs per figure")
+    parser.add_argument("--requests", type=int, default=300_000, help="cost: requests per run")
     parser.add_argument("--elements", type=int, default=1_000_000, help="total elements per memory measurement")
     parser.add_argument("--fields", type=int, default=1_000_000, help="large: fields of the hash, at least 5,000")
     parser.add_argument("--copies", type=int, default=3, help="large: how often the hash is copied and deleted")

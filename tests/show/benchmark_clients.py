@@ -1,0 +1,88 @@
+"""The load generators of the benchmarks. `run` returns requests per second and the p99 latency."""
+
+import csv
+import json
+import subprocess
+import tempfile
+from functools import partial
+from pathlib import Path
+
+import stage
+from benchmark_servers import ask, output_of
+
+LOAD = ("-c", 50, "-d", 64)
+SCRIPT = "return redis.call('INCR', KEYS[1])"
+# The commands that valkey-benchmark does not have as a test, or has with other arguments.
+COMMANDS = {
+    "HSET": "HSET hash element:__rand_int__ xxx",
+    "HGET": "HGET hash element:__rand_int__",
+    "SADD": "SADD set element:__rand_int__",
+    "LPUSH": "LPUSH list xxx",
+    "ZADD": "ZADD zset __rand_int__ element:__rand_int__",
+    "XADD": "XADD stream * field xxx",
+    "EVALSHA": "EVALSHA {sha} 1 counter:__rand_int__",
+}
+# The write that creates what a command looks up.
+PRELOADS = {"GET": "SET", "HGET": "HSET", "LPUSH": None, "XADD": None}
+
+
+class ValkeyBenchmark:
+    """Runs on one thread: with --threads or --cluster, valkey-benchmark rounds its run time up to 250 ms."""
+
+    def __init__(self, _stack, node, keys):
+        self.keys, self.sha = keys, ask(node, "SCRIPT", "LOAD", SCRIPT).decode()
+        self.program = ["valkey-benchmark", "-h", node.host, "-p", node.port, "-r", keys, *LOAD, "--csv"]
+
+    def arguments(self, command):
+        """`command` is a name, or a whole command line."""
+        line = COMMANDS.get(command, command).format(sha=self.sha)
+        return line.split() if " " in line else ["-t", line.lower()]
+
+    def preload(self, commands):
+        for command in dict.fromkeys(filter(None, (PRELOADS.get(command, command) for command in commands))):
+            output_of(*self.program, "-P", 100, "-n", self.keys, "--sequential", *self.arguments(command))
+
+    def run(self, command, pipeline, requests):
+        output = output_of(*self.program, "-P", pipeline, "-n", requests, *self.arguments(command))
+        (report,) = csv.DictReader(output.splitlines())
+        return {"rate": float(report["rps"]), "p99_ms": float(report["p99_latency_ms"])}
+
+
+class TrellisBench:
+    """Needs less CPU time than valkey-benchmark, speaks memcached, and adds no hash tags in cluster mode."""
+
+    def __init__(self, _stack, node, keys, protocol="resp", flags=()):
+        port = getattr(node, "memcached", None) or node.port
+        self.bench = partial(stage.bench, f"{node.host}:{port}", protocol, "-r", keys, *LOAD, *flags)
+
+    def preload(self, _commands=()):
+        self.bench("--load-only")
+
+    def run(self, command, pipeline, requests):
+        report = self.bench("--mix", command.lower(), "-P", pipeline, "-n", requests, "--warm-up", "0s")
+        assert report["commands"][command.lower()]["misses"] == 0, "preloaded keys are missing"
+        return {"rate": report["rate"], "p99_ms": report["latency_us"]["p99"] / 1000}
+
+
+class JobQueue:
+    """A request is a job that is added and processed. All runs share a process, so that its code stays compiled."""
+
+    def __init__(self, stack, node, _keys, program):
+        self.log = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="trellis-")), "log")
+        command = [program[0], Path(__file__).with_name(program[1]), str(node.port)]
+        with self.log.open("w") as log:
+            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": log}
+            self.process = stack.enter_context(subprocess.Popen(command, text=True, **pipes))
+
+    def preload(self, _commands):
+        self.run(None, 1, 1_000)
+
+    def run(self, _command, _pipeline, requests):
+        print(requests, file=self.process.stdin, flush=True)
+        line = self.process.stdout.readline()
+        assert line, f"the job queue failed: {self.log.read_text()[-2000:]}"
+        return json.loads(line)
+
+
+BullMQ = partial(JobQueue, program=("node", "benchmark_bullmq.mjs"))
+Sidekiq = partial(JobQueue, program=("ruby", "benchmark_sidekiq.rb"))
