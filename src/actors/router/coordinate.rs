@@ -267,6 +267,11 @@ async fn prepare_and_execute(
             }
             Err(_) => return Err(refusal(router, &QuorumError::Conflict(above))),
         };
+        if retry && !ops.retry && !found.resolved.is_empty() {
+            // This attempt is only late. The sender knows whether it made another, and resends this one if not.
+            router.count(Counter::OpsLate, ops.ops.len() as u64);
+            return Err(LATE);
+        }
         // A quorum read is valid only for a limited time.
         let fresh = with_quorum.then(|| begun + router.clock.allow(QUORUM_READ_AGE_MAX, 2));
         let options = RequestOptions {
