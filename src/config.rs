@@ -140,7 +140,7 @@ pub struct Config {
     pub client_timeout: Option<Duration>,
     /// Keyspace events sent to this node's subscribers. Default: none, as in Redis, because they slow down writes.
     pub notify: Classes,
-    /// Data threads, each with a router and a store shard. Default: one fewer than the available cores, at least 1.
+    /// Data threads, each with a router and a store shard. The server's default is 1.
     pub threads: usize,
     /// Virtual nodes per unit of weight. Default: 128. More improve balance but make the ring slower to build.
     pub vnodes: u16,
@@ -263,11 +263,11 @@ pub enum ConfigError {
 }
 
 impl Config {
-    /// Validates `settings` and applies defaults. `cores` is the default for `threads`.
+    /// Validates `settings` and applies defaults. `default_threads` applies unless `threads` is set.
     ///
     /// # Errors
     /// Returns the first invalid setting.
-    pub fn new(settings: &Settings, cores: usize) -> Result<Self, ConfigError> {
+    pub fn new(settings: &Settings, default_threads: usize) -> Result<Self, ConfigError> {
         let s = settings;
         let port = number("port", s.port.as_deref().ok_or(ConfigError::NoPort)?, 0..=u16::MAX)?;
         refuse_unexpanded_paths(s)?;
@@ -302,7 +302,7 @@ impl Config {
             notify: parse_or("notify-keyspace-events", &s.notify_keyspace_events, Classes::NONE, CLASSES, |t| {
                 Classes::parse(t.as_bytes())
             })?,
-            threads: number_or("threads", &s.threads, cores.clamp(1, 256), 1..=256)?,
+            threads: number_or("threads", &s.threads, default_threads.clamp(1, 256), 1..=256)?,
             vnodes: number_or("vnodes", &s.vnodes, 128, 1..=4096)?,
             weight: number_or("weight", &s.weight, 1, 0..=1024)?,
             zone: option("zone", &s.zone, NAME, |t| t.parse().ok())?,

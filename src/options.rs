@@ -11,6 +11,9 @@ use clap::{CommandFactory, Parser};
 use crate::actors::control::keyspaces::declared;
 use crate::config::{Config, ConfigError, FileSettings, Services, Settings, redact};
 
+/// With more threads, scripts, transactions and multi-key commands need locks, and become slower. See ADR 0041.
+const THREADS_DEFAULT: usize = 1;
+
 #[doc(hidden)]
 pub mod dev;
 mod redis_names;
@@ -134,7 +137,7 @@ struct Flags {
     /// When to sync writes to disk: always (before replying), everysec or os [default: everysec]
     #[arg(long, value_name = "WHEN", env = "TRELLIS_FSYNC")]
     fsync: Option<String>,
-    /// Data threads, each with one shard of the store [default: available cores - 1, at least 1]
+    /// Data threads, each with one shard of the store [default: 1]
     #[arg(long, value_name = "N", env = "TRELLIS_THREADS")]
     threads: Option<String>,
     /// Virtual nodes per unit of weight [default: 128]
@@ -267,11 +270,9 @@ pub fn from_process() -> Result<(Config, bool), OptionsError> {
 /// Like [`from_process`], but also returns the [`Services`] and collects warnings about probable mistakes.
 #[doc(hidden)]
 pub fn from_process_with_warnings(warnings: &mut Vec<String>) -> Result<(Config, Services, bool), OptionsError> {
-    // This respects the CPU affinity and the cgroup's CPU limit. One core is left to the kernel and the other threads.
-    let default_threads = std::thread::available_parallelism().map_or(1, |cores| cores.get() - 1);
     let flags = parse_flags(std::env::args_os())?;
     let only_check = flags.check_config;
-    let (config, services) = from_flags(flags, default_threads, warnings)?;
+    let (config, services) = from_flags(flags, THREADS_DEFAULT, warnings)?;
     Ok((config, services, only_check))
 }
 
@@ -312,11 +313,15 @@ fn parse_flags(args: impl IntoIterator<Item = OsString>) -> Result<Flags, clap::
 ///
 /// # Errors
 /// See [`from_process`].
-pub fn from_args(args: impl IntoIterator<Item = OsString>, cores: usize) -> Result<Config, OptionsError> {
-    from_flags(parse_flags(args)?, cores, &mut Vec::new()).map(|(config, _)| config)
+pub fn from_args(args: impl IntoIterator<Item = OsString>, threads: usize) -> Result<Config, OptionsError> {
+    from_flags(parse_flags(args)?, threads, &mut Vec::new()).map(|(config, _)| config)
 }
 
-fn from_flags(mut flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Result<(Config, Services), OptionsError> {
+fn from_flags(
+    mut flags: Flags,
+    threads: usize,
+    warnings: &mut Vec<String>,
+) -> Result<(Config, Services), OptionsError> {
     if let Some(port) = flags.port_flag.take() {
         // With `--port`, the first argument is a seed. A number there is a port, which the flag overrides.
         if let Some(seed) = flags.port.replace(port).filter(|first| first.parse::<u16>().is_err()) {
@@ -349,7 +354,7 @@ fn from_flags(mut flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Res
     if services.is_outbound_only() && settings.advertise.replace("localhost".into()).is_some() {
         warnings.push("advertise has no effect with outbound-only".into());
     }
-    let mut config = Config::new(&settings, cores)?;
+    let mut config = Config::new(&settings, threads)?;
     config.guard.secrets = secrets::read(&config)?;
     secrets::check(&config)?;
     config.guard.tls = secrets::read_tls(&config)?;

@@ -1,6 +1,8 @@
 //! The server binary: loads settings, sets up logging, runs the node and handles signals.
 
 mod dev;
+#[cfg(target_os = "linux")]
+mod huge_pages;
 mod memory;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -71,11 +73,7 @@ fn main() -> ExitCode {
         return code;
     }
     #[cfg(target_os = "linux")]
-    if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
-        // Huge pages round every small allocation pool up to 2 MiB: 16 MiB more for an idle node, 60 KiB more for an
-        // idle connection.
-        tracing::warn!(%error, "cannot disable huge pages: the node will use more memory than it accounts for");
-    }
+    huge_pages::configure();
     trellis::actors::store::enable_defrag(|| mi_collect(true));
     if let Err(error) = fit_connections(&mut config, &mut services) {
         telemetry::write_line(format_args!("trellis: {error}"));
