@@ -1,5 +1,6 @@
 //! Layer 0: types shared by all other layers. Uses no I/O, clock or randomness.
 
+pub(crate) mod arena;
 pub mod bitfield;
 pub mod channel;
 pub mod counters;
@@ -28,6 +29,7 @@ pub mod op;
 pub mod outcome;
 #[cfg(feature = "sim")]
 pub mod plant;
+pub(crate) mod prefetch;
 pub mod reply;
 pub(crate) mod round_trip;
 pub(crate) mod rules;

@@ -15,6 +15,10 @@ pub const STOPPING: &str = "SHUTDOWN the node is stopping, nothing was done";
 /// The error returned when a coordinator misses the start deadline of a forwarded call.
 pub const LATE: &str = "TIMEOUT the coordinator came too late to begin, applied: no";
 
+/// The error for the operations of a batch whose earlier replies have reached the size limit.
+pub(crate) const REPLIES_TOO_LARGE: &str =
+    "BUSY the replies to one batch are too large, ask for fewer keys at a time, nothing was done";
+
 /// The error returned when a string would exceed the size limit.
 pub const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 

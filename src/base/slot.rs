@@ -54,12 +54,24 @@ impl Partition {
 /// Returns the bytes between the first `{` and the next `}` if non-empty, otherwise the whole key (Redis Cluster
 /// specification, "Hash tags").
 pub(crate) fn hash_tag(key: &[u8]) -> &[u8] {
-    let Some(open) = memchr::memchr(b'{', key) else { return key };
+    let Some(open) = may_have_tag(key).then(|| memchr::memchr(b'{', key)).flatten() else { return key };
     let rest = &key[open + 1..];
     match memchr::memchr(b'}', rest) {
         Some(0) | None => key,
         Some(close) => &rest[..close],
     }
+}
+
+/// Returns false for a key of usual length without a `{`. For such keys, this is faster than a call of `memchr`.
+#[inline]
+fn may_have_tag(key: &[u8]) -> bool {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    let has_brace = |word: &[u8; 8]| {
+        // A brace becomes a zero byte, and only a zero byte can start a borrow.
+        let word = u64::from_ne_bytes(*word) ^ (ONES * u64::from(b'{'));
+        word.wrapping_sub(ONES) & !word & (ONES << 7) != 0
+    };
+    key.len() > 48 || key.last_chunk().is_none_or(has_brace) || key.as_chunks().0.iter().any(has_brace)
 }
 
 /// Bytes per step. Their table lookups are independent.
@@ -109,6 +121,19 @@ static CRC16: [[u16; 256]; SLICE] = {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_tag_is_found_at_any_position() {
+        for len in 3..60 {
+            let plain = vec![b'z'; len];
+            assert_eq!(hash_tag(&plain), plain);
+            for at in 0..len - 2 {
+                let mut key = plain.clone();
+                key[at..at + 3].copy_from_slice(b"{t}");
+                assert_eq!(hash_tag(&key), b"t", "{at} of {len}");
+            }
+        }
+    }
 
     #[test]
     fn slots_are_those_of_redis_cluster() {

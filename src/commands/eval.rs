@@ -2,7 +2,8 @@
 //!
 //! The operation's arguments are `eval`, the optional [`RunInputs`], the SHA-1, the source, the user's rights, the number
 //! of `KEYS`, and then `KEYS` and `ARGV`. Only nodes build such operations, so the coordinator trusts them. In a
-//! transaction, only the first use of a script has its source.
+//! transaction, only the first use of a script has its source. An operation for a local store may omit the source. The
+//! store replies [`RERUN`] if it has not compiled the script.
 //!
 //! For a function, the source is that of its library, and its name follows the SHA-1 in the same argument. Release 0.2.0
 //! refuses an argument of that length, so it never runs a library as a script.
@@ -13,14 +14,16 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use smallvec::SmallVec;
 
-use super::generic::{self, ArgRefs};
+use super::generic::{self, ArgRefs, encode_parts};
 use super::{ErrorText, script_user};
+use crate::base::arena::Arena;
 use crate::base::database;
 use crate::base::op::{Op, OpKind};
 use crate::base::user::User;
 use crate::protocol::native::{decode_payload, encode_payload};
-use crate::types::collection::pair::{put_bytes, put_varint, take_bytes, take_varint};
+use crate::types::collection::pair::{put_bytes, take_bytes, take_varint};
 
 pub(crate) const SOURCE_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) const NAME: &[u8] = b"eval";
@@ -34,6 +37,8 @@ pub(crate) const NEEDS_LOCKS: &str = "RERUN \0!";
 /// The positions of two arguments after the name.
 const SHA_AT: usize = 1;
 const SOURCE_AT: usize = 2;
+/// The initial capacity for `KEYS` and `ARGV`.
+const ARGS_USUAL: usize = 16;
 const EMPTY_SHA: &[u8] = b"da39a3ee5e6b4b0d3255bfef95601890afd80709";
 
 /// A SHA-1 in lower-case hexadecimal.
@@ -55,33 +60,39 @@ pub(crate) struct Script {
     pub(crate) declares_writes: Option<bool>,
 }
 
-impl Script {
-    /// Builds the operation, without database prefix. The first of the `declared` keys decides where it runs.
-    pub(crate) fn to_op(
-        &self,
-        declared: &[&Bytes],
-        (keys, args): (&[Bytes], &[Bytes]),
-        user: Option<&User>,
-        writes: bool,
-    ) -> Op {
-        let (key, others) = (declared.first().copied().cloned().unwrap_or_default(), declared.iter().skip(1));
-        let rights = user.map_or_else(Vec::new, script_user::encode);
-        let key_count = (keys.len() as u32).to_le_bytes();
-        let sha_and_name = self.function.as_ref().map(|name| [&self.sha[..], name.as_bytes()].concat());
-        let mut parts: ArgRefs<'_> = others.map(|key| &key[..]).collect();
-        let declared = parts.len();
-        parts.extend([NAME, &[], sha_and_name.as_deref().unwrap_or(&self.sha), &self.source, &rights, &key_count]);
-        parts.extend(keys.iter().chain(args).map(|arg| &arg[..]));
-        Op { key, act: OpKind::Command { writes }, value: encode(declared, &parts) }
-    }
+/// A client's call of a script.
+#[derive(Clone, Copy)]
+pub(crate) struct Invocation<'a> {
+    pub(crate) script: &'a Script,
+    pub(crate) keys: &'a [&'a [u8]],
+    pub(crate) args: &'a [&'a [u8]],
+    pub(crate) user: Option<&'a User>,
+    pub(crate) writes: bool,
+    /// The operation may go only to a store of this node, unless [`Sources`] completes it.
+    pub(crate) omits_source: bool,
 }
 
-/// The value of an operation whose first `declared` parts are keys.
-fn encode(declared: usize, parts: &[&[u8]]) -> Bytes {
-    let mut value = Vec::with_capacity(parts.iter().map(|part| part.len() + 5).sum());
-    put_varint(&mut value, declared);
-    parts.iter().for_each(|part| put_bytes(&mut value, part));
-    value.into()
+impl<'a> Invocation<'a> {
+    /// A call that only reads, with all rights and no keys.
+    pub(crate) fn new(script: &'a Script, args: &'a [&'a [u8]]) -> Self {
+        Self { script, keys: &[], args, user: None, writes: false, omits_source: false }
+    }
+
+    /// Builds the operation, without database prefix. The first of the `declared` keys decides where it runs.
+    pub(crate) fn to_op(self, declared: &[&[u8]], arena: &mut Arena) -> Op {
+        let Self { script, keys, args, user, writes, omits_source } = self;
+        let (key, others) = declared.split_first().map_or((&[][..], declared), |(key, others)| (key, others));
+        let rights = user.map_or_else(Vec::new, script_user::encode);
+        let key_count = (keys.len() as u32).to_le_bytes();
+        let sha_and_name = script.function.as_ref().map(|name| [&script.sha[..], name.as_bytes()].concat());
+        let (sha, source) = (sha_and_name.as_deref().unwrap_or(&script.sha), &script.source[..]);
+        let mut parts = SmallVec::<[&[u8]; 32]>::from_slice(others);
+        parts.extend_from_slice(&[NAME, &[], sha, if omits_source { &[] } else { source }, &rights, &key_count]);
+        parts.extend_from_slice(keys);
+        parts.extend_from_slice(args);
+        let value = arena.join(generic::encoded_bytes_max(&parts), |out| generic::put_parts(out, others.len(), &parts));
+        Op { key: arena.copy(key), act: OpKind::Command { writes }, value }
+    }
 }
 
 /// What a script keeps when it runs again, so that it derives the same key names.
@@ -130,8 +141,18 @@ fn arguments(mut value: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
 
 impl<'a> Call<'a> {
     pub(crate) fn decode(op: &'a Op) -> Option<Self> {
+        Self::decode_any(op).filter(|call| !call.lacks_source())
+    }
+
+    pub(crate) fn lacks_source(&self) -> bool {
+        is_omitted(self.sha, self.source)
+    }
+
+    /// Like [`Self::decode`], but also accepts an operation without its source.
+    #[inline]
+    pub(crate) fn decode_any(op: &'a Op) -> Option<Self> {
         let mut rest = arguments(&op.value)?;
-        let inputs = decode_payload(rest.next()?).ok();
+        let inputs = Some(rest.next()?).filter(|it| !it.is_empty()).and_then(|it| decode_payload(it).ok());
         let ((sha, name), source) = (rest.next()?.split_at_checked(size_of::<Sha>())?, rest.next()?);
         let entry_point = if name.is_empty() { EntryPoint::Script } else { EntryPoint::Function(name) };
         let user = match rest.next()? {
@@ -139,8 +160,9 @@ impl<'a> Call<'a> {
             rights => Some(script_user::decode(rights)?),
         };
         let key_count = u32::from_le_bytes(rest.next()?.try_into().ok()?) as usize;
-        Some(Self { inputs, sha, source, entry_point, user, key_count, args: rest.collect() })
-            .filter(|call| key_count <= call.args.len() && !is_omitted(sha, source))
+        let mut args = Vec::with_capacity(ARGS_USUAL);
+        args.extend(rest);
+        (key_count <= args.len()).then_some(Self { inputs, sha, source, entry_point, user, key_count, args })
     }
 }
 
@@ -158,7 +180,7 @@ fn with_source(op: &Op, source: &[u8]) -> Option<Op> {
     let declared = take_varint(&mut rest)?;
     let mut all: ArgRefs<'_> = parts(rest).collect();
     *all.get_mut(declared + 1 + SOURCE_AT)? = source;
-    Some(Op { value: encode(declared, &all), ..op.clone() })
+    Some(Op { value: encode_parts(declared, &all), ..op.clone() })
 }
 
 /// Returns true for a script that relies on an earlier one for its source.
@@ -166,11 +188,30 @@ pub(crate) fn lacks_source(op: &Op) -> bool {
     sha_and_source(op).is_some_and(|(sha, source)| is_omitted(sha, source))
 }
 
-/// The sources of a transaction's scripts so far, by SHA-1.
+/// The sources of a batch's scripts, by SHA-1.
 #[derive(Default)]
 pub(crate) struct Sources(BTreeMap<Bytes, Bytes>);
 
 impl Sources {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn insert(&mut self, script: &Script) {
+        if !self.0.contains_key(&script.sha[..]) {
+            self.0.insert(Bytes::copy_from_slice(&script.sha), script.source.clone());
+        }
+    }
+
+    /// Adds the source to an operation that lacks it.
+    pub(crate) fn restore(&self, op: &mut Op) {
+        if let Some((sha, [])) = sha_and_source(op)
+            && let Some(complete) = self.0.get(sha).and_then(|source| with_source(op, source))
+        {
+            *op = complete;
+        }
+    }
+
     /// Returns the source if an earlier operation had it. Otherwise remembers it.
     fn recall(&mut self, op: &Op) -> Option<&Bytes> {
         let (sha, source) = sha_and_source(op)?;
@@ -198,7 +239,7 @@ impl Sources {
 
 #[inline]
 pub(crate) fn is_script(op: &Op) -> bool {
-    matches!(op.act, OpKind::Command { .. }) && arguments(&op.value).is_some()
+    generic::name(op) == Some(NAME)
 }
 
 /// Returns true for a script that declares no key. The first key that it accesses selects its partition.
@@ -211,7 +252,7 @@ pub(crate) fn is_keyless(op: &Op) -> bool {
 pub(crate) fn run_beside(op: &mut Op, key: &Bytes) {
     let (database, name) = database::split(key);
     if is_keyless(op) && database == database::split(&op.key).0 {
-        let value = encode(1, &[name].into_iter().chain(parts(&op.value[1..])).collect::<ArgRefs<'_>>());
+        let value = encode_parts(1, &[name].into_iter().chain(parts(&op.value[1..])).collect::<ArgRefs<'_>>());
         (op.key, op.value) = (key.clone(), value);
     }
 }
@@ -237,7 +278,7 @@ pub(crate) fn next_attempt(op: &Op, reply: &[u8]) -> Option<Op> {
     let declared = all.len() + take_varint(&mut rest)?;
     all.extend(parts(rest));
     *all.get_mut(declared + 1)? = inputs;
-    let mut next = Op { value: encode(declared, &all), ..op.clone() };
+    let mut next = Op { value: encode_parts(declared, &all), ..op.clone() };
     if is_keyless(op) {
         next.key = database::stored_key(database::split(&op.key).0, database::split(first).1);
     }

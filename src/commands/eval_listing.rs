@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
-use super::eval::{Script, sha1_hex};
+use super::eval::{Invocation, Script, sha1_hex};
 use super::request::ClusterOp;
+use crate::base::arena::Arena;
 use crate::base::database::stored_key;
 use crate::base::op::Op;
 use crate::protocol::key_query::{Action, KeyQuery};
@@ -28,5 +29,9 @@ pub(crate) fn as_script(op: &ClusterOp, keyspaces: &Keyspaces, scope: Scope) -> 
         _ => vec!["keys".into(), glob],
     };
     let script = Script { sha: sha1_hex(SOURCE), source: SOURCE.into(), function: None, declares_writes: None };
-    Some(Op { key: stored_key(query.database, b""), ..script.to_op(&[], (&[], &args), None, false) })
+    let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
+    Some(Op {
+        key: stored_key(query.database, b""),
+        ..Invocation::new(&script, &args).to_op(&[], &mut Arena::default())
+    })
 }

@@ -4,14 +4,15 @@
 //! every argument, starting with the name. Keys and arguments follow their lengths, and all numbers are varints. Keys
 //! in the value have no database prefix, except those that a script has reported.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use super::request::Request;
-use super::table::{self, Command, Handler, Run};
+use super::table::{self, Command, Handler, Keys, Run};
 use super::{Context, ErrorText, MALFORMED, Parsed, internal, sort, take, wrong_arity};
+use crate::base::arena::Arena;
 use crate::base::database::{self, RESERVED_KEY, is_reserved};
-use crate::base::limits::{ARGS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::limits::{ARGS_MAX, KEY_BYTES_MAX, LARGE_VALUE_BYTES, VALUE_BYTES_MAX};
 use crate::base::number::c_text;
 use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
@@ -20,6 +21,9 @@ use crate::protocol::resp::Args;
 use crate::types::collection::pair::{put_bytes, put_varint, take_bytes, take_varint};
 
 pub(crate) type ArgRefs<'a> = SmallVec<[&'a [u8]; 8]>;
+
+/// The maximum encoded size of a length below 4 GiB.
+const VARINT_BYTES_MAX: usize = 5;
 
 pub(crate) const TOO_LARGE: &str = "ERR the arguments together exceed the maximum allowed size";
 
@@ -52,6 +56,51 @@ pub(super) fn encode(command: &Command, args: &mut Args, _: &Context) -> Result<
     Ok(Parsed::Request(Request::One(Op { key: take(args, *first), act, value: value.into() })))
 }
 
+/// Builds the operation of a valid command whose only key is its first argument. Returns `None` if the command needs
+/// [`super::parse`].
+#[inline]
+pub(crate) fn encode_single_key(command: &Command, args: &[&[u8]], arena: &mut Arena) -> Option<Op> {
+    let has_one_key = matches!(command.keys, Some(Keys { first: 1, last: 1, .. })) && command.find_keys.is_none();
+    let [name, key, ..] = args else { return None };
+    if !(has_one_key && command.is_generic() && command.takes(args.len()) && key.len() < 0x80 && !is_reserved(key)) {
+        return None;
+    }
+    let bytes_max = Some(encoded_bytes_max(args)).filter(|bytes| *bytes < LARGE_VALUE_BYTES)?;
+    let value = arena.join(bytes_max, |out| put_parts(out, 0, args));
+    // The number of further keys and both lengths take one byte each.
+    let key = value.slice(name.len() + 3..name.len() + 3 + key.len());
+    Some(Op { key, act: OpKind::Command { writes: command.writes() }, value })
+}
+
+#[inline]
+pub(super) fn encoded_bytes_max(parts: &[&[u8]]) -> usize {
+    parts.iter().fold(VARINT_BYTES_MAX, |sum, part| sum + VARINT_BYTES_MAX + part.len())
+}
+
+/// The value of an operation whose first `keys` parts are its further keys.
+pub(super) fn encode_parts(keys: usize, parts: &[&[u8]]) -> Bytes {
+    let mut value = BytesMut::with_capacity(encoded_bytes_max(parts));
+    put_parts(&mut value, keys, parts);
+    value.freeze()
+}
+
+/// Like [`encode_parts`], into a buffer.
+#[inline]
+pub(super) fn put_parts(out: &mut BytesMut, keys: usize, parts: &[&[u8]]) {
+    let put_number = |out: &mut BytesMut, mut number: usize| {
+        while number >= 0x80 {
+            out.extend_from_slice(&[number as u8 | 0x80]);
+            number >>= 7;
+        }
+        out.extend_from_slice(&[number as u8]);
+    };
+    put_number(out, keys);
+    for part in parts {
+        put_number(out, part.len());
+        out.extend_from_slice(part);
+    }
+}
+
 /// The keys after the first, given the value of a generic operation.
 pub(crate) fn other_keys(mut value: &[u8]) -> impl Iterator<Item = &[u8]> {
     (0..take_varint(&mut value).unwrap_or(0)).map_while(move |_| take_bytes(&mut value))
@@ -82,9 +131,14 @@ pub(crate) fn spans_partitions(op: &Op) -> bool {
 /// The prefixes of the keys that `SORT` reads through `BY` and `GET`.
 #[inline]
 pub(crate) fn pattern_prefixes(op: &Op) -> Vec<&[u8]> {
-    let mut args = ArgRefs::new();
     let is_sort = name(op).is_some_and(|name| super::is(name, "sort") || super::is(name, "sort_ro"));
-    if is_sort && resolve(op, &mut args).is_ok() { sort::pattern_prefixes(&args) } else { Vec::new() }
+    if is_sort { sort_prefixes(op) } else { Vec::new() }
+}
+
+#[cold]
+fn sort_prefixes(op: &Op) -> Vec<&[u8]> {
+    let mut args = ArgRefs::new();
+    if resolve(op, &mut args).is_ok() { sort::pattern_prefixes(&args) } else { Vec::new() }
 }
 
 /// Returns true for the name of a command that computes its result from whole values, and writes only its first key.
@@ -117,9 +171,17 @@ pub(crate) fn combines_keys(name: &[u8]) -> bool {
 }
 
 /// The command name in a generic operation, as the client wrote it.
-#[inline]
+#[inline(always)]
 pub(crate) fn name(op: &Op) -> Option<&[u8]> {
-    args(op)?.next()
+    #[inline(never)]
+    fn after_keys(op: &Op) -> Option<&[u8]> {
+        args(op)?.next()
+    }
+    match &op.value[..] {
+        _ if !matches!(op.act, OpKind::Command { .. }) => None,
+        [0, len @ ..0x80, rest @ ..] => rest.get(..usize::from(*len)),
+        _ => after_keys(op),
+    }
 }
 
 /// The name and arguments in a generic operation.
@@ -132,10 +194,8 @@ pub(crate) fn args(op: &Op) -> Option<impl Iterator<Item = &[u8]>> {
 
 /// Builds an operation on a node's own behalf. `keys` must not be empty.
 pub(crate) fn build(database: u8, writes: bool, keys: &[&[u8]], args: &[&[u8]]) -> Op {
-    let mut value = Vec::new();
-    put_varint(&mut value, keys.len() - 1);
-    keys[1..].iter().chain(args).for_each(|part| put_bytes(&mut value, part));
-    Op { key: database::stored_key(database, keys[0]), act: OpKind::Command { writes }, value: value.into() }
+    let value = encode_parts(keys.len() - 1, &[&keys[1..], args].concat());
+    Op { key: database::stored_key(database, keys[0]), act: OpKind::Command { writes }, value }
 }
 
 /// Fails for a key that a client may not name.
@@ -168,9 +228,11 @@ pub(crate) fn resolve<'a>(op: &'a Op, args: &mut ArgRefs<'a>) -> Result<(&'stati
 /// Looks up the generic command that `args` starts with, and checks its arity.
 #[inline]
 pub(crate) fn find(args: &[&[u8]]) -> Result<(&'static Command, Run), ErrorText> {
-    let command =
-        table::lookup(args[0]).map(|command| args.get(1).and_then(|name| command.subcommand(name)).unwrap_or(command));
-    let command = command.or_else(|| internal::lookup(args[0]));
+    let command = match table::lookup(args[0]) {
+        Some(command) if command.subcommands.is_empty() => Some(command),
+        Some(command) => args.get(1).and_then(|name| command.subcommand(name)).or(Some(command)),
+        None => internal::lookup(args[0]),
+    };
     let Some(command @ &Command { handler: Handler::Generic(run), .. }) = command else {
         let name = String::from_utf8_lossy(c_text(args[0], 128));
         return Err(format!("ERR unknown command '{name}' on the key's coordinator; upgrade every member").into());

@@ -155,21 +155,25 @@ const MALFORMED: &str = "ERR malformed operation";
 #[inline]
 pub fn parse(args: &mut Args, context: &Context) -> Result<(&'static Command, Parsed), ParseError> {
     let name = args.first().expect("a command has a name");
-    if let &[a, b, c] = &name[..] {
-        // Fast path for `GET` and for `SET` without options.
-        match ([a | 0x20, b | 0x20, c | 0x20], args.len()) {
-            ([b'g', b'e', b't'], 2) if args[1].len() <= KEY_BYTES_MAX && !is_reserved(&args[1]) => {
-                return Ok((&COMMANDS[strings::GET], one(take(args, 1), OpKind::Get)));
-            }
-            ([b's', b'e', b't'], 3) if args[1].len() <= KEY_BYTES_MAX && !is_reserved(&args[1]) => {
-                let act = strings::set(Expiry::Clear, When::Always, SetReply::Done);
-                let op = Op { key: take(args, 1), act, value: take(args, 2) };
-                return Ok((&COMMANDS[strings::SET], Parsed::Request(Request::One(op))));
-            }
-            _ => {}
-        }
+    if let Some((command, act)) = args.get(1).and_then(|key| get_or_set(name, key, args.len())) {
+        let value = args.get_mut(2).map(std::mem::take).unwrap_or_default();
+        return Ok((command, Parsed::Request(Request::One(Op { key: take(args, 1), act, value }))));
     }
     parse_any(args, context)
+}
+
+/// Recognizes a valid `GET`, or `SET` without options. `count` includes the name.
+#[inline]
+pub(crate) fn get_or_set(name: &[u8], key: &[u8], count: usize) -> Option<(&'static Command, OpKind)> {
+    let &[a, b, c] = name else { return None };
+    match ([a | 0x20, b | 0x20, c | 0x20], count) {
+        _ if key.len() > KEY_BYTES_MAX || is_reserved(key) => None,
+        ([b'g', b'e', b't'], 2) => Some((&COMMANDS[strings::GET], OpKind::Get)),
+        ([b's', b'e', b't'], 3) => {
+            Some((&COMMANDS[strings::SET], strings::set(Expiry::Clear, When::Always, SetReply::Done)))
+        }
+        _ => None,
+    }
 }
 
 fn parse_any(args: &mut Args, context: &Context) -> Result<(&'static Command, Parsed), ParseError> {

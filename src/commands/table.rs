@@ -297,8 +297,6 @@ pub static COMMANDS: [Command; COUNT] = {
 /// Size of the name index: a power of two, large enough that most lookups need one probe.
 const INDEX_SLOTS: usize = 1024;
 const EMPTY: u16 = u16::MAX;
-/// An upper bound on the length of a command name.
-const NAME_BYTES_MAX: usize = 32;
 
 /// An open-addressing index of [`COMMANDS`], built at compile time.
 static INDEX: [u16; INDEX_SLOTS] = {
@@ -306,7 +304,7 @@ static INDEX: [u16; INDEX_SLOTS] = {
     let mut index = [EMPTY; INDEX_SLOTS];
     let mut command = 0;
     while command < COUNT {
-        let mut slot = hash(COMMANDS[command].name.as_bytes());
+        let mut slot = slot_of(DIGESTS[command].0);
         while index[slot] != EMPTY {
             slot = (slot + 1) % INDEX_SLOTS;
         }
@@ -316,26 +314,43 @@ static INDEX: [u16; INDEX_SLOTS] = {
     index
 };
 
-/// FNV-1a over the lower-case name, folded to a slot.
-const fn hash(name: &[u8]) -> usize {
-    let mut hash = 0x811c_9dc5_u32;
-    let mut at = 0;
-    while at < name.len() {
-        hash = (hash ^ (name[at] | 0x20) as u32).wrapping_mul(0x0100_0193);
-        at += 1;
+/// The [`digest`] of each command's name, and whether the digest and the length identify the name.
+static DIGESTS: [(u64, bool); COUNT] = {
+    let (mut digests, mut command) = ([(0, false); COUNT], 0);
+    while command < COUNT {
+        let name = COMMANDS[command].name;
+        let is_exact = name.len() <= size_of::<u64>() && !contains(name, "_") && !contains(name, "-");
+        digests[command] = (digest(name.as_bytes()), is_exact);
+        command += 1;
     }
-    ((hash >> 16) ^ hash) as usize % INDEX_SLOTS
+    digests
+};
+
+/// The first and last four bytes of a name, with letters in lower case. Other characters can collide.
+#[inline]
+const fn digest(name: &[u8]) -> u64 {
+    let bytes = match *name {
+        [a, b, c, d, ..] if let [.., e, f, g, h] = *name => [a, b, c, d, e, f, g, h],
+        [a, b, c] => [a, b, c, 0, 0, 0, 0, 0],
+        _ => [0; 8],
+    };
+    u64::from_le_bytes(bytes) | u64::from_le_bytes([0x20; 8])
+}
+
+/// Fibonacci hashing.
+const fn slot_of(digest: u64) -> usize {
+    (digest.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - INDEX_SLOTS.ilog2())) as usize
 }
 
 /// Finds a command by name, ignoring case.
 pub fn lookup(name: &[u8]) -> Option<&'static Command> {
-    if name.len() > NAME_BYTES_MAX {
-        return None;
-    }
-    let mut slot = hash(name);
+    let wanted = digest(name);
+    let mut slot = slot_of(wanted);
     loop {
-        let command = COMMANDS.get(usize::from(INDEX[slot]))?;
-        if command.name.as_bytes().eq_ignore_ascii_case(name) {
+        let index = usize::from(INDEX[slot]);
+        let (command, (digest, is_exact)) = (COMMANDS.get(index)?, DIGESTS[index]);
+        let own = command.name.as_bytes();
+        if digest == wanted && own.len() == name.len() && (is_exact || own.eq_ignore_ascii_case(name)) {
             return Some(command);
         }
         slot = (slot + 1) % INDEX_SLOTS;
@@ -377,6 +392,8 @@ mod tests {
     #[test]
     fn every_command_is_found_by_its_name_in_any_case() {
         for command in &COMMANDS {
+            // The digest relies on this.
+            assert!(command.name.len() >= 3 && command.name.bytes().all(|c| matches!(c, b'a'..=b'z' | b'_' | b'-')));
             for name in [command.name.to_owned(), command.name.to_uppercase()] {
                 assert_eq!(lookup(name.as_bytes()).map(|found| found.name), Some(command.name));
             }
@@ -384,7 +401,18 @@ mod tests {
                 assert_eq!(lookup_full(sub.name.as_bytes()).map(|found| found.name), Some(sub.name));
             }
         }
-        for name in ["", "foo", "get\0", "GEU", "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx", "client|", "@%4"] {
+        for name in [
+            "",
+            "foo",
+            "get\0",
+            "\0get",
+            "zrangXbyscore",
+            "eval\x7fro",
+            "GEU",
+            "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx",
+            "client|",
+            "@%4",
+        ] {
             assert!(lookup_full(name.as_bytes()).is_none(), "{name}");
         }
     }

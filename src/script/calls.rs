@@ -2,15 +2,17 @@
 
 use bytes::Bytes;
 
+use crate::base::arena::Arena;
 use crate::base::database;
 use crate::base::op::Op;
 use crate::base::reply::TOO_LONG;
-use crate::commands::database::{scope_command, selected};
+use crate::base::user::User;
+use crate::commands::database::{scope, scope_command, selected};
 use crate::commands::eval::Call;
 use crate::commands::request::Request;
 use crate::commands::session::SessionCommand;
 use crate::commands::session::subscriptions::PubSubCommand;
-use crate::commands::{Command, Context, Parsed, access, parse, rules, sort};
+use crate::commands::{Command, Context, Parsed, access, generic, lookup, parse, rules, sort};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 
@@ -31,17 +33,29 @@ pub(crate) enum Called {
 /// The connection state of one run.
 pub(crate) struct Calls<'a> {
     call: &'a Call<'a>,
+    /// The key of the script's operation, which its commands usually name.
+    key: Bytes,
     context: Context,
     may_write: bool,
     database: u8,
+    /// For short copies that live until the script ends.
+    pub(crate) arena: Arena,
 }
 
 impl<'a> Calls<'a> {
     pub(crate) fn new(op: &Op, call: &'a Call<'a>, context: Context) -> Self {
-        Self { call, context, may_write: op.act.writes(), database: database::split(&op.key).0 }
+        Self {
+            call,
+            key: op.key.clone(),
+            context,
+            may_write: op.act.writes(),
+            database: database::split(&op.key).0,
+            arena: Arena::default(),
+        }
     }
 
-    pub(crate) fn permits(&self, args: &mut Args) -> bool {
+    pub(crate) fn permits(&self, args: &[&[u8]]) -> bool {
+        let args = &mut args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect::<Args>();
         self.call.user.as_ref().is_none_or(|user| match user.rules() {
             Some(rules) => rules::command_of(args).is_some() && rules::refusal(&rules, args).is_none(),
             None => parse(args, &self.context)
@@ -50,13 +64,43 @@ impl<'a> Calls<'a> {
     }
 
     #[inline]
-    pub(crate) fn interpret(&mut self, args: &mut Args) -> Called {
+    pub(crate) fn interpret(&mut self, args: &[&[u8]]) -> Called {
+        let command = lookup(args[0]);
+        match command.and_then(|command| self.single_key(command, args)) {
+            Some(request) => Called::Request(request),
+            None => self.interpret_any(command.filter(|command| !command.is_generic()), args),
+        }
+    }
+
+    /// Builds the request of a valid and permitted collection command, without a copy of each argument.
+    #[inline]
+    fn single_key(&mut self, command: &Command, args: &[&[u8]]) -> Option<Request> {
+        // Scripts sort differently. See `sort::mark_scripted`.
+        let op = generic::encode_single_key(command, args, &mut self.arena).filter(|_| command.name != "sort_ro")?;
+        let is_invalid = op.value.len() > self.context.value_bytes_max || command.writes() && !self.may_write;
+        let mut request = Request::One(op);
+        let is_denied = |user: &User| user.has_rules() || access::request(user, &request).is_err();
+        if is_invalid || self.call.user.as_ref().is_some_and(is_denied) {
+            return None;
+        }
+        scope(&mut request, self.database).ok().map(|()| request)
+    }
+
+    /// The name of `command` replaces the first argument, which saves a copy. Only generic commands quote their name.
+    fn interpret_any(&mut self, command: Option<&'static Command>, borrowed: &[&[u8]]) -> Called {
+        let args = &mut Args::with_capacity(borrowed.len());
+        args.push(command.map_or_else(|| self.arena.copy(borrowed[0]), |command| command.name.into()));
+        for &arg in &borrowed[1..] {
+            args.push(if arg == self.key { self.key.clone() } else { self.arena.copy(arg) });
+        }
         sort::mark_scripted(args);
         match self.parse(args) {
             Err(text) => Called::Reply(Value::error(text)),
             Ok((_, Parsed::Request(request))) => Called::Request(request),
             Ok((_, Parsed::PubSub(PubSubCommand::Publish { kind, channel, payload }))) => {
                 let bytes = channel.len() + payload.len() + size_of::<PubSubCommand>();
+                // The message outlives the script, so it must not keep a block of the arena.
+                let [channel, payload] = [channel, payload].map(|part| Bytes::copy_from_slice(&part));
                 Called::Publish(PubSubCommand::Publish { kind, channel, payload }, bytes)
             }
             Ok((command, Parsed::Session(action))) => self.session(command, action),

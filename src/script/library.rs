@@ -9,7 +9,6 @@ use crate::commands::ErrorText;
 use crate::commands::eval::{Call, EntryPoint, SOURCE_BYTES_MAX, sha1_hex};
 use crate::commands::libraries::{Library, parse_header};
 use crate::protocol::record;
-use crate::protocol::resp::Args;
 
 /// Redis's time limit for a library's top level.
 const LOAD_US_MAX: u64 = 500_000;
@@ -43,11 +42,11 @@ struct LoadingHost<'a> {
 }
 
 impl Host for LoadingHost<'_> {
-    fn call(&mut self, _: &mut Args, _: Wire, _: &mut Vec<u8>) -> Result<(), ErrorText> {
+    fn call(&mut self, _: &[&[u8]], _: Wire, _: &mut Vec<u8>) -> Result<(), ErrorText> {
         Err("ERR a library cannot call commands while it loads".into())
     }
 
-    fn permits(&self, _: &mut Args) -> bool {
+    fn permits(&self, _: &[&[u8]]) -> bool {
         false
     }
 
@@ -67,7 +66,7 @@ impl Host for LoadingHost<'_> {
 /// Pushes the callback of a function. Without a name, leaves the library's encoded functions in the run's buffer.
 pub(super) fn push_callback(stack: &mut Stack<'_>, name: Option<&[u8]>) -> Result<(), Error> {
     // These belong to the last script, which may be another user's.
-    stack.push_field(REGISTRY, b"globals");
+    stack.push_element(REGISTRY, super::run::GLOBALS_AT);
     stack.set_field("KEYS", Value::Nil);
     stack.set_field("ARGV", Value::Nil);
     if stack.push_field(REGISTRY, b"find_callback") == Value::Nil {

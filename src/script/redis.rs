@@ -2,21 +2,24 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::state::{Stack, Value};
 use super::values::bad_argument;
 use super::{Error, Library, Returned, numbers, reply};
 use crate::base::reply::Wire;
 use crate::commands::eval::sha1_hex;
+use crate::commands::generic::ArgRefs;
 use crate::commands::lookup;
-use crate::protocol::resp::Args;
 use crate::types::double;
 
 const LOG_BYTES_MAX: usize = 1024;
 /// Further lines of a run are logged at debug level.
 const LOG_LINES_MAX: usize = 1000;
 const WRONG_ARGUMENTS: &[u8] = b"ERR wrong number or type of arguments";
+
+/// The text of each numeric argument, with its index.
+type Numbers = SmallVec<[(usize, double::Text); 2]>;
 
 pub(super) const LIBRARY: Library = &[
     ("call", call),
@@ -54,34 +57,41 @@ pub(super) fn fail<T>(stack: &mut Stack<'_>, text: &str) -> Result<T, Error> {
     Err(Error::Pushed)
 }
 
-fn command(stack: &mut Stack<'_>) -> Result<Args, Error> {
+/// The arguments of a command. Numbers are formatted into `numbers`.
+fn command<'a, 's: 'a>(stack: &mut Stack<'s>, numbers: &'a mut Numbers) -> Result<ArgRefs<'a>, Error> {
     if stack.args() == 0 {
         return fail(stack, "ERR Please specify at least one argument for this redis lib call");
     }
-    let (mut args, mut bytes) = (Args::new(), 0);
+    let (mut args, mut bytes) = (ArgRefs::new(), 0);
     for at in 1..=stack.args() {
-        let arg = match stack.arg(at) {
-            Value::String(text) => Bytes::copy_from_slice(text),
-            Value::Number(number) if number.is_nan() && number.is_sign_negative() => Bytes::from_static(b"-nan"),
-            // The addition turns -0 into 0.
-            Value::Number(number) => Bytes::copy_from_slice(&double::format(number + 0.0)),
+        let text = match stack.arg(at) {
+            Value::String(text) => text,
+            Value::Number(number) if number.is_nan() && number.is_sign_negative() => b"-nan",
+            Value::Number(number) => {
+                // The addition turns -0 into 0.
+                numbers.push((args.len(), double::format(number + 0.0)));
+                b""
+            }
             _ => return fail(stack, "ERR Lua redis lib command arguments must be strings or integers"),
         };
-        bytes += arg.len();
+        bytes += text.len();
         stack.check_buffer(bytes)?;
-        args.push(arg);
+        args.push(text);
     }
+    let numbers: &'a Numbers = numbers;
+    numbers.iter().for_each(|(at, text)| args[*at] = text);
     Ok(args)
 }
 
 fn call(stack: &mut Stack<'_>) -> Returned {
-    let mut args = command(stack)?;
+    let mut numbers = Numbers::new();
+    let args = command(stack, &mut numbers)?;
     stack.check_limits()?;
     let run = stack.run();
     let (mut buffer, wire) = (std::mem::take(&mut run.buffer), run.script_wire);
     buffer.clear();
     let host = run.host()?;
-    match catch_unwind(AssertUnwindSafe(|| host.call(&mut args, wire, &mut buffer))) {
+    match catch_unwind(AssertUnwindSafe(|| host.call(&args, wire, &mut buffer))) {
         Ok(result) => result.map_err(|reason| run.stop(reason))?,
         Err(panic) => {
             run.panic = Some(panic);
@@ -162,14 +172,15 @@ fn set_repl(stack: &mut Stack<'_>) -> Returned {
 }
 
 fn acl_check_cmd(stack: &mut Stack<'_>) -> Returned {
-    let mut args = command(stack)?;
-    match lookup(&args[0]) {
+    let mut numbers = Numbers::new();
+    let args = command(stack, &mut numbers)?;
+    match lookup(args[0]) {
         None => fail(stack, "ERR Invalid command passed to redis.acl_check_cmd()"),
         Some(command) if !command.takes(args.len()) => {
             fail(stack, "ERR Wrong number of args for redis.acl_check_cmd()")
         }
         Some(_) => {
-            let is_permitted = stack.run().host()?.permits(&mut args);
+            let is_permitted = stack.run().host()?.permits(&args);
             stack.result(Value::Bool(is_permitted))
         }
     }

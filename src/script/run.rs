@@ -7,10 +7,9 @@ use super::state::{GLOBALS, REGISTRY, Stack, State, Value};
 use super::{Error, Returned, base, bit, json, json_settings, library, msgpack, pack, redis, reply, strings};
 use crate::base::reply::Wire;
 use crate::commands::ErrorText;
-use crate::commands::eval::{Call, EntryPoint};
+use crate::commands::eval::{Call, EntryPoint, RERUN};
 use crate::commands::libraries::Function;
 use crate::commands::session::REDIS_VERSION;
-use crate::protocol::resp::Args;
 
 /// The maximum size of the Lua heap, including garbage.
 pub(super) const MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -23,6 +22,12 @@ const WORK_PER_CHECK: usize = 256;
 /// A longer error message is truncated.
 const ERROR_BYTES_MAX: usize = 64 * 1024;
 
+/// Indices in the registry. Finding a value by name would hash the name in every run.
+pub(super) const GLOBALS_AT: usize = 1;
+const KEYS_NAME_AT: usize = 2;
+const ARGV_NAME_AT: usize = 3;
+const FIRST_SCRIPT_AT: usize = 4;
+
 pub(crate) const MEMORY_LIMIT: &str = "ERR the script exceeded its memory limit, nothing was done";
 const STACK_LIMIT: &str = "ERR the script exceeded its stack limit, nothing was done";
 
@@ -34,9 +39,9 @@ thread_local! {
 /// The services that a script needs. An error stops the script.
 pub(crate) trait Host {
     /// Executes a command and appends its reply, which may be an error reply.
-    fn call(&mut self, args: &mut Args, wire: Wire, reply: &mut Vec<u8>) -> Result<(), ErrorText>;
+    fn call(&mut self, args: &[&[u8]], wire: Wire, reply: &mut Vec<u8>) -> Result<(), ErrorText>;
     /// Returns true if the user may run the command.
-    fn permits(&self, args: &mut Args) -> bool;
+    fn permits(&self, args: &[&[u8]]) -> bool;
     /// Fails if the script has run for too long.
     fn check_time(&mut self) -> Result<(), ErrorText>;
     /// Unix time in microseconds.
@@ -189,9 +194,9 @@ fn enter(stack: &mut Stack<'_>) -> Returned {
             if stack.run().host.is_none() {
                 return Ok(0);
             }
-            stack.push_field(REGISTRY, b"globals");
-            for (name, values) in [(b"KEYS", keys), (b"ARGV", args)] {
-                stack.push_bytes(name);
+            stack.push_element(REGISTRY, GLOBALS_AT);
+            for (name, values) in [(KEYS_NAME_AT, keys), (ARGV_NAME_AT, args)] {
+                stack.push_element(REGISTRY, name);
                 push_strings(stack, values);
                 stack.raw_set(-3);
             }
@@ -217,16 +222,28 @@ fn push_strings(stack: &mut Stack<'_>, values: &[&[u8]]) {
 /// Pushes the call's script, which is compiled on first use.
 fn push_script(stack: &mut Stack<'_>) -> Result<(), Error> {
     let call = stack.run().call;
-    if stack.push_field(REGISTRY, call.sha) != Value::Function {
-        if !compile(stack, call.source)? {
-            let message = String::from_utf8_lossy(stack.text(-1).unwrap_or_default()).into_owned();
-            return Err(stack.run().stop(format!("ERR Error compiling script (new function): {message}")));
-        }
-        stack.push_bytes(call.sha);
-        stack.push_copy(-2);
-        stack.raw_set(REGISTRY);
+    let compiled = stack.scripts().borrow().get(call.sha).copied();
+    if let Some(at) = compiled {
+        stack.push_element(REGISTRY, at);
+        return Ok(());
+    } else if call.lacks_source() {
+        return Err(stack.run().stop(RERUN));
+    } else if !compile(stack, call.source)? {
+        let message = String::from_utf8_lossy(stack.text(-1).unwrap_or_default()).into_owned();
+        return Err(stack.run().stop(format!("ERR Error compiling script (new function): {message}")));
     }
+    let at = FIRST_SCRIPT_AT + stack.scripts().borrow().len();
+    stack.push_copy(-1);
+    register(stack, at);
+    stack.scripts().borrow_mut().insert(call.sha.into(), at);
     Ok(())
+}
+
+/// Pops a value into the registry.
+fn register(stack: &mut Stack<'_>, at: usize) {
+    stack.push(Value::Number(at as f64));
+    stack.move_below(1);
+    stack.raw_set(REGISTRY);
 }
 
 /// Pushes a user's function, or pushes a message and returns false.
@@ -261,14 +278,17 @@ fn build_sandbox(stack: &mut Stack<'_>) -> Result<(), Error> {
         }
         stack.raw_set(GLOBALS);
     }
-    stack.push_bytes(b"globals");
     if !stack.compile(include_bytes!("sandbox.lua"), false) {
         return Err(Error::Pushed);
     }
     stack.push_bytes(REDIS_VERSION.as_bytes());
     stack.push(Value::Null);
     stack.call(2);
-    stack.raw_set(REGISTRY);
+    register(stack, GLOBALS_AT);
+    for (at, name) in [(KEYS_NAME_AT, b"KEYS"), (ARGV_NAME_AT, b"ARGV")] {
+        stack.push_bytes(name);
+        register(stack, at);
+    }
     stack.run().is_sandboxed = true;
     Ok(())
 }

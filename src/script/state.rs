@@ -5,10 +5,12 @@
 
 use std::alloc::{self, Layout};
 use std::cell::{Cell, RefCell};
+use std::collections::HashMap; // Only looked up, so its order does not matter.
 use std::ffi::{CStr, c_int, c_void};
 use std::ptr::{self, NonNull};
 use std::rc::Rc;
 
+use foldhash::fast::FixedState;
 use mlua_sys::{self as ffi, lua_State};
 
 use super::run::{MEMORY_BYTES_MAX, Run};
@@ -30,6 +32,9 @@ pub(super) type Index = c_int;
 pub(super) const REGISTRY: Index = ffi::LUA_REGISTRYINDEX;
 pub(super) const GLOBALS: Index = ffi::LUA_GLOBALSINDEX;
 
+/// The registry index of each compiled script, by SHA-1.
+type CompiledScripts = HashMap<Box<[u8]>, usize, FixedState>;
+
 /// The state that callbacks reach through the allocator's user data.
 #[derive(Default)]
 struct Shared {
@@ -38,6 +43,7 @@ struct Shared {
     /// The tables that scripts cannot change. Any other table that has the read-only flag is only watched.
     frozen: RefCell<Vec<*const c_void>>,
     has_changed_table: Cell<bool>,
+    scripts: RefCell<CompiledScripts>,
     /// Points to the current [`Run`] during [`State::enter`].
     run: Cell<*mut c_void>,
 }
@@ -233,10 +239,10 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_gettop(self.lua) }
     }
 
+    #[inline]
     fn checked(&self, at: Index) -> Index {
-        assert!(
-            at == REGISTRY || at == GLOBALS || at != 0 && (-self.top()..=self.top() + SLOTS_PER_PUSH).contains(&at)
-        );
+        let is_in_frame = |top: Index| at != 0 && (-top..=top + SLOTS_PER_PUSH).contains(&at);
+        assert!(at == REGISTRY || at == GLOBALS || is_in_frame(self.top()));
         at
     }
 
@@ -251,7 +257,9 @@ impl<'a> Stack<'a> {
 
     /// Checks that `at` is a table, and that `operands` values can be popped.
     fn table(&self, at: Index, operands: Index) -> Index {
-        assert!(matches!(self.get(at), Value::Table) && self.top() - operands >= self.args);
+        // SAFETY: the index is checked.
+        let is_table = at == REGISTRY || unsafe { ffi::lua_type(self.lua, self.checked(at)) } == ffi::LUA_TTABLE;
+        assert!(is_table && (operands == 0 || self.top() - operands >= self.args));
         at
     }
 
@@ -379,6 +387,10 @@ impl<'a> Stack<'a> {
     pub(super) fn watch(&mut self, table: Index) {
         // SAFETY: the table is checked.
         unsafe { patches::freeze(ffi::lua_topointer(self.lua, self.table(table, 0))) }
+    }
+
+    pub(super) fn scripts(&self) -> &RefCell<CompiledScripts> {
+        &self.shared.scripts
     }
 
     pub(super) fn has_changed_table(&self) -> &Cell<bool> {

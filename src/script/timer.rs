@@ -138,12 +138,12 @@ impl Drop for Timer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::eval::Script;
+    use crate::commands::eval::{Invocation, Script};
 
     fn op(function: Option<&str>) -> Op {
         let script =
             Script { sha: [0; 40], source: "-".into(), function: function.map(Into::into), declares_writes: None };
-        script.to_op(&[], (&["key".into()], &["arg".into()]), None, true)
+        Invocation { keys: &[b"key"], ..Invocation::new(&script, &[b"arg"]) }.to_op(&[], &mut Default::default())
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! The in-memory storage engine of one shard. It performs no I/O and takes the current time as an argument.
 
-mod arena;
 mod background;
 pub(crate) mod concurrency;
 mod databases;
@@ -18,7 +17,6 @@ pub(crate) mod strong;
 mod table;
 pub(crate) mod values;
 
-pub(crate) use self::arena::Arena;
 pub use self::background::TickResult;
 pub use self::concurrency::lease::{Leased, Leases, version_limit};
 pub(crate) use self::concurrency::lease::{lease_ms, version_limit_for};

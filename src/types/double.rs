@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use crate::base::number::c_text;
 
-type Text = SmallVec<[u8; 32]>;
+pub(crate) type Text = SmallVec<[u8; 32]>;
 
 /// Parses a score. Rejects empty text, spaces, NaN, overflow and underflow to zero.
 pub(crate) fn parse(text: &[u8]) -> Option<f64> {

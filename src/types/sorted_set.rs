@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::collection::dict::{Dict, LARGE, SMALL};
 use super::collection::pair::{Pair, prefix};
-use super::collection::{Collection, CollectionRef, CollectionType, Editor, SECTIONS_MAX, Section};
+use super::collection::{Collection, CollectionRef, CollectionType, Editor, Position, SECTIONS_MAX, Section};
 
 /// Holds the [`order_key`] of each member, sorted. Values are empty.
 const BY_SCORE: usize = 2;
@@ -66,7 +66,7 @@ fn is_long(member: &[u8]) -> bool {
 }
 
 /// The start of a [`map_key`], which is also the scan cursor. The lowest bit tells a digest from a member.
-fn map_hash(member: &[u8]) -> [u8; 4] {
+pub(crate) fn map_hash(member: &[u8]) -> [u8; 4] {
     (((xxh3_64(member) as u32) << 1) | u32::from(is_long(member))).to_be_bytes()
 }
 
@@ -164,30 +164,30 @@ pub(crate) struct Entry<'a> {
     pub(crate) score: Option<f64>,
     is_large: bool,
     /// The position in [`SMALL`] or [`LARGE`].
-    index: usize,
+    at: Position,
 }
 
 impl<'a> Entry<'a> {
     pub(crate) fn find(set: CollectionRef<'_>, member: &'a [u8]) -> Self {
         let large = set.section(LARGE);
-        let (index, value) = if large.is_empty() {
-            Dict::of(set).find_small(member).map_or((0, None), |(index, pair)| (index, Some(pair.value)))
+        let (at, value) = if large.is_empty() {
+            Dict::of(set).find_small(member).map_or((0.into(), None), |(index, pair)| (index.into(), Some(pair.value)))
         } else {
-            large.search(&map_key(member))
+            large.locate(&map_key(member))
         };
-        Self { member, score: value.map(decode_score), is_large: !large.is_empty(), index }
+        Self { member, score: value.map(decode_score), is_large: !large.is_empty(), at }
     }
 
     pub(crate) fn put(self, set: &mut Editor<'_>, score: f64) {
-        let Self { member, index, .. } = self;
+        let Self { member, at, .. } = self;
         if self.is_large {
             if let Some(old) = self.score {
                 set.delete(BY_SCORE, &order_key((old, member)));
             }
             let (key, value) = (map_key(member), add_to_order(set, (score, member)));
             return match self.score {
-                Some(_) => set.replace(LARGE, index, &key, &value),
-                None => set.insert(LARGE, index, &key, &value),
+                Some(_) => set.replace(LARGE, at, &key, &value),
+                None => set.insert(LARGE, at, &key, &value),
             };
         }
         self.remove(set);
@@ -205,7 +205,7 @@ impl<'a> Entry<'a> {
     /// Returns true if the member was present.
     pub(crate) fn remove(self, set: &mut Editor<'_>) -> bool {
         let Some(score) = self.score else { return false };
-        set.remove(if self.is_large { LARGE } else { SMALL }, self.index..self.index + 1);
+        set.remove(if self.is_large { LARGE } else { SMALL }, self.at.index..self.at.index + 1);
         if self.is_large {
             set.delete(BY_SCORE, &order_key((score, self.member)));
         }
@@ -216,9 +216,9 @@ impl<'a> Entry<'a> {
 /// Adds a new member to [`BY_SCORE`], and returns its [`map_value`].
 fn add_to_order(set: &mut Editor<'_>, scored: Scored<'_>) -> SmallVec<[u8; 8]> {
     let (key, ranking) = (order_key(scored), Ranking { section: set.section(BY_SCORE), is_large: true });
-    let rank = ranking.section.search(&key).0;
-    let prefix_len = if is_long(scored.1) { ranking.unique_prefix_len(scored, rank) } else { 0 };
-    set.insert(BY_SCORE, rank, &key, b"");
+    let at = ranking.section.locate(&key).0;
+    let prefix_len = if is_long(scored.1) { ranking.unique_prefix_len(scored, at.index) } else { 0 };
+    set.insert(BY_SCORE, at, &key, b"");
     map_value(scored, prefix_len)
 }
 

@@ -259,3 +259,19 @@ fn undeclared_key_names_can_depend_on_time_and_chance() {
     let keys = format!("{} {} {}", replies[0], replies[1], replies[5].trim_matches(['[', ']']));
     assert_eq!(client.pipeline(&[&format!("MGET {keys}"), "SCARD {t}"]), ["[1 1 1 1]", ":996"], "{keys}");
 }
+
+#[test]
+fn a_large_script_runs_once_and_in_order_when_the_interpreter_has_lost_it() {
+    let node = Node::start(&["0", "--threads", "1"]);
+    let mut client = connect(&node, "one");
+    let source = format!("return redis.call('append', KEYS[1], ARGV[1]) --{}", "x".repeat(2_000));
+    let sha = client.ask(&format!("SCRIPT LOAD {source:?}"));
+    let [a, c] = ["a", "c"].map(|letter| format!("EVALSHA {sha} 1 log {letter}"));
+    for (last, reply) in [("GETDEL log", "abc"), ("DEL log other", ":1")] {
+        // An interpreter that has grown this much is replaced.
+        assert_eq!(client.ask(&eval("return #string.rep('x', 2e7)", "0")), ":20000000");
+        let replies = client.pipeline(&[&a, "APPEND log b", "LLEN log", &c, last]);
+        assert_eq!([&replies[0], &replies[1], &replies[3], &replies[4]], [":1", ":2", ":3", reply]);
+        assert!(replies[2].starts_with("-WRONGTYPE"), "{replies:?}");
+    }
+}

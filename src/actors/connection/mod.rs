@@ -46,6 +46,7 @@ use crate::actors::runtime::latency::Latencies;
 use crate::actors::runtime::query::ask;
 use crate::actors::runtime::rates::RateSampler;
 use crate::actors::runtime::task::spawn;
+use crate::base::arena::Arena;
 use crate::base::counters::{Counter, Counters};
 use crate::base::hlc::UnixMs;
 use crate::base::limits::HELLO_MAX;
@@ -222,6 +223,8 @@ struct ConnectionContext {
     errors: RefCell<statistics::ErrorCounts>,
     scripts: RefCell<script_cache::LocalScripts>,
     libraries: RefCell<Rc<Libraries>>,
+    /// Holds the arguments of generic commands for the duration of a request.
+    arena: RefCell<Arena>,
     clients: RefCell<BTreeMap<u64, Rc<ConnectionState>>>,
     bytes_in: Cell<u64>,
     bytes_out: Cell<u64>,
@@ -287,6 +290,7 @@ impl Connections {
             errors: RefCell::default(),
             scripts: RefCell::default(),
             libraries: RefCell::default(),
+            arena: RefCell::default(),
             clients: RefCell::default(),
             bytes_in: Cell::new(0),
             bytes_out: Cell::new(0),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
@@ -20,7 +21,7 @@ use super::{
     read_repair,
 };
 use crate::actors::replication::{Committed, WATCH_EVERY};
-use crate::actors::store::{Execute, Executed, QuorumContext, Restamp, RestampFor, is_partial};
+use crate::actors::store::{AnswerWithOps, Execute, Executed, QuorumContext, Restamp, RestampFor, is_partial};
 use crate::base::counters::Counter;
 use crate::base::error::{BUSY, Kind, RequestError};
 use crate::base::hlc::Version;
@@ -112,6 +113,19 @@ pub(super) async fn on_shard(
     }
     // Box the large quorum future to keep this one small.
     Box::pin(execute_quorum(router, shard, ops, options)).await
+}
+
+/// Executes a batch at `one` on a local store. Returns its operations and their replies, or `None` if the store stops.
+pub(super) fn send_at_one(
+    router: &Rc<RouterContext>,
+    shard: usize,
+    batch: Execute,
+) -> impl Future<Output = Option<(Vec<Op>, ReplyBuf)>> + use<> {
+    router.count(Counter::OpsLocal, batch.ops.len() as u64);
+    read_repair::sample(router, &batch.ops);
+    let (to, answered) = tokio::sync::oneshot::channel();
+    router.local.stores[shard].do_send(AnswerWithOps { batch, to });
+    answered.map(Result::ok)
 }
 
 async fn execute_quorum(router: &Rc<RouterContext>, shard: usize, ops: Ops, options: RequestOptions) -> ReplyBuf {

@@ -10,8 +10,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::{LATE, Ops, RequestOptions, RouterContext, coordinate, errors};
+use super::{LATE, Ops, RequestOptions, RouterContext, STOPPING, coordinate, errors};
 use crate::actors::replication::{CallPeer, ClockDrifted, LinkError};
+use crate::actors::store::Execute;
 use crate::base::counters::Counter;
 use crate::base::error::{Applied, BUSY, Kind, RequestError};
 use crate::base::id::RequestId;
@@ -99,6 +100,25 @@ pub(super) async fn execute_on(
         first => Box::pin(execute_from(router, first, ops.clone(), options)).await,
     };
     (ops.ops, replies)
+}
+
+/// Like [`execute_on`], for a local shard and operations that need no other replica.
+pub(super) async fn execute_on_shard(
+    router: &Rc<RouterContext>,
+    shard: usize,
+    ops: Vec<Op>,
+    options: RequestOptions,
+) -> (Vec<Op>, ReplyBuf) {
+    let (count, batch) = (ops.len(), Execute::at_one(ops, false, options.wire, options.deadline));
+    match coordinate::send_at_one(router, shard, batch).await {
+        None => (Vec::new(), errors(options.wire, count, STOPPING)),
+        Some((ops, replies)) if late_mask(&replies).is_empty() => (ops, replies),
+        Some((ops, replies)) => {
+            let (requests, begun_ms) = (vec![None; count], router.clock.unix_ms());
+            let again = Ops { ops: ops.clone(), requests, begun_ms, ..Ops::default() };
+            (ops, Box::pin(execute_from(router, Some(AttemptOutcome::Replies(replies)), again, options)).await)
+        }
+    }
 }
 
 /// Makes attempts until each operation has a reply. `first` is the outcome of one that the caller has made.

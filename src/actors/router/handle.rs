@@ -20,11 +20,11 @@ use crate::base::feature::Feature;
 use crate::base::level::Level;
 use crate::base::limits::BATCH_OPS_MAX;
 use crate::base::op::{Op, OpKind};
-use crate::base::reply::Wire;
+use crate::base::reply::{ReplyKind, Wire};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
-use crate::commands::eval::{is_keyless, is_script};
+use crate::commands::eval::{Sources, is_keyless, is_script};
 use crate::commands::request::Request;
 use crate::commands::{ErrorText, generic};
 use crate::protocol::native::Misdirected;
@@ -66,7 +66,9 @@ impl RouterHandle {
             _ if batch.together && (has_scripts || !self.stays_on_one_store(&batch.requests)) => {
                 Box::pin(self.send(batch, client)).await
             }
-            Some(shard) if has_scripts => Box::pin(self.execute_scripts(shard, batch, client)).await,
+            Some(shard) if has_scripts => {
+                Box::pin(self.execute_scripts(shard, batch, client, &Sources::default())).await
+            }
             Some(shard) if shard == self.context.shard || batch.together => {
                 let ops = into_ops(batch.requests);
                 let replies = self.send_local(shard, ops, batch.together, batch.wire, batch.deadline);
@@ -111,18 +113,46 @@ impl RouterHandle {
         transaction::isolate_reads(&self.context, slots, options, read).await
     }
 
-    /// Executes a batch on a local store, and keeps the operations in case a script must run again.
-    async fn execute_scripts(
+    /// Returns true if one store of this node has every key.
+    pub(crate) fn has_all_keys(&self) -> bool {
+        let view = self.context.view.load();
+        view.keyspaces.is_empty() && pipeline::has_one_store(&self.context, &view)
+    }
+
+    /// Returns the local shard that can answer a batch whose scripts omit these sources. If none can, adds the sources.
+    pub(crate) fn shard_or_restore(
+        &self,
+        batch: &mut Batch,
+        client: ClientOptions,
+        sources: &Sources,
+    ) -> Option<usize> {
+        let shard = self.destinations(batch, &client).and_then(|all| self.only_shard(&all, batch.level));
+        for request in batch.requests.iter_mut().filter(|_| shard.is_none()) {
+            if let Request::One(op) = request {
+                sources.restore(op);
+            }
+        }
+        shard
+    }
+
+    /// Executes a batch on a local store, and runs its scripts again, with their sources, if the store asks for that.
+    pub(crate) async fn execute_scripts(
         &self,
         shard: usize,
         batch: Batch,
         client: ClientOptions,
+        sources: &Sources,
     ) -> Result<ReplyBuf, MailboxError> {
-        let options = RequestOptions::new(&batch, client);
-        let ops = Ops { ops: into_ops(batch.requests), atomic: batch.together, ..Ops::default() };
-        let replies = self.send_local(shard, ops.ops.clone(), ops.atomic, options.wire, options.deadline);
-        let replies = replies.await.map_err(|_| MailboxError::Closed)?;
-        Ok(scripts::finish(&self.context, ops, replies, options).await)
+        let (options, atomic) = (RequestOptions::new(&batch, client), batch.together);
+        let batch = Execute::at_one(into_ops(batch.requests), atomic, options.wire, options.deadline);
+        let (mut ops, replies) =
+            coordinate::send_at_one(&self.context, shard, batch).await.ok_or(MailboxError::Closed)?;
+        let has_failed = |n: &usize| replies.kind(*n) == Some(ReplyKind::Error);
+        if !(0..ops.len()).any(|n| has_failed(&n)) {
+            return Ok(replies);
+        }
+        (0..ops.len()).filter(has_failed).for_each(|n| sources.restore(&mut ops[n]));
+        Ok(Box::pin(scripts::finish(&self.context, Ops { ops, atomic, ..Ops::default() }, replies, options)).await)
     }
 
     /// Executes operations forwarded to this node. The future must be polled to completion.
@@ -191,12 +221,13 @@ impl RouterHandle {
         if has_all_keys && (!matches!(op.act, OpKind::Command { .. }) || generic::pattern_prefixes(op).is_empty()) {
             return Some(Destination::Shard(0));
         }
-        if view.keyspaces.spans_scopes(op)
-            || is_keyless(op)
-            || view.keyspaces.uses_immutable(op)
-            || view.keyspaces.of(&op.key).is_some()
-        {
+        let spans_scopes = || view.keyspaces.spans_scopes(op) || is_keyless(op);
+        if matches!(op.act, OpKind::Command { .. }) && spans_scopes() || view.keyspaces.uses_immutable(op) {
             return None;
+        } else if let Some(rule) = view.keyspaces.of(&op.key) {
+            // The history limit applies per call, so writes to a keyspace with history must not share a call.
+            let may_share = rule.is_active && (rule.history == 0 || !op.act.writes());
+            return rule.group_of(&op.key).filter(|_| may_share).map(Destination::Group);
         }
         let partition = Partition::of(&op.key);
         Some(match self.context.coordinator(view.route(partition))? {
@@ -237,5 +268,6 @@ impl RouterHandle {
 /// Unwraps single-key requests.
 #[inline]
 fn into_ops(requests: Vec<Request>) -> Vec<Op> {
-    requests.into_iter().filter_map(|request| if let Request::One(op) = request { Some(op) } else { None }).collect()
+    let unwrap = |request| if let Request::One(op) = request { op } else { unreachable!("it has a destination") };
+    requests.into_iter().map(unwrap).collect()
 }

@@ -1,28 +1,37 @@
 //! Batches single-key operations across connections. A *lane* collects the operations for one destination, and executes
-//! them as one store message or one call to a peer. They finish together, so only similar operations share a lane.
+//! them as one store message, one call to a peer or one call to a Raft group. They finish together, so only similar
+//! operations share a lane.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use smallvec::SmallVec;
-use tokio::sync::SetOnce;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
 
-use super::{RequestOptions, RouterContext, forward};
+use super::{Ops, RequestOptions, RouterContext, forward};
 use crate::actors::runtime::task::spawn;
 use crate::base::error::{Applied, Kind, RequestError};
+use crate::base::level::Level;
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::op::{Op, OpKind, SetReply};
+use crate::base::reply::REPLIES_TOO_LARGE;
 use crate::cluster::view::PeerIx;
+use crate::commands::{generic, lookup};
+use crate::protocol::keyspace::GroupId;
 use crate::protocol::native::READ_TOO_LARGE;
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::strong::call::REPLIES_DROPPED;
 
 /// A lane with this many operations takes no further batch.
 const LANE_OPS_MAX: usize = 256;
 /// Initial capacity of a lane.
 const LANE_OPS_USUAL: usize = 6;
-/// Turns of the event loop for which a lane may stay open.
+/// Turns of the event loop for which lanes may stay open.
 const TURNS_MAX: usize = 8;
 /// How far the deadline of a batch may be from that of its lane.
 const DEADLINE_SLACK: Duration = Duration::from_millis(10);
@@ -32,6 +41,7 @@ const DEADLINE_SLACK: Duration = Duration::from_millis(10);
 pub(super) enum Destination {
     Shard(u16),
     Peer(PeerIx),
+    Group(GroupId),
 }
 
 /// The operations that may share a lane. Their replies are small, or they are safe to repeat.
@@ -44,6 +54,8 @@ enum Class {
     BlindWrite,
     /// May also wait for a write token or a quorum read.
     Update,
+    /// May wait for a value, the disk, a write token or a quorum read.
+    CollectionWrite,
 }
 
 impl Class {
@@ -51,6 +63,11 @@ impl Class {
         match op.act {
             _ if op.value.len() >= LARGE_VALUE_BYTES => None,
             OpKind::Command { writes: false } => Some(Self::CollectionRead),
+            OpKind::Command { writes: true } => {
+                // These add elements, and reply with a number or an ID.
+                let command = generic::name(op).and_then(lookup)?;
+                (command.is_fast && command.needs_memory).then_some(Self::CollectionWrite)
+            }
             act if !act.writes() => Some(Self::Read),
             act if !act.reads() => Some(Self::BlindWrite),
             OpKind::Set { answer: SetReply::Done | SetReply::Flag, .. }
@@ -72,17 +89,42 @@ struct Lane {
     to: Destination,
     class: Option<Class>,
     options: RequestOptions,
+    /// The deadlines of the batches that may join.
+    deadlines: Range<Instant>,
     queued: RefCell<Vec<Op>>,
     /// The executed operations and their replies.
-    done: SetOnce<(Vec<Op>, ReplyBuf)>,
+    done: OnceCell<(Vec<Op>, ReplyBuf)>,
+    /// One sender per batch. A batch resumes when all its lanes have dropped its sender.
+    waiters: RefCell<SmallVec<[Rc<oneshot::Sender<()>>; 4]>>,
 }
 
 impl Lane {
     fn accepts(&self, to: Destination, class: Option<Class>, options: &RequestOptions) -> bool {
-        let (own, other) = (self.options.deadline, options.deadline);
         (self.to, self.class, self.options.wire, self.options.level) == (to, class, options.wire, options.level)
-            && self.queued.borrow().len() < LANE_OPS_MAX
-            && own.max(other) - own.min(other) <= DEADLINE_SLACK
+            && !self.is_full()
+            && self.deadlines.contains(&options.deadline)
+    }
+
+    fn is_full(&self) -> bool {
+        self.queued.borrow().len() >= LANE_OPS_MAX
+    }
+
+    async fn run(self: Rc<Self>, router: &Rc<RouterContext>) {
+        let (ops, options) = (self.queued.take(), self.options);
+        let done = match self.to {
+            Destination::Shard(shard) if options.level == Level::One => {
+                forward::execute_on_shard(router, shard.into(), ops, options).await
+            }
+            Destination::Shard(_) => Box::pin(forward::execute_on(router, router.me, ops, options)).await,
+            Destination::Peer(peer) => Box::pin(forward::execute_on(router, peer, ops, options)).await,
+            Destination::Group(_) => {
+                // Only reads are repeated alone.
+                let kept = if is_read(self.class) { ops.clone() } else { Vec::new() };
+                (kept, Box::pin(forward::execute(router, Ops { ops, ..Ops::default() }, options)).await)
+            }
+        };
+        let _ = self.done.set(done);
+        self.waiters.take();
     }
 }
 
@@ -100,36 +142,50 @@ pub(super) struct Lanes {
 
 /// The operations of one batch in one lane.
 struct Part {
+    to: Destination,
     lane: Rc<Lane>,
     range: Range<usize>,
 }
 
 impl Part {
-    /// Waits for the lane. If another batch may have made this one fail, repeats it in a lane of its own.
-    async fn wait(&mut self, router: &Rc<RouterContext>) {
-        let (ops, replies) = self.lane.done.wait().await;
-        if ops.len() > self.range.len() && may_succeed_alone(self.lane.class, replies, self.range.clone()) {
-            let lane = lane_for(router, self.lane.to, None, self.lane.options);
-            lane.queued.replace(ops[self.range.clone()].to_vec());
-            lane.done.wait().await;
-            *self = Self { lane, range: 0..self.range.len() };
-        }
+    fn done(&self) -> &(Vec<Op>, ReplyBuf) {
+        self.lane.done.get().expect("the batch resumes after its lanes")
+    }
+
+    /// Returns true if another batch in the lane may have made this one fail.
+    fn needs_own_lane(&self) -> bool {
+        let (ops, replies) = self.done();
+        ops.len() > self.range.len() && may_succeed_alone((self.to, self.lane.class), replies, self.range.clone())
+    }
+
+    async fn repeat_alone(&mut self, router: &Rc<RouterContext>) {
+        let (lane, (waiter, finished)) = (lane_for(router, self.to, None, self.lane.options), oneshot::channel());
+        lane.queued.replace(self.done().0[self.range.clone()].to_vec());
+        lane.waiters.borrow_mut().push(Rc::new(waiter));
+        let _ = finished.await;
+        (self.lane, self.range) = (lane, 0..self.range.len());
     }
 }
 
+fn is_read(class: Option<Class>) -> bool {
+    matches!(class, Some(Class::Read | Class::CollectionRead))
+}
+
 /// Returns true if the operations failed for a reason that applies to a whole lane, and are safe to repeat.
-fn may_succeed_alone(class: Option<Class>, replies: &ReplyBuf, mut range: Range<usize>) -> bool {
+fn may_succeed_alone((to, class): (Destination, Option<Class>), replies: &ReplyBuf, mut range: Range<usize>) -> bool {
     let is_refused = |n| {
-        replies.error(n).is_some_and(|error| {
-            error.kind == Kind::NoQuorum && error.applied() == Applied::No
-                || error == RequestError::parse(READ_TOO_LARGE.as_bytes())
+        replies.error(n).is_some_and(|error| match to {
+            // A group's quorum is the same for all its keys.
+            Destination::Group(_) => {
+                [REPLIES_TOO_LARGE, REPLIES_DROPPED].iter().any(|text| error == RequestError::parse(text.as_bytes()))
+            }
+            Destination::Shard(_) | Destination::Peer(_) => {
+                error.kind == Kind::NoQuorum && error.applied() == Applied::No
+                    || error == RequestError::parse(READ_TOO_LARGE.as_bytes())
+            }
         })
     };
-    if matches!(class, Some(Class::Read | Class::CollectionRead)) {
-        range.any(is_refused)
-    } else {
-        range.all(is_refused)
-    }
+    if is_read(class) { range.any(is_refused) } else { range.all(is_refused) }
 }
 
 /// Executes each operation at its destination. All are queued before the first await, so they complete even if the
@@ -142,13 +198,15 @@ pub(super) async fn execute(
 ) -> ReplyBuf {
     router.lanes.batches.update(|batches| batches + 1);
     let class = Class::of_all(&ops).filter(|_| router.lanes.are_shared.get());
-    let mut parts = SmallVec::<[Part; 4]>::new();
+    let (waiter, finished) = oneshot::channel();
+    let (waiter, mut parts) = (Rc::new(waiter), SmallVec::<[Part; 3]>::new());
     let mut part_of = SmallVec::<[u16; 32]>::with_capacity(ops.len());
-    for (op, to) in ops.into_iter().zip(destinations) {
-        let at = parts.iter().position(|part| part.lane.to == *to).unwrap_or_else(|| {
-            let lane = lane_for(router, *to, class, options);
+    for (op, &to) in ops.into_iter().zip(destinations) {
+        let at = parts.iter().position(|part| part.to == to).unwrap_or_else(|| {
+            let lane = lane_for(router, to, class, options);
             let start = lane.queued.borrow().len();
-            parts.push(Part { lane, range: start..start });
+            lane.waiters.borrow_mut().push(waiter.clone());
+            parts.push(Part { to, lane, range: start..start });
             parts.len() - 1
         });
         let part = &mut parts[at];
@@ -156,49 +214,57 @@ pub(super) async fn execute(
         part.range.end += 1;
         part_of.push(at as u16);
     }
-    for part in &mut parts {
-        part.wait(router).await;
+    drop(waiter);
+    let _ = finished.await;
+    for part in parts.iter_mut().filter(|part| part.needs_own_lane()) {
+        Box::pin(part.repeat_alone(router)).await;
     }
     let mut out = ReplyBuf::with_room(options.wire, part_of.len());
     for run in part_of.chunk_by(u16::eq) {
-        let Part { lane, range } = &mut parts[usize::from(run[0])];
-        out.append(&lane.done.get().expect("awaited above").1, range.start..range.start + run.len());
-        range.start += run.len();
+        let part = &mut parts[usize::from(run[0])];
+        out.append(&part.done().1, part.range.start..part.range.start + run.len());
+        part.range.start += run.len();
     }
     out
 }
 
-/// Finds an open lane or starts a new one.
+/// Finds an open lane or starts a new one. Its task runs after the connections that are already ready.
 fn lane_for(router: &Rc<RouterContext>, to: Destination, class: Option<Class>, options: RequestOptions) -> Rc<Lane> {
     let mut open = router.lanes.open.borrow_mut();
-    open.iter().rev().find(|lane| lane.accepts(to, class, &options)).cloned().unwrap_or_else(|| {
-        let queued =
-            RefCell::new(Vec::with_capacity(LANE_OPS_USUAL + class.map_or(0, |_| router.lanes.last_len.get())));
-        let lane = Rc::new(Lane { to, class, options, queued, done: SetOnce::new() });
-        open.extend(class.map(|_| lane.clone()));
-        // The task runs after the connections that are already ready.
-        spawn(run(router.clone(), lane.clone(), router.lanes.batches.get()));
-        lane
-    })
+    if let Some(lane) = open.iter().rev().find(|lane| lane.accepts(to, class, &options)) {
+        return lane.clone();
+    }
+    let queued = RefCell::new(Vec::with_capacity(LANE_OPS_USUAL + class.map_or(0, |_| router.lanes.last_len.get())));
+    let deadlines = options.deadline - DEADLINE_SLACK..options.deadline + DEADLINE_SLACK;
+    let lane =
+        Rc::new(Lane { to, class, options, deadlines, queued, done: OnceCell::new(), waiters: RefCell::default() });
+    if class.is_none() {
+        let (router, lane) = (router.clone(), lane.clone());
+        spawn(async move { lane.run(&router).await });
+    } else {
+        if open.is_empty() {
+            spawn(run_open(router.clone(), router.lanes.batches.get()));
+        }
+        open.push(lane.clone());
+    }
+    lane
 }
 
-async fn run(router: Rc<RouterContext>, lane: Rc<Lane>, mut batches_seen: u64) {
+/// Keeps the shared lanes open for as long as each turn brings new batches, and then runs them. A single client never
+/// waits.
+async fn run_open(router: Rc<RouterContext>, mut batches_seen: u64) {
     let lanes = &router.lanes;
-    if lane.class.is_some() {
-        // Collect for as long as each turn brings new batches. A single client never waits.
-        for _ in 0..TURNS_MAX {
-            let is_quiet = std::mem::replace(&mut batches_seen, lanes.batches.get()) == lanes.batches.get();
-            if is_quiet || lane.queued.borrow().len() >= LANE_OPS_MAX {
-                break;
-            }
-            tokio::task::yield_now().await;
+    for _ in 0..TURNS_MAX {
+        let is_quiet = std::mem::replace(&mut batches_seen, lanes.batches.get()) == lanes.batches.get();
+        if is_quiet || lanes.open.borrow().iter().any(|lane| lane.is_full()) {
+            break;
         }
-        lanes.open.borrow_mut().retain(|open| !Rc::ptr_eq(open, &lane));
-        lanes.last_len.set(lane.queued.borrow().len());
+        tokio::task::yield_now().await;
     }
-    let coordinator = if let Destination::Peer(peer) = lane.to { peer } else { router.me };
-
-    let _ = lane.done.set(forward::execute_on(&router, coordinator, lane.queued.take(), lane.options).await);
+    let open = lanes.open.take();
+    lanes.last_len.set(open.iter().map(|lane| lane.queued.borrow().len()).max().unwrap_or(0));
+    let mut running: FuturesUnordered<_> = open.into_iter().map(|lane| lane.run(&router)).collect();
+    while running.next().await.is_some() {}
 }
 
 #[cfg(test)]
@@ -220,7 +286,11 @@ mod tests {
             for error in errors {
                 if error.is_empty() { replies.push_null_array() } else { replies.push_error(error.as_bytes()) }
             }
-            assert_eq!(may_succeed_alone(Some(class), &replies, 0..2), expected, "{class:?} {errors:?}");
+            assert_eq!(
+                may_succeed_alone((Destination::Shard(0), Some(class)), &replies, 0..2),
+                expected,
+                "{class:?} {errors:?}"
+            );
         }
     }
 }

@@ -4,7 +4,6 @@ use actix::MailboxError;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::lanes::Destination;
 use super::{Batch, ClientOptions, RouterHandle, freshness, gather, read_repair, zone_reads};
 use crate::actors::store::{ReadReplica, ReplicaReplies};
 use crate::base::feature::Feature;
@@ -15,6 +14,7 @@ use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
 use crate::cluster::own_writes::OwnWrites;
 use crate::cluster::partition_set::PartitionSet;
+use crate::cluster::view::PeerIx;
 use crate::commands::eval::is_script;
 use crate::commands::generic::other_stored_keys;
 use crate::commands::request::{Gather, Request};
@@ -24,8 +24,15 @@ use crate::protocol::resp::encode::ReplyBuf;
 /// Multi-key reads are split only while their batch stays within this many operations, which bounds its replies.
 const SPLIT_OPS_MAX: usize = 2 * BATCH_OPS_MAX;
 
+/// Where a read is answered without its coordinator.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Replica {
+    Shard(u16),
+    Peer(PeerIx),
+}
+
 /// The local shard or the member of this zone that answers each request, or `None` for its coordinator.
-type Shards = SmallVec<[Option<Destination>; 32]>;
+type Shards = SmallVec<[Option<Replica>; 32]>;
 
 /// Returns true for a read that has the same reply on every replica with the same entry.
 #[inline]
@@ -163,7 +170,7 @@ impl RouterHandle {
         readable: &PartitionSet,
     ) -> Result<ReplyBuf, MailboxError> {
         let shards = self.local_shards(&batch, names_level, readable);
-        let mut reads = SmallVec::<[(Destination, Vec<Op>); 4]>::new();
+        let mut reads = SmallVec::<[(Replica, Vec<Op>); 4]>::new();
         for (request, shard) in std::mem::take(&mut batch.requests).into_iter().zip(&shards) {
             match (request, *shard) {
                 (Request::One(op), Some(shard)) => {
@@ -198,18 +205,18 @@ impl RouterHandle {
             let Request::One(op) = request else { return None };
             let partition = is_eligible(&view.keyspaces, op, names_level).then(|| Partition::of(&op.key))?;
             match readable.contains(partition).then(|| owned.contains(partition))? {
-                true => Some(Destination::Shard(self.context.local.shard_of(partition) as u16)),
-                false => zone_reads::replica_in_zone(&view, partition).map(Destination::Peer),
+                true => Some(Replica::Shard(self.context.local.shard_of(partition) as u16)),
+                false => zone_reads::replica_in_zone(&view, partition).map(Replica::Peer),
             }
         };
         batch.requests.iter().map(shard).collect()
     }
 
-    fn send_reads(&self, to: Destination, ops: Vec<Op>, batch: &Batch) -> oneshot::Receiver<ReplicaReplies> {
+    fn send_reads(&self, to: Replica, ops: Vec<Op>, batch: &Batch) -> oneshot::Receiver<ReplicaReplies> {
         let router = &self.context;
         let shard = match to {
-            Destination::Shard(shard) => shard,
-            Destination::Peer(peer) => return zone_reads::send(router, peer, ops, batch),
+            Replica::Shard(shard) => shard,
+            Replica::Peer(peer) => return zone_reads::send(router, peer, ops, batch),
         };
         read_repair::sample(router, &ops);
         let (to, replies) = oneshot::channel();
@@ -225,7 +232,7 @@ impl RouterHandle {
         mut rest: Batch,
         names_level: bool,
         shards: &Shards,
-        mut results: Vec<(Destination, ReplicaReplies)>,
+        mut results: Vec<(Replica, ReplicaReplies)>,
     ) -> Result<ReplyBuf, MailboxError> {
         let mut requests = std::mem::take(&mut rest.requests).into_iter();
         // The index in `results` of each reply. One past the end stands for the coordinators.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{Execute, Outbound, StoreActor, persistence};
+use crate::base::arena::Arena;
 use crate::base::counters::Counter;
 use crate::base::entry::Entry;
 use crate::base::hlc::{UnixMs, Version};
@@ -16,7 +17,7 @@ use crate::commands::generic;
 use crate::commands::locking::is_idle_op;
 use crate::protocol::native::{CachedReply, QuorumWriteMeta};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{Arena, DISK_FULL, KeyLocation, adds_data};
+use crate::storage::{DISK_FULL, KeyLocation, adds_data};
 
 impl StoreActor {
     /// Executes operation `n` of `batch`.

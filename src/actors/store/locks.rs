@@ -171,6 +171,10 @@ impl StoreActor {
         }
     }
 
+    pub(super) fn has_locks(&self) -> bool {
+        !self.locks.table.is_free_for(|| None)
+    }
+
     #[inline(never)]
     fn wait_if_locked(&mut self, batch: Execute) -> ControlFlow<DeferredReply<Execute>, Execute> {
         let mode = if batch.ops.iter().any(|op| op.act.writes()) { LockMode::Write } else { LockMode::Read };

@@ -65,6 +65,14 @@ pub struct Answer {
     pub to: oneshot::Sender<ReplyBuf>,
 }
 
+/// Like [`Answer`], but also returns the operations. The sender then needs no copy for a retry, and frees them itself.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct AnswerWithOps {
+    pub(crate) batch: Execute,
+    pub(crate) to: oneshot::Sender<(Vec<Op>, ReplyBuf)>,
+}
+
 /// The result of the prepare phase for operations at `quorum` or `all`.
 #[derive(Debug, Default)]
 pub struct QuorumContext {

@@ -19,6 +19,7 @@ pub(crate) use self::repair::SliceKeys;
 use crate::actors::replication::{Replicate, Replication};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::view::{SharedView, ViewChanged};
+use crate::base::arena::Arena;
 use crate::base::counters::{Counter, Counters};
 use crate::base::feature::Feature;
 use crate::base::hlc::Version;
@@ -32,7 +33,7 @@ use crate::disk::chunks::ChunkStore;
 use crate::protocol::native::Refusal;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::concurrency::waiters::WaitQueues;
-use crate::storage::{Applied, Arena, KeyLocation, Leases, PREFETCH_BATCH, RecentRequests, Store};
+use crate::storage::{Applied, KeyLocation, Leases, PREFETCH_BATCH, RecentRequests, Store};
 
 mod atomic;
 mod blocking;
@@ -255,10 +256,13 @@ impl Actor for StoreActor {
         ctx.set_mailbox_capacity(super::MAILBOX);
         let clock = self.clock;
         self.core.scripts.clock = Some(Box::new(move || clock.unix_us()));
-        ctx.run_interval(eviction::TICK, Self::tick_eviction);
+        // Each timer is polled whenever a message wakes the actor.
+        ctx.run_interval(eviction::TICK, |store, ctx| {
+            store.tick_eviction(ctx);
+            store.tick_transfers(ctx);
+            store.tick_tokens(ctx);
+        });
         ctx.run_interval(blocking::SWEEP_EVERY, Self::sweep_blocked);
-        ctx.run_interval(eviction::TICK, Self::tick_transfers);
-        ctx.run_interval(eviction::TICK, Self::tick_tokens);
         ctx.run_interval(self.clock.round_trip.tick(locks::TICK), Self::tick_locks);
         crate::storage::release_large_by(crate::actors::runtime::lazy_free::release);
         if self.persistence.is_some() {
@@ -288,19 +292,24 @@ impl StoreActor {
             Ok(batch) => batch,
             Err(deferred) => return deferred,
         };
+        self.execute_now(&batch)
+    }
+
+    /// Executes a batch that has its tokens and values, and that no lock blocks.
+    fn execute_now(&mut self, batch: &Execute) -> DeferredReply<Execute> {
         let mut replies = ReplyBuf::with_room(batch.wire, batch.ops.len());
         let (monotonic, now) = self.clock.both();
         let too_late = batch.start_by.is_some_and(|start_by| start_by <= monotonic);
-        if too_late || !self.is_still_valid(&batch, now) {
+        if too_late || !self.is_still_valid(batch, now) {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
             return self
                 .after_persist(Executed { replies, late: true, ..Executed::default() })
                 .on_stall(OnStall::Decline);
         }
         if self.lost_bootstrap.is_some() {
-            return self.after_persist(cold::NeedsValues::refused(&batch, bootstrap::JOINING));
+            return self.after_persist(cold::NeedsValues::refused(batch, bootstrap::JOINING));
         } else if self.is_misrouted(&batch.ops) {
-            return self.after_persist(cold::NeedsValues::refused(&batch, LATE));
+            return self.after_persist(cold::NeedsValues::refused(batch, LATE));
         }
         if batch.deadline <= monotonic && self.clock.is_past(batch.deadline) {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
@@ -318,20 +327,20 @@ impl StoreActor {
             self.yield_for_full_disk(&batch.ops);
         }
         let mut out = Outbound::for_ops(batch.ops.len());
-        self.prepare_scripts(&batch, now);
+        self.prepare_scripts(batch, now);
         if batch.together {
-            self.execute_atomic(&batch, now, &mut replies, &mut out);
+            self.execute_atomic(batch, now, &mut replies, &mut out);
         } else {
             let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
             for (n, ops) in batch.ops.chunks(PREFETCH_BATCH).enumerate() {
                 let locations = self.core.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer);
-                self.core.prefetch_for_writes(ops, locations);
+                self.core.prefetch_for(ops, locations);
                 for (index, location) in (n * PREFETCH_BATCH..).zip(locations) {
                     if batch.grounds.is_some() && out.is_full() {
                         // The outbox cannot take this write. The sender retries it.
                         replies.reply(ReplyRef::Error(LATE.into()));
                     } else {
-                        self.execute_one((index, *location), &batch, now, &mut replies, &mut out);
+                        self.execute_one((index, *location), batch, now, &mut replies, &mut out);
                     }
                 }
             }
@@ -354,6 +363,20 @@ impl Handler<Answer> for StoreActor {
         let executed: DeferredReply<Execute> = self.handle(batch, ctx);
         // The caller may have disconnected.
         executed.deliver(move |executed| drop(to.send(executed.replies)));
+    }
+}
+
+impl Handler<AnswerWithOps> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, AnswerWithOps { batch, to }: AnswerWithOps, ctx: &mut Self::Context) {
+        let (executed, ops) = if self.may_need_peers(&batch) || self.has_locks() || self.core.has_cold() {
+            let ops = batch.ops.clone();
+            (self.fetch_and_execute(batch, ctx), ops)
+        } else {
+            (self.execute_now(&batch), batch.ops)
+        };
+        executed.deliver(move |executed| drop(to.send((ops, executed.replies))));
     }
 }
 

@@ -1,5 +1,6 @@
 //! The event loop of a running replica.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use crate::base::hlc::UnixMs;
 use crate::base::memory::Account;
 use crate::cluster::raft::placement::Placement;
 use crate::cluster::raft::{Replica, Reset, TICK};
+use crate::cluster::view::PeerIx;
 use crate::config::Fsync;
 use crate::disk::raft::ReplicaFiles;
 use crate::protocol::keyspace::GroupId;
@@ -75,6 +77,8 @@ pub(super) struct Group {
     pub(super) announced_term: u64,
     /// The term of the leader that was last logged, or `None` if there was no leader.
     logged_term: Option<u64>,
+    /// The links that a confirmation of reads has checked since the last tick.
+    checked_links: BTreeSet<PeerIx>,
     /// When the leader next looks for expired keys.
     pub(super) expire_at: UnixMs,
 }
@@ -106,6 +110,7 @@ impl Group {
             listeners: Arc::default(),
             announced_term: 0,
             logged_term: None,
+            checked_links: BTreeSet::new(),
             expire_at: 0,
         }
     }
@@ -214,6 +219,7 @@ impl Group {
         self.replica
             .tick(|node| view.find(node).is_some_and(|(peer, _)| clock.busy.blocked_at(peer, uptime).is_some()))?;
         self.log_leader_change();
+        self.checked_links.clear();
         if let Some(since) = self.machine.lent_at() {
             clock.note_progress(since);
         } else if self.machine.free_flushed() {
@@ -291,7 +297,12 @@ impl Group {
         let (view, links) = (self.groups.view.load(), &self.groups.local.replications);
         for (node, envelope) in self.replica.outbox.drain(..) {
             let Some((peer, _)) = view.find(&node) else { continue };
-            let checks_link = !matches!(&envelope.body, Body::Raft(message) if message.is_append());
+            // A reply checks the link, but doubles the frames. Reads cause many heartbeats, so only one per tick asks.
+            let checks_link = match &envelope.body {
+                Body::Raft(message) if message.confirms_reads() => self.checked_links.insert(peer),
+                Body::Raft(message) => !message.is_append(),
+                _ => true,
+            };
             let call = Call::ask(&Ask::Raft(&encode_payload(&(self.id, envelope))));
             links[self.id.spread(links.len())].do_send(SendToPeer { peer, call, checks_link });
         }

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 
 use crate::base::database;
 use crate::protocol::resp::Args;
+use crate::protocol::resp::raw::RawCommand;
 use crate::protocol::resp::value::Value;
 
 /// Arguments an entry shows, Redis's own bound. Where there are more, the last one says how many.
@@ -42,6 +43,12 @@ impl CapturedArgs {
     /// Captures the arguments without copying.
     pub fn of(args: &Args) -> Self {
         Self { args: args.iter().take(ARGS_SHOWN_MAX).cloned().collect(), total: args.len() }
+    }
+
+    pub(crate) fn of_raw(command: RawCommand<'_>) -> Self {
+        let mut args = SmallVec::new();
+        (0..command.len().min(ARGS_SHOWN_MAX)).for_each(|index| args.push(command.shared(index)));
+        Self { args, total: command.len() }
     }
 
     /// Returns the arguments truncated and with passwords redacted. Copies them to avoid pinning the read buffer.

@@ -8,6 +8,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use super::raw::{Part, RawCommands};
 use super::{Args, inline, number, value::Value};
 use crate::base::limits::{
     ARGS_MAX, COMMAND_BYTES_MAX, INLINE_BYTES_MAX, LARGE_VALUE_BYTES, UNAUTHENTICATED_ARG_BYTES_MAX,
@@ -110,14 +111,6 @@ enum State {
     Large { left: usize, len: usize, bytes: BytesMut },
 }
 
-#[derive(Debug)]
-enum Part {
-    /// In the buffer.
-    Span { start: usize, end: usize },
-    /// In an allocation of its own.
-    Own(Bytes),
-}
-
 impl Decoder {
     /// A decoder that refuses arguments above `value_bytes_max`.
     pub fn new(value_bytes_max: usize) -> Self {
@@ -149,9 +142,21 @@ impl Decoder {
     /// # Errors
     /// The client broke the protocol. `out` got the commands before the break; every later call fails the same way.
     pub fn decode(&mut self, buf: &mut BytesMut, ops_max: usize, out: &mut Vec<Args>) -> Result<(), ProtocolError> {
+        self.decode_with(buf, ops_max, out, |_| 0)
+    }
+
+    /// Like [`Self::decode`], but first offers any commands to `take`, which returns how many leading ones it has used.
+    #[inline]
+    pub(crate) fn decode_with(
+        &mut self,
+        buf: &mut BytesMut,
+        ops_max: usize,
+        out: &mut Vec<Args>,
+        take: impl FnOnce(RawCommands<'_>) -> usize,
+    ) -> Result<(), ProtocolError> {
         if self.failed.is_none() {
             self.failed = self.scan(buf, ops_max).err();
-            self.emit_commands(buf, out);
+            self.emit_commands(buf, out, take);
         }
         self.failed.map_or(Ok(()), Err)
     }
@@ -388,27 +393,19 @@ impl Decoder {
     }
 
     /// Cuts the complete commands off `buf` at once and slices them into arguments.
-    fn emit_commands(&mut self, buf: &mut BytesMut, out: &mut Vec<Args>) {
+    fn emit_commands(&mut self, buf: &mut BytesMut, out: &mut Vec<Args>, take: impl FnOnce(RawCommands<'_>) -> usize) {
         let cut = if matches!(self.state, State::Command) { self.at } else { self.start }.min(buf.len());
         if self.ends.is_empty() {
             buf.advance(cut);
         } else {
             let batch = buf.split_to(cut).freeze();
-            let done = self.ends.last().copied().unwrap_or(0);
-            let mut parts = self.parts.drain(..done);
-            let mut begin = 0;
-            out.reserve(self.ends.len());
-            for end in self.ends.drain(..) {
-                let mut args = Args::with_capacity(end - begin);
-                for part in parts.by_ref().take(end - begin) {
-                    args.push(match part {
-                        Part::Span { start, end } => batch.slice(start..end),
-                        Part::Own(bytes) => bytes,
-                    });
-                }
-                out.push(args);
-                begin = end;
+            let commands = RawCommands { batch: &batch, parts: &self.parts, ends: &self.ends };
+            let taken = take(commands);
+            if taken < commands.len() {
+                out.extend(commands.iter().skip(taken).map(|command| command.to_args()));
             }
+            self.parts.drain(..self.ends.last().copied().unwrap_or(0));
+            self.ends.clear();
         }
         if cut > 0 {
             for part in &mut self.parts {

@@ -7,6 +7,7 @@ pub mod decode;
 pub mod encode;
 pub mod inline;
 pub mod number;
+pub(crate) mod raw;
 pub mod read;
 pub mod value;
 pub(crate) mod writer;

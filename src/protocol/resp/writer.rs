@@ -8,13 +8,15 @@ use crate::base::reply::{ReplyKind, Wire};
 pub(crate) struct ReplyWriter<'a> {
     bytes: &'a mut Vec<u8>,
     wire: Wire,
+    /// The last integer written, so that an integer reply need not be parsed.
+    last_int: i64,
 }
 
 impl<'a> ReplyWriter<'a> {
     /// Clears `bytes` and writes to it.
     pub(crate) fn new(bytes: &'a mut Vec<u8>, wire: Wire) -> Self {
         bytes.clear();
-        Self { bytes, wire }
+        Self { bytes, wire, last_int: 0 }
     }
 
     pub(crate) fn is_resp3(&self) -> bool {
@@ -26,7 +28,7 @@ impl<'a> ReplyWriter<'a> {
     }
 
     pub(crate) fn kind(&self) -> ReplyKind {
-        kind_of(self.bytes)
+        if self.bytes.starts_with(b":") { ReplyKind::Int(self.last_int) } else { kind_of(self.bytes) }
     }
 
     /// Writes at the start of the reply, for a header whose length is known only after its elements.
@@ -54,7 +56,8 @@ impl<'a> ReplyWriter<'a> {
     }
 
     pub(crate) fn int(&mut self, number: impl TryInto<i64>) {
-        integer(self.bytes, number.try_into().unwrap_or(i64::MAX));
+        self.last_int = number.try_into().unwrap_or(i64::MAX);
+        integer(self.bytes, self.last_int);
     }
 
     pub(crate) fn bulk(&mut self, value: &[u8]) {

@@ -130,6 +130,8 @@ pub(crate) struct MemberStatus {
     pub(crate) lag: Option<u64>,
 }
 
+pub(crate) const REPLIES_DROPPED: &str = "ERR the replies to one batch are too large, applied: yes";
+
 /// Replies in their client's encoding.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct EncodedReplies {
@@ -141,7 +143,7 @@ pub(crate) struct EncodedReplies {
 impl EncodedReplies {
     /// Replies that would exceed `bytes_max` are replaced by errors.
     pub(crate) fn new(replies: &ReplyBuf, bytes_max: usize) -> Self {
-        const TOO_LONG: &[u8] = b"-ERR the replies to one batch are too large, applied: yes\r\n";
+        let too_long = format!("-{REPLIES_DROPPED}\r\n");
         let mut bytes = Vec::with_capacity(replies.copied_bytes().min(bytes_max));
         let mark = |n| match (replies.slices_len(n..n + 1), replies.kind(n)) {
             (len, Some(kind)) if bytes.len() + len <= bytes_max || kind == ReplyKind::Error => {
@@ -149,19 +151,28 @@ impl EncodedReplies {
                 (len, kind)
             }
             _ => {
-                bytes.extend_from_slice(TOO_LONG);
-                (TOO_LONG.len(), ReplyKind::Error)
+                bytes.extend_from_slice(too_long.as_bytes());
+                (too_long.len(), ReplyKind::Error)
             }
         };
         Self { marks: (0..replies.replies()).map(mark).collect(), bytes: bytes.into() }
     }
 
     pub(crate) fn decode(&self, wire: Wire) -> Option<ReplyBuf> {
-        let (mut replies, mut rest) = (ReplyBuf::with_room(wire, self.marks.len()), &self.bytes[..]);
+        let (mut marks, mut end) = (Vec::with_capacity(self.marks.len()), 0_u32);
         for (len, kind) in &self.marks {
-            replies.write(rest.split_off(..*len)?);
-            replies.close(*kind);
+            end = end.checked_add(u32::try_from(*len).ok()?)?;
+            marks.push((end, *kind));
         }
-        Some(replies)
+        ReplyBuf::from_encoded(wire, &marks, &self.bytes, |large| self.bytes.slice_ref(large))
+    }
+}
+
+impl From<ReplyBuf> for EncodedReplies {
+    /// Takes over a buffer below 4 GiB.
+    fn from(replies: ReplyBuf) -> Self {
+        let ((marks, bytes), mut start) = (replies.into_encoded(), 0);
+        let with_len = |(end, kind)| ((end - std::mem::replace(&mut start, end)) as usize, kind);
+        Self { marks: marks.into_iter().map(with_len).collect(), bytes: bytes.into() }
     }
 }

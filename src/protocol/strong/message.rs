@@ -92,6 +92,12 @@ impl RaftMessage {
         matches!(MessageType::from_i32(self.kind), Some(MessageType::MsgAppend | MessageType::MsgAppendResponse))
     }
 
+    /// Returns true for a heartbeat that confirms leadership for reads, and for its response.
+    pub(crate) fn confirms_reads(&self) -> bool {
+        let kind = MessageType::from_i32(self.kind);
+        !self.context.is_empty() && matches!(kind, Some(MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse))
+    }
+
     pub(crate) fn into_message(self, from: ReplicaId) -> Option<Message> {
         let Self { to, term, log_term, index, commit, commit_term, context, .. } = self;
         Some(Message {

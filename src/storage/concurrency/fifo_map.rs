@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::storage::table::packed::prefetch;
+use crate::base::prefetch::prefetch;
 
 #[derive(Debug)]
 pub(super) struct FifoMap<T> {

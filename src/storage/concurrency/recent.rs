@@ -8,12 +8,12 @@ use std::hash::BuildHasher;
 use foldhash::fast::FixedState;
 
 use super::fifo_map::FifoMap;
+use crate::base::arena::Arena;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::id::RequestId;
 use crate::base::limits::{RECENT_REPLIES_BYTES_MAX, RECENT_REQUEST_TTL, RECENT_REQUESTS_MAX};
 use crate::base::outcome::Outcome;
 use crate::base::reply::ReplyKind;
-use crate::storage::arena::Arena;
 
 /// Maximum replies purged per insert, which bounds latency after an idle period.
 const PURGED_PER_INSERT: usize = 4;

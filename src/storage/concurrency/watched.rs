@@ -34,6 +34,9 @@ impl Watched {
 
     /// The greater of `version` and the key's last recorded write.
     pub(in crate::storage) fn newest(&self, hash: u64, version: Version) -> Version {
+        if self.held.is_empty() {
+            return version;
+        }
         self.held.peek(&hash).map_or(version, |(written, _)| version.max(*written))
     }
 

@@ -2,17 +2,24 @@
 //! so that the cache misses overlap. `benches/store.rs` measures the effect.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
+use crate::base::arena::Arena;
 use crate::base::entry::{Entry, EntryRef};
 use crate::base::hlc::Version;
 use crate::base::op::Op;
 use crate::base::slot::Partition;
-use crate::storage::arena::Arena;
+use crate::commands::generic;
 use crate::storage::store::Store;
 use crate::storage::table::entries::Key;
+use crate::storage::table::packed::PackedRef;
+use crate::types::collection::{Collection, CollectionType, Search, dict};
+use crate::types::sorted_set;
 
 /// Prefetch batch size: more than a core's outstanding cache misses, but small enough to fit in L1.
 pub const PREFETCH_BATCH: usize = 16;
+/// Collections up to this size mostly stay in the CPU cache, so they are not prefetched.
+const CACHED_BYTES_MAX: usize = 4 << 20;
 
 /// A key's precomputed table index and hash. Valid for the lifetime of the store.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,6 +48,7 @@ impl Store {
         let keys = incoming.iter().map(|Incoming { key, location, .. }| {
             (&self.tables[location.table as usize], Key { bytes: key, hash: location.hash })
         });
+        keys.clone().for_each(|(table, _)| table.prefetch());
         keys.clone().for_each(|(table, key)| table.prefetch_line(key));
         keys.clone().for_each(|(table, key)| table.prefetch_for_write(key.bytes));
         keys.for_each(|(table, key)| table.prefetch_entry(key));
@@ -57,10 +65,28 @@ impl Store {
         self.tables[at.table as usize].version(Key { bytes, hash: at.hash }).unwrap_or(Version::ZERO)
     }
 
-    /// Prefetches the digest leaves that the writes among `ops` change.
-    pub(crate) fn prefetch_for_writes(&self, ops: &[Op], locations: &[KeyLocation]) {
-        for (op, at) in ops.iter().zip(locations).filter(|(op, _)| op.act.writes()) {
-            self.tables[at.table as usize].prefetch_for_write(&op.key);
+    /// Prefetches what `ops` need besides their entries: the digest leaves of writes, and the members of large
+    /// collections.
+    pub(crate) fn prefetch_for(&self, ops: &[Op], locations: &[KeyLocation]) {
+        let (mut searches, mut looked_up, mut collection) = (SmallVec::<[_; PREFETCH_BATCH]>::new(), None, None);
+        for (op, at) in ops.iter().zip(locations) {
+            let table = &self.tables[at.table as usize];
+            if self.replicated && op.act.writes() {
+                table.prefetch_for_write(&op.key);
+            }
+            if ops.len() > 1 && matches!(generic::name(op), Some([b'h' | b'H' | b's' | b'S' | b'z' | b'Z', ..])) {
+                if looked_up.replace(at.hash) != Some(at.hash) {
+                    let entry = table.peek(Key { bytes: &op.key, hash: at.hash });
+                    collection =
+                        entry.and_then(PackedRef::large_collection).filter(|it| it.memory() > CACHED_BYTES_MAX);
+                }
+                if let Some(search) = collection.and_then(|collection| search_member(collection, op)) {
+                    searches.push(search);
+                }
+            }
+        }
+        while !searches.is_empty() {
+            searches.retain(Search::advance);
         }
     }
 
@@ -73,20 +99,41 @@ impl Store {
         keys: impl Iterator<Item = &'k Bytes> + Clone,
         buffer: &'a mut [KeyLocation; PREFETCH_BATCH],
     ) -> &'a [KeyLocation] {
-        let mut count = 0;
-        for bytes in keys.clone() {
-            let (table, key) = self.find(bytes);
-            buffer[count] = KeyLocation { table: table as u32, hash: key.hash };
+        self.prefetch_slices(keys.map(|key| &key[..]), buffer)
+    }
 
+    /// Like [`Self::prefetch_keys`], for borrowed keys.
+    #[inline]
+    pub(in crate::storage) fn prefetch_slices<'a, 'k>(
+        &self,
+        keys: impl Iterator<Item = &'k [u8]>,
+        buffer: &'a mut [KeyLocation; PREFETCH_BATCH],
+    ) -> &'a [KeyLocation] {
+        // Consecutive operations often share a key.
+        let (mut distinct, mut len, mut count) = ([(0, Key { bytes: &[], hash: 0 }); PREFETCH_BATCH], 0, 0);
+        for key in keys.map(|bytes| self.hash.of(bytes)) {
+            if !distinct[..len].last().is_some_and(|(_, last)| last.hash == key.hash && last.bytes == key.bytes) {
+                distinct[len] = (self.index(Partition::of(key.bytes)), key);
+                self.tables[distinct[len].0].prefetch();
+                len += 1;
+            }
+            buffer[count] = KeyLocation { table: distinct[len - 1].0 as u32, hash: key.hash };
             count += 1;
         }
-        let locations = &buffer[..count];
-        let keys = locations
-            .iter()
-            .zip(keys)
-            .map(|(at, bytes)| (&self.tables[at.table as usize], Key { bytes, hash: at.hash }));
-        keys.clone().for_each(|(table, key)| table.prefetch_line(key));
-        keys.for_each(|(table, key)| table.prefetch_entry(key));
-        locations
+        distinct[..len].iter().for_each(|(table, key)| self.tables[*table].prefetch_line(*key));
+        distinct[..len].iter().for_each(|(table, key)| self.tables[*table].prefetch_entry(*key));
+        &buffer[..count]
     }
+}
+
+/// Starts the search for the member that a command probably names. A wrong guess only wastes a prefetch.
+#[inline]
+fn search_member<'a>(collection: &'a Collection, op: &Op) -> Option<Search<'a>> {
+    let mut args = generic::args(op)?;
+    let hash = match collection.view().kind {
+        CollectionType::Hash | CollectionType::Set => dict::hash_of(args.nth(2)?),
+        CollectionType::SortedSet => sorted_set::map_hash(args.nth(2).map(|first| args.next().unwrap_or(first))?),
+        CollectionType::List | CollectionType::Stream => return None,
+    };
+    collection.view().section(dict::LARGE).search_hash(hash)
 }

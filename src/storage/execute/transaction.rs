@@ -122,7 +122,9 @@ impl<M: Mutated> KeyTransaction<'_, M> {
             }
             (changed && !is_empty).then_some(version)
         });
-        events.into_iter().for_each(|(class, event)| self.notify(class, event));
+        if has_listeners {
+            events.into_iter().for_each(|(class, event)| self.notify(class, event));
+        }
         if is_empty {
             self.delete();
             self.notify(Classes::GENERIC, "del");

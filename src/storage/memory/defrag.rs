@@ -9,6 +9,7 @@ use std::collections::HashMap; // Only looked up and summed, so its order does n
 use foldhash::fast::FixedState;
 
 use crate::storage::store::Store;
+use crate::types::collection::Leaf;
 
 /// A section of a collection, and an index in it.
 type PairPosition = (usize, usize);
@@ -47,7 +48,7 @@ impl Page {
 #[derive(Default)]
 pub(in crate::storage) struct PageUsage {
     used: HashMap<Page, usize, FixedState>,
-    /// Keys of large collections whose buffers have yet to be visited, each with the position of the next one.
+    /// Keys of large collections whose leaves have yet to be visited, each with the position of the next one.
     pub(in crate::storage) collections: Vec<(Box<[u8]>, PairPosition)>,
     is_moving: bool,
     work: usize,
@@ -69,7 +70,7 @@ impl PageUsage {
         }
     }
 
-    /// Visits the buffers of a large collection, until the work of one step is done.
+    /// Visits the leaves of a large collection, until the work of one step is done.
     fn visit_collection(&mut self, store: &mut Store, key: Box<[u8]>, from: (usize, usize)) {
         let (table, found) = store.find(&key);
         let table = &mut store.tables[table];
@@ -79,18 +80,17 @@ impl PageUsage {
         table.edit_collection(found, at, &mut store.usage, |collection| {
             while let Some(position) = next.filter(|_| self.work < STEP_WORK) {
                 self.work += 1;
-                next = collection.visit_buffer(position, |buffer| self.visit_buffer(buffer));
+                next = collection.visit_leaf(position, |leaf| self.visit_leaf(leaf));
             }
             None
         });
         self.collections.extend(next.map(|next| (key, next)));
     }
 
-    fn visit_buffer(&mut self, buffer: &mut Vec<u8>) {
-        self.visit(buffer.as_ptr().addr(), buffer.capacity(), || {
-            let old = std::mem::replace(buffer, Vec::with_capacity(buffer.capacity()));
-            buffer.extend_from_slice(&old);
-            buffer.as_ptr().addr()
+    fn visit_leaf(&mut self, leaf: &mut Leaf) {
+        self.visit(leaf.address(), leaf.memory(), || {
+            leaf.relocate();
+            leaf.address()
         });
     }
 

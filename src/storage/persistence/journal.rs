@@ -16,6 +16,7 @@ use crate::base::system_key::is_system;
 use crate::protocol::change_batch::ChangeBatch;
 use crate::protocol::journal::Change;
 use crate::storage::events::invalidated::Invalidated;
+use crate::storage::execute::prefetch::{KeyLocation, PREFETCH_BATCH};
 use crate::storage::keyspaces::conversion::Trackers;
 use crate::storage::memory::cold::stub;
 use crate::storage::store::Store;
@@ -222,12 +223,21 @@ impl Store {
     /// Applies changes from a Raft log or snapshot. Nothing expires, and no tombstones are kept.
     pub(crate) fn replay_committed(&mut self, mut changes: &[u8]) -> Option<()> {
         self.journal.mode = Mode::Replaying;
-        while let Some(change) = Change::take(&mut changes) {
-            if let Change::Entry { key, entry: EntryRef { version, body: BodyRef::Tombstone } } = change {
-                self.stamps_above(version, 0);
-                self.replay(&Change::Gone { key, version, evicted: false }, 0);
-            } else {
-                self.replay(&change, 0);
+        let (mut chunk, mut buffer) = (Vec::new(), [KeyLocation::default(); PREFETCH_BATCH]);
+        loop {
+            chunk.extend(std::iter::from_fn(|| Change::take(&mut changes)).take(PREFETCH_BATCH));
+            if chunk.is_empty() {
+                break;
+            }
+            let keys = chunk.iter().filter_map(|it| if let Change::Entry { key, .. } = it { Some(*key) } else { None });
+            self.prefetch_slices(keys, &mut buffer);
+            for change in chunk.drain(..) {
+                if let Change::Entry { key, entry: EntryRef { version, body: BodyRef::Tombstone } } = change {
+                    self.stamps_above(version, 0);
+                    self.replay(&Change::Gone { key, version, evicted: false }, 0);
+                } else {
+                    self.replay(&change, 0);
+                }
             }
         }
         self.journal.mode = Mode::On;

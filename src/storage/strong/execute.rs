@@ -8,7 +8,7 @@ use super::StateMachine;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{BATCH_REPLY_BYTES_MAX, SCRIPT_TIME_MAX, VALUE_BYTES_MAX};
 use crate::base::op::Op;
-use crate::base::reply::{ReplyRef, ReplySink};
+use crate::base::reply::{REPLIES_TOO_LARGE, ReplyRef, ReplySink};
 use crate::commands::eval::Sources;
 use crate::commands::hash::expiry::purge_op;
 use crate::protocol::key_range::{KeyRange, Search, SearchCursor};
@@ -29,7 +29,6 @@ const BLOCKING_MS_MAX: u64 = 25;
 const LISTED_KEYS_MAX: usize = 100_000;
 const ENTRY_TOO_LARGE: &str =
     "ERR a transaction may change 512 MiB of data and add 64 MiB of history, nothing was done";
-const TOO_LARGE: &str = "BUSY the replies to one batch are too large, ask for fewer keys at a time, nothing was done";
 
 /// The state of a call between two of its operations.
 #[derive(Default)]
@@ -133,13 +132,14 @@ impl StateMachine {
                 }
             }
         };
-        let encoded = EncodedReplies::new(&replies, VALUE_BYTES_MAX);
+        let (encoded, too_long) = match replies.remaining() {
+            ..=LOGGED_REPLY_BYTES_MAX => (EncodedReplies::from(replies), None),
+            _ => (EncodedReplies::new(&replies, VALUE_BYTES_MAX), Some(replies)),
+        };
         // A retry is logged even without changes, because the first attempt may still arrive and make some.
         if (self.collect_changes() || call.is_retry) && call.task.writes() {
-            let replies = match encoded.bytes.len() {
-                ..=LOGGED_REPLY_BYTES_MAX => encoded.clone(),
-                _ => EncodedReplies::new(&replies, LOGGED_REPLY_BYTES_MAX),
-            };
+            let replies =
+                too_long.map_or_else(|| encoded.clone(), |long| EncodedReplies::new(&long, LOGGED_REPLY_BYTES_MAX));
             let finished = FinishedCall { id: call.id, finished_below: call.finished_below, replies };
             self.sessions.record(finished.clone());
             self.calls.push(finished);
@@ -184,9 +184,9 @@ impl StateMachine {
             if progress.next > 0 && self.has_blocked_too_long() {
                 return Ending::NeedsThread;
             }
-            for (op, location) in
-                chunk.iter().zip(self.store.prefetch_keys(chunk.iter().map(|op| &op.key), &mut buffer))
-            {
+            let locations = self.store.prefetch_keys(chunk.iter().map(|op| &op.key), &mut buffer);
+            self.store.prefetch_for(chunk, locations);
+            for (op, location) in chunk.iter().zip(locations) {
                 if !self.execute_op((op, *location), is_transaction, now, progress) {
                     return Ending::NeedsThread;
                 }
@@ -223,7 +223,7 @@ impl StateMachine {
             *skip -= 1;
             replies.reply(ReplyRef::Null);
         } else if !is_transaction && replies.remaining() > BATCH_REPLY_BYTES_MAX {
-            replies.reply(ReplyRef::Error(TOO_LARGE.into()));
+            replies.reply(ReplyRef::Error(REPLIES_TOO_LARGE.into()));
         } else if !is_transaction && self.blocked.must_queue(&self.store, op) {
             replies.push_null_array();
         } else if self.store.scripts.may_change_thread && self.store.is_slow(op) {

@@ -4,8 +4,8 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::packed::prefetch;
 use crate::base::hlc::Version;
+use crate::base::prefetch::prefetch;
 use crate::protocol::native::{SUM_BYTES, shortened};
 
 /// Leaves per digest. Each covers an equal range of key hashes.

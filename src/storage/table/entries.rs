@@ -10,7 +10,8 @@ use std::hash::{BuildHasher, Hasher};
 
 use foldhash::fast::FixedState;
 
-use super::packed::{Packed, PackedRef, Slot, Stamp, prefetch};
+use super::packed::{Packed, PackedRef, Slot, Stamp};
+use crate::base::prefetch::prefetch;
 use crate::base::size;
 use crate::storage::memory::defrag::PageUsage;
 

@@ -8,13 +8,14 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use self::digest::{Digest, stable_hash};
-use self::entries::{Key, KeyHash, LINE_BYTES};
-use self::packed::{ContentBody, PackedRef, prefetch};
+use self::entries::{Key, KeyHash};
+use self::packed::{ContentBody, PackedRef};
 use self::segment::{Put, Segment, Usage};
 use super::memory::protected::Protection;
 use super::memory::uses::Access;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::prefetch::prefetch_all;
 use crate::base::system_key::is_system;
 use crate::types::collection::Collection;
 
@@ -159,12 +160,15 @@ impl Table {
         self.segments[self.segment_of(key)].live().prefetch_line(key.hash);
     }
 
-    /// Prefetches the digest leaf and the counters that a write of the key changes.
+    /// Prefetches this struct. A shard has too many tables for the cache.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        prefetch_all(self);
+    }
+
+    /// Prefetches the digest leaf that a write of the key changes.
     #[inline]
     pub(super) fn prefetch_for_write(&self, key: &[u8]) {
-        (0..size_of::<Self>())
-            .step_by(LINE_BYTES)
-            .for_each(|at| prefetch(std::ptr::from_ref(self).wrapping_byte_add(at)));
         if let Some(digest) = &self.digest {
             digest.prefetch(stable_hash(key));
         }
@@ -227,17 +231,20 @@ impl Table {
         key: Key<'_>,
         used: Access,
         body: ContentBody<'_>,
-        stamp: impl FnOnce(Version) -> Version,
+        mut stamp: impl FnMut(Version) -> Version,
         usage: &mut Usage,
     ) -> Put {
         if is_system(key.bytes) {
             return self.change_system(key, usage, |s| s.put(key, used, body, stamp));
         }
         let (segment, place) = self.find(key);
-        let put = self.change(segment, usage, |s| s.put(key, used, body, stamp));
+        let put = self.segments[segment].put_same_size(key, used, body, &mut stamp).unwrap_or_else(|| {
+            let put = self.change(segment, usage, |s| s.put(key, used, body, stamp));
+            self.split_if_large(segment, key, usage);
+            put
+        });
         self.update_digest(place, put.old, Some(put.version));
         self.written(put.version);
-        self.split_if_large(segment, key, usage);
         put
     }
 
@@ -254,6 +261,7 @@ impl Table {
     }
 
     /// Changes the large collection of `key` at a location. `edit` returns its new version, if it gets one.
+    #[inline]
     pub(super) fn edit_collection(
         &mut self,
         key: Key<'_>,
@@ -262,11 +270,9 @@ impl Table {
         edit: impl FnOnce(&mut Collection) -> Option<Version>,
     ) {
         let (old, mut new) = (self.at(at).map(PackedRef::version), None);
-        self.change(at.0, usage, |s| {
-            s.edit_collection(at.1, |collection| {
-                new = edit(collection);
-                new
-            })
+        self.segments[at.0].edit_collection(at.1, usage, |collection| {
+            new = edit(collection);
+            new
         });
         if let Some(version) = new {
             self.update_digest(self.find(key).1, old, new);

@@ -272,6 +272,32 @@ impl Segment {
         self.tombstone_entries.iter()
     }
 
+    /// Like [`Self::put`], if the value replaces a similar one, so that no usage changes. Otherwise stores nothing.
+    #[inline]
+    pub(in crate::storage) fn put_same_size(
+        &mut self,
+        key: Key<'_>,
+        used: Access,
+        body: ContentBody<'_>,
+        stamp: impl FnOnce(Version) -> Version,
+    ) -> Option<Put> {
+        let slot = self.live.slot_mut(self.live.find(key).filter(|_| self.protection.is_empty())?)?;
+        let (old, version) = slot.overwrite_same_size(body, stamp)?;
+        let stamp_changed = slot.stamp_with(used.repeat_access(slot.stamp()));
+        self.note_expiry(body);
+        Some(Put { old: Some(old), version, stamp_changed })
+    }
+
+    #[inline]
+    fn note_expiry(&mut self, body: ContentBody<'_>) {
+        if let Some(expiry) = FieldExpiry::of_body(body) {
+            self.earliest_field = self.earliest_field.min(expiry.first);
+        }
+        if let ContentBody::Live { deadline: Some(deadline), .. } = body {
+            self.earliest = self.earliest.min(deadline);
+        }
+    }
+
     /// Stores a value. `stamp` derives its version from that of the previous value or tombstone.
     pub(in crate::storage) fn put(
         &mut self,
@@ -280,12 +306,7 @@ impl Segment {
         body: ContentBody<'_>,
         stamp: impl FnOnce(Version) -> Version,
     ) -> Put {
-        if let Some(expiry) = FieldExpiry::of_body(body) {
-            self.earliest_field = self.earliest_field.min(expiry.first);
-        }
-        if let ContentBody::Live { deadline: Some(deadline), .. } = body {
-            self.earliest = self.earliest.min(deadline);
-        }
+        self.note_expiry(body);
         if let Some(slot) = self.live.find(key).and_then(|place| self.live.slot_mut(place)) {
             let old = version_in(slot);
             let version = stamp(old);
@@ -321,10 +342,12 @@ impl Segment {
         self.earliest = self.earliest.min(deadline.unwrap_or(UnixMs::MAX));
     }
 
-    /// See [`Slot::edit_collection`].
+    /// See [`Slot::edit_collection`]. Adds the change in size to `total`.
+    #[inline]
     pub(in crate::storage) fn edit_collection(
         &mut self,
         place: usize,
+        total: &mut Usage,
         edit: impl FnOnce(&mut Collection) -> Option<Version>,
     ) {
         let Some(slot) = self.live.slot_mut(place) else { return };
@@ -332,9 +355,11 @@ impl Segment {
         slot.edit_collection(|collection| {
             let before = collection.memory();
             let version = edit(collection);
-            self.usage.live_bytes = self.usage.live_bytes - before + collection.memory();
-            if is_protected {
-                self.usage.protected_bytes = self.usage.protected_bytes - before + collection.memory();
+            for usage in [&mut self.usage, total] {
+                usage.live_bytes = usage.live_bytes - before + collection.memory();
+                if is_protected {
+                    usage.protected_bytes = usage.protected_bytes - before + collection.memory();
+                }
             }
             if let Some(expiry) = FieldExpiry::of(collection.view()) {
                 self.earliest_field = self.earliest_field.min(expiry.first);

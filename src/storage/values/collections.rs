@@ -55,6 +55,7 @@ impl Store {
     }
 
     /// Logs and reports a write in the given encoding.
+    #[inline]
     pub(in crate::storage) fn record_change(
         &mut self,
         key: &[u8],
@@ -123,9 +124,14 @@ impl Store {
         let Some(entry) = self.tables[table].at(at) else { return };
         if entry.large_collection().is_some() {
             self.save_for_undo(table, key);
-            self.tables[table].edit_collection(key, at, &mut self.usage, edit);
-            if let Some(entry) = self.tables[table].at(at)
-                && let Some(packed) = entry.large_collection().and_then(Collection::repacked)
+            let mut repacked = None;
+            self.tables[table].edit_collection(key, at, &mut self.usage, |collection| {
+                let version = edit(collection);
+                repacked = collection.repacked();
+                version
+            });
+            if let Some(packed) = repacked
+                && let Some(entry) = self.tables[table].at(at)
             {
                 let (deadline, version) = (entry.deadline(), entry.version());
                 self.insert_versioned(table, key, body_of(&packed, deadline), version);

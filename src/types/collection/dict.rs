@@ -16,10 +16,15 @@ const SMALL_LEN_MAX: usize = 128;
 const SMALL_BYTES_MAX: usize = 64;
 const HASH_BYTES: usize = 4;
 
+#[inline]
+pub(crate) fn hash_of(key: &[u8]) -> [u8; HASH_BYTES] {
+    (xxh3_64(key) as u32).to_be_bytes()
+}
+
 /// The form of `key` in the section [`LARGE`].
 #[inline]
 pub(crate) fn hashed(key: &[u8]) -> SmallVec<[u8; 64]> {
-    let mut hashed = SmallVec::from_slice(&(xxh3_64(key) as u32).to_be_bytes());
+    let mut hashed = SmallVec::from_slice(&hash_of(key));
     hashed.extend_from_slice(key);
     hashed
 }
@@ -43,7 +48,7 @@ impl<'a> Dict<'a> {
 
     pub(crate) fn get(self, key: &[u8]) -> Option<&'a [u8]> {
         if self.is_large {
-            self.section.search(&hashed(key)).1
+            self.section.value_of(&hashed(key))
         } else {
             self.find_small(key).map(|(_, pair)| pair.value)
         }

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use super::pair::{self, Pair, put_bytes, put_varint, take_bytes, take_varint};
-use super::{Collection, CollectionRef, Section};
+use super::pair::{self, Pair, SHORT_BYTES_MAX, put_bytes, put_varint, take_bytes, take_varint};
+use super::{Collection, CollectionRef, Position, Section};
 use crate::base::notify::Classes;
 
 /// Replaces `remove` pairs at `index` with the `inserted` pairs in `insert`.
@@ -16,6 +16,8 @@ pub(crate) struct Edit<'a> {
     pub(crate) remove: usize,
     pub(super) insert: &'a [u8],
     pub(crate) inserted: usize,
+    /// See [`Position`]. It is not encoded.
+    pub(super) offset: Option<usize>,
 }
 
 impl<'a> Edit<'a> {
@@ -27,7 +29,7 @@ impl<'a> Edit<'a> {
     pub(crate) fn take(input: &mut &'a [u8]) -> Option<Self> {
         let (section, index, remove, insert) =
             (take_varint(input)?, take_varint(input)?, take_varint(input)?, take_bytes(input)?);
-        Some(Self { section, index, remove, insert, inserted: pair::count(insert)? })
+        Some(Self { section, index, remove, insert, inserted: pair::count(insert)?, offset: None })
     }
 }
 
@@ -67,51 +69,53 @@ impl Editor<'_> {
         self.changed = true;
     }
 
-    pub(crate) fn insert(&mut self, section: usize, index: usize, key: &[u8], value: &[u8]) {
-        self.splice(section, index..index, Some(Pair { key, value }));
+    pub(crate) fn insert(&mut self, section: usize, at: impl Into<Position>, key: &[u8], value: &[u8]) {
+        self.splice(section, at.into(), 0, Some(Pair { key, value }));
     }
 
     pub(crate) fn push(&mut self, section: usize, key: &[u8], value: &[u8]) {
         self.insert(section, usize::MAX, key, value);
     }
 
-    pub(crate) fn replace(&mut self, section: usize, index: usize, key: &[u8], value: &[u8]) {
-        self.splice(section, index..index + 1, Some(Pair { key, value }));
+    pub(crate) fn replace(&mut self, section: usize, at: impl Into<Position>, key: &[u8], value: &[u8]) {
+        self.splice(section, at.into(), 1, Some(Pair { key, value }));
     }
 
     pub(crate) fn remove(&mut self, section: usize, range: Range<usize>) {
-        self.splice(section, range, None);
+        self.splice(section, range.start.into(), range.len(), None);
     }
 
     /// Sets a key in a sorted section. Returns true if it is new.
     pub(crate) fn put(&mut self, section: usize, key: &[u8], value: &[u8]) -> bool {
-        let (index, old) = self.section(section).search(key);
+        let (at, old) = self.section(section).locate(key);
         let is_new = old.is_none();
         if old != Some(value) {
-            self.splice(section, index..index + usize::from(!is_new), Some(Pair { key, value }));
+            self.splice(section, at, usize::from(!is_new), Some(Pair { key, value }));
         }
         is_new
     }
 
     /// Removes a key from a sorted section. Returns true if it was present.
     pub(crate) fn delete(&mut self, section: usize, key: &[u8]) -> bool {
-        let (index, Some(_)) = self.section(section).search(key) else { return false };
-        self.remove(section, index..index + 1);
+        let (at, Some(_)) = self.section(section).locate(key) else { return false };
+        self.splice(section, at, 1, None);
         true
     }
 
-    fn splice(&mut self, section: usize, range: Range<usize>, pair: Option<Pair<'_>>) {
+    fn splice(&mut self, section: usize, Position { index, offset }: Position, remove: usize, pair: Option<Pair<'_>>) {
         let len = self.section(section).len();
-        let range = range.start.min(len)..range.end.min(len);
-        let mut insert = Vec::with_capacity(pair.map_or(0, |pair| pair.key.len() + pair.value.len() + 10));
-        match pair {
-            Some(pair) => pair.encode(&mut insert),
-            None if range.is_empty() => return,
-            None => {}
-        }
-        let edit =
-            Edit { section, index: range.start, remove: range.len(), insert: &insert, inserted: pair.is_some().into() };
-        self.apply(edit);
+        let (index, remove) = (index.min(len), remove.min(len.saturating_sub(index)));
+        let (mut short, mut long) = ([0; SHORT_BYTES_MAX], Vec::new());
+        let insert = match pair {
+            Some(pair) => pair.encode_short(&mut short).unwrap_or_else(|| {
+                long.reserve_exact(pair.key.len() + pair.value.len() + 10);
+                pair.encode(&mut long);
+                &long
+            }),
+            None if remove == 0 => return,
+            None => &[],
+        };
+        self.apply(Edit { section, index, remove, insert, inserted: pair.is_some().into(), offset });
     }
 
     /// Applies an edit that is within its section.

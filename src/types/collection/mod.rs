@@ -9,16 +9,20 @@
 
 pub(crate) mod dict;
 mod editor;
+mod leaf;
 pub(crate) mod pair;
+mod search;
 mod section;
 #[cfg(test)]
 mod tests;
 mod tree;
 
 pub(crate) use self::editor::{Edit, Editor};
+pub(crate) use self::leaf::Leaf;
 pub(crate) use self::pair::Pair;
 use self::pair::{put_varint, take_bytes, take_varint};
-pub(crate) use self::section::Section;
+pub(crate) use self::search::Search;
+pub(crate) use self::section::{Position, Section};
 use self::tree::Tree;
 pub(crate) use crate::base::encoding::CollectionType;
 
@@ -47,6 +51,8 @@ struct Trees {
     /// The section and size of the pair that the last edit appended, which can then be read without a scan.
     appended: Option<(usize, usize)>,
     checksum: u64,
+    /// The memory of the sections.
+    memory: usize,
 }
 
 /// A borrowed collection. An absent key reads as an empty one.
@@ -60,6 +66,10 @@ pub(crate) struct CollectionRef<'a> {
 #[inline]
 fn take_section<'a>(input: &mut &'a [u8]) -> Option<Section<'a>> {
     Some(Section { len: take_varint(input)?, packed: take_bytes(input)?, ..Section::default() })
+}
+
+fn packed_section(mut packed: &[u8], number: usize) -> Section<'_> {
+    std::iter::from_fn(|| take_section(&mut packed)).nth(number).unwrap_or_default()
 }
 
 impl<'a> CollectionRef<'a> {
@@ -79,28 +89,22 @@ impl<'a> CollectionRef<'a> {
         rest.is_empty().then_some(Self::packed(kind, bytes))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn section(self, number: usize) -> Section<'a> {
-        let mut rest = self.packed;
-        let section = match self.trees {
-            Some(trees) => {
-                let last_bytes = trees.appended.filter(|(section, _)| *section == number).map_or(0, |(_, bytes)| bytes);
-                trees.sections.get(number).map(|tree| Section {
-                    len: tree.len,
-                    packed: &[],
-                    tree: Some(tree),
-                    last_bytes,
-                })
-            }
-            None => std::iter::from_fn(|| take_section(&mut rest)).nth(number),
-        };
-        section.unwrap_or_default()
+        let Some(trees) = self.trees else { return packed_section(self.packed, number) };
+        let Some(tree) = trees.sections.get(number) else { return Section::default() };
+        let last_bytes = trees.appended.filter(|(section, _)| *section == number).map_or(0, |(_, bytes)| bytes);
+        Section { len: tree.len, packed: &[], tree: Some(tree), last_bytes }
     }
 
     /// Returns true if no section has a pair. Such a collection is never stored.
     #[inline]
     pub(crate) fn is_empty(self) -> bool {
-        (0..SECTIONS_MAX).all(|number| self.section(number).is_empty())
+        let mut rest = self.packed;
+        match self.trees {
+            Some(trees) => trees.sections.iter().all(|tree| tree.len == 0),
+            None => std::iter::from_fn(|| take_section(&mut rest)).all(Section::is_empty),
+        }
     }
 
     /// Returns true while the collection is restored in parts. Its sections do not match each other until then.
@@ -134,7 +138,7 @@ impl<'a> CollectionRef<'a> {
                 (section, index) = (Some(section + 1).filter(|next| *next < SECTIONS_MAX)?, 0);
             }
             let insert = self.section(section).packed_from(index);
-            let edit = Edit { section, index, remove: 0, insert, inserted: pair::count(insert)? };
+            let edit = Edit { section, index, remove: 0, insert, inserted: pair::count(insert)?, offset: None };
             index += edit.inserted;
             Some(edit)
         })
@@ -155,15 +159,19 @@ impl<'a> CollectionRef<'a> {
 }
 
 impl Trees {
-    fn apply(&mut self, Edit { section, index, remove, insert, inserted }: Edit<'_>) {
+    fn apply(&mut self, edit: Edit<'_>) {
+        let Edit { section, index, insert, inserted, .. } = edit;
         if self.sections.len() <= section {
             self.sections.resize_with(section + 1, Tree::default);
+            self.memory = self.sections.iter().map(|tree| tree.memory).sum();
         }
+        self.memory -= self.sections[section].memory;
         self.appended = (inserted == 1 && index == self.sections[section].len).then_some((section, insert.len()));
         self.checksum = self.checksum.wrapping_add(pair::checksum(section, insert));
-        self.sections[section].splice(index, remove, insert, inserted, |removed| {
+        self.sections[section].splice(edit, |removed| {
             self.checksum = self.checksum.wrapping_sub(pair::checksum(section, removed));
         });
+        self.memory += self.sections[section].memory;
     }
 }
 
@@ -194,12 +202,12 @@ impl Collection {
         is_small.then(|| Self { kind: self.kind, content: Content::Packed(self.view().encode()) })
     }
 
-    /// Passes the buffer that holds the pair at a section and index to `visit`, which may move it but must keep its content
-    /// and capacity. Returns the position of the next buffer, or `None` at the end.
-    pub(crate) fn visit_buffer(
+    /// Passes the leaf that holds the pair at a section and index to `visit`. Returns the position of the next leaf, or
+    /// `None` at the end.
+    pub(crate) fn visit_leaf(
         &mut self,
         (section, index): (usize, usize),
-        visit: impl FnOnce(&mut Vec<u8>),
+        visit: impl FnOnce(&mut Leaf),
     ) -> Option<(usize, usize)> {
         let Content::Trees(trees) = &mut self.content else { return None };
         let tree = trees.sections.get_mut(section)?;
@@ -207,10 +215,11 @@ impl Collection {
     }
 
     /// Bytes of heap memory.
+    #[inline]
     pub(crate) fn memory(&self) -> usize {
         match &self.content {
             Content::Packed(bytes) => bytes.len(),
-            Content::Trees(trees) => size_of::<Trees>() + trees.sections.iter().map(|tree| tree.memory).sum::<usize>(),
+            Content::Trees(trees) => size_of::<Trees>() + trees.memory,
         }
     }
 
@@ -257,7 +266,7 @@ fn apply_packed(bytes: &mut Vec<u8>, edit: Edit<'_>) {
         let end = bytes.len() - rest.len();
         (pairs, len) = (end - section.packed.len()..end, section.len);
     }
-    let range = pair::byte_range(&bytes[pairs.clone()], len, edit.index, edit.remove);
+    let range = pair::byte_range(&bytes[pairs.clone()], len, (edit.index, None), edit.remove);
     let mut new_header = Vec::with_capacity(8);
     put_varint(&mut new_header, len - edit.remove + edit.inserted);
     put_varint(&mut new_header, pairs.len() - range.len() + edit.insert.len());

@@ -5,6 +5,9 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
+/// The largest pair whose lengths take one byte each.
+pub(super) const SHORT_BYTES_MAX: usize = 0x40 + 0x80;
+
 /// An element of a section. Either part may be empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pair<'a> {
@@ -59,6 +62,23 @@ pub(crate) fn take_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 impl<'a> Pair<'a> {
+    /// Like [`Self::encode`], without an allocation. Returns `None` unless both lengths take one byte.
+    #[inline]
+    pub(super) fn encode_short(self, out: &mut [u8; SHORT_BYTES_MAX]) -> Option<&[u8]> {
+        let Self { key, value } = self;
+        if key.len() >= 0x40 || value.len() >= 0x80 {
+            return None;
+        }
+        out[0] = (key.len() << 1) as u8 | u8::from(!value.is_empty());
+        out[1..][..key.len()].copy_from_slice(key);
+        if value.is_empty() {
+            return Some(&out[..=key.len()]);
+        }
+        out[1 + key.len()] = value.len() as u8;
+        out[2 + key.len()..][..value.len()].copy_from_slice(value);
+        Some(&out[..2 + key.len() + value.len()])
+    }
+
     #[inline]
     pub(super) fn encode(self, out: &mut Vec<u8>) {
         put_varint(out, self.key.len() << 1 | usize::from(!self.value.is_empty()));
@@ -83,6 +103,26 @@ pub(super) fn skip(mut pairs: &[u8], count: usize) -> &[u8] {
         Pair::take(&mut pairs);
     }
     pairs
+}
+
+/// Skips leading pairs whose keys have a [`prefix`] below `limit`, and returns their number and the rest. May stop early:
+/// it takes only keys of at least eight bytes, and lengths of one byte.
+#[inline]
+pub(super) fn skip_below(mut pairs: &[u8], limit: u64) -> (usize, &[u8]) {
+    let mut count = 0;
+    while let Some([header @ 16..0x80, prefix @ ..]) = pairs.first_chunk::<9>()
+        && u64::from_be_bytes(*prefix) < limit
+    {
+        let key_end = 1 + usize::from(header >> 1);
+        let end = match pairs.get(key_end) {
+            _ if header & 1 == 0 => key_end,
+            Some(len @ ..0x80) => key_end + 1 + usize::from(*len),
+            _ => break,
+        };
+        let Some(rest) = pairs.get(end..) else { break };
+        (count, pairs) = (count + 1, rest);
+    }
+    (count, pairs)
 }
 
 /// The encoded bytes of each pair.
@@ -115,10 +155,20 @@ pub(crate) fn prefix(key: &[u8]) -> u64 {
     }
 }
 
-/// The bytes occupied by `count` pairs from `index`, among `len` pairs.
+/// The bytes occupied by `count` pairs from `index`, among `len` pairs. `offset` is the start of that pair, if it is known.
+/// It is ignored at either end, where it may refer to the neighbouring leaf.
 #[inline]
-pub(super) fn byte_range(pairs: &[u8], len: usize, index: usize, count: usize) -> std::ops::Range<usize> {
-    let from = if index == len { &[] } else { skip(pairs, index) };
+pub(super) fn byte_range(
+    pairs: &[u8],
+    len: usize,
+    (index, offset): (usize, Option<usize>),
+    count: usize,
+) -> std::ops::Range<usize> {
+    let from = match offset {
+        _ if index == len => &[],
+        Some(offset) if index > 0 => &pairs[offset..],
+        _ => skip(pairs, index),
+    };
     let after = if index + count == len { &[] } else { skip(from, count) };
     pairs.len() - from.len()..pairs.len() - after.len()
 }

@@ -4,7 +4,22 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use super::pair::{self, Pair};
+use super::search::Search;
 use super::tree::Tree;
+
+/// An index in a section. One from [`Section::locate`] is valid until that section changes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Position {
+    pub(crate) index: usize,
+    /// The start of the pair in its leaf, which saves an edit a second scan.
+    pub(super) offset: Option<usize>,
+}
+
+impl From<usize> for Position {
+    fn from(index: usize) -> Self {
+        Self { index, offset: None }
+    }
+}
 
 /// A sequence of pairs. Access by index or by key takes logarithmic time.
 #[derive(Clone, Copy, Default)]
@@ -53,16 +68,42 @@ impl<'a> Section<'a> {
 
     /// In a section with sorted, distinct keys: the number of keys below `key`, and its value if it is present.
     pub(crate) fn search(self, key: &[u8]) -> (usize, Option<&'a [u8]>) {
-        let (mut pairs, mut index) = self.tree.map_or((self.packed, 0), |tree| tree.leaf_for(key));
+        let (position, value) = self.locate(key);
+        (position.index, value)
+    }
+
+    /// Like [`Self::search`], for an edit at the key.
+    pub(crate) fn locate(self, key: &[u8]) -> (Position, Option<&'a [u8]>) {
+        self.find::<true>(key)
+    }
+
+    /// The value that [`Self::search`] returns.
+    pub(crate) fn value_of(self, key: &[u8]) -> Option<&'a [u8]> {
+        self.find::<false>(key).1
+    }
+
+    /// Without `COUNTS`, the index is that within the leaf.
+    #[inline]
+    fn find<const COUNTS: bool>(self, key: &[u8]) -> (Position, Option<&'a [u8]>) {
+        let (leaf, mut index) = self.tree.map_or((self.packed, 0), |tree| tree.leaf_for::<COUNTS>(key));
         let prefix = pair::prefix(key);
-        while let Some(pair) = Pair::take(&mut pairs) {
+        let (skipped, mut rest) = pair::skip_below(leaf, prefix);
+        index += skipped;
+        let value = loop {
+            let mut after = rest;
+            let Some(pair) = Pair::take(&mut after) else { break None };
             match pair::prefix(pair.key).cmp(&prefix).then_with(|| pair.key.cmp(key)) {
-                Ordering::Less => index += 1,
-                Ordering::Equal => return (index, Some(pair.value)),
-                Ordering::Greater => break,
+                Ordering::Less => (rest, index) = (after, index + 1),
+                Ordering::Equal => break Some(pair.value),
+                Ordering::Greater => break None,
             }
-        }
-        (index, None)
+        };
+        (Position { index, offset: self.tree.map(|_| leaf.len() - rest.len()) }, value)
+    }
+
+    /// Starts a search that only prefetches, for a key that starts with `hash`. Returns `None` for a packed section.
+    pub(crate) fn search_hash(self, hash: [u8; 4]) -> Option<Search<'a>> {
+        Some(Search::new(self.tree?, u64::from(u32::from_be_bytes(hash)) << 32))
     }
 
     pub(crate) fn iter(self) -> Iter<'a> {

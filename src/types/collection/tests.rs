@@ -91,6 +91,37 @@ fn a_map_and_a_sorted_section_match_a_btree_map() {
 }
 
 #[test]
+fn a_deep_tree_finds_keys_of_any_distribution() {
+    let shapes: [fn(u64) -> Vec<u8>; 4] = [
+        |n| dict::hashed(&n.to_le_bytes()).to_vec(),
+        |n| n.pow(4).to_be_bytes().to_vec(),
+        |n| format!("one long shared prefix {n}").into_bytes(),
+        |n| n.to_string().into_bytes(),
+    ];
+    for (seed, key_of) in (0..).zip(shapes) {
+        let (mut rng, mut model) = (SmallRng::seed_from_u64(seed), BTreeMap::new());
+        let (mut set, mut replica) = (Collection::new(CollectionType::Set), Collection::new(CollectionType::Set));
+        let mut log = Vec::new();
+        let mut editor = set.edit(Some(&mut log));
+        for step in 0..60_000 {
+            let key = key_of(rng.random_range(0..30_000));
+            if rng.random_bool(if step < 40_000 { 0.9 } else { 0.2 }) {
+                let value = vec![7; [0, 20, 130][rng.random_range(0..3)]];
+                assert_eq!(editor.put(2, &key, &value), model.insert(key, value).is_none());
+            } else {
+                assert_eq!(editor.delete(2, &key), model.remove(&key).is_some());
+            }
+        }
+        replica.apply_encoded(&log).unwrap();
+        assert!(replica.view().encode() == set.view().encode() && replica.memory() == set.memory());
+        let section = set.view().section(2);
+        for (rank, (key, value)) in model.iter().enumerate() {
+            assert_eq!((section.search(key), section.value_of(key)), ((rank, Some(&value[..])), Some(&value[..])));
+        }
+    }
+}
+
+#[test]
 fn arbitrary_bytes_are_refused_or_leave_a_well_formed_collection() {
     let mut rng = SmallRng::seed_from_u64(1);
     for _ in 0..20_000 {

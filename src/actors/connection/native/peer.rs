@@ -595,7 +595,7 @@ async fn command(
         // Apply the same size limit as the RESP decoder.
         out.push_error(format!("ERR a value may have at most {value_bytes_max} bytes, nothing was done").as_bytes());
     } else {
-        execute::batch(context, entry, &mut vec![args], &mut out, None).await;
+        execute::batch(context, entry, (None, &mut vec![args]), &mut out, None).await;
     }
     out.copy_to_bytes(out.remaining())
 }

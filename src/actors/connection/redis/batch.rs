@@ -15,9 +15,9 @@ use crate::base::level::Level;
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, REQUEST_TIMEOUT};
 use crate::base::reply::{BUSY, STOPPING};
 use crate::commands::Command;
+use crate::commands::eval::Sources;
 use crate::commands::request::Request;
 use crate::commands::session::slowlog::CapturedArgs;
-use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// Requests waiting to go to the router together, and the commands they came from.
@@ -36,6 +36,8 @@ pub(in crate::actors::connection) struct PendingBatch {
     pub(in crate::actors::connection) names_level: bool,
     /// Command summaries for the slow log.
     pub(super) told: SmallVec<[CapturedArgs; 1]>,
+    /// The sources that the scripts among the requests omit.
+    pub(super) sources: Sources,
     /// The cached current time. Cleared before waiting.
     pub(in crate::actors::connection) now: Option<Instant>,
 }
@@ -45,9 +47,11 @@ const SLOWLOG_SAMPLES_MAX: usize = 8;
 
 impl PendingBatch {
     /// Creates an empty batch with capacity for `requests` requests.
-    pub(super) fn new(requests: usize, level: Level, now: Instant) -> Self {
+    pub(super) fn new(requests: usize, entry: &ConnectionState, now: Instant) -> Self {
+        let session = entry.session.borrow();
         Self {
-            level: Some(level),
+            level: Some(session.level()),
+            names_level: session.names_level,
             // Reuse the time only for a single command. The process may be paused while it parses many.
             now: (requests == 1).then_some(now),
             requests: Vec::with_capacity(requests),
@@ -56,13 +60,14 @@ impl PendingBatch {
         }
     }
 
-    /// Returns a slow log summary if one should be kept. `GET`, `SET` and short repeats of a constant-time command are
-    /// common and never slow on their own, so they are recorded only at the start of a batch.
-    pub(super) fn summarize(&self, args: &Args) -> Option<CapturedArgs> {
-        let repeats = |last: &&Command| last.is_fast && last.name.as_bytes().eq_ignore_ascii_case(&args[0]);
-        let plain =
-            args[0].len() == 3 && args.len() <= 3 || args.len() <= 5 && self.commands.last().is_some_and(repeats);
-        (self.told.is_empty() || !plain && self.told.len() < SLOWLOG_SAMPLES_MAX).then(|| CapturedArgs::of(args))
+    /// Returns true if the slow log should get a summary of the next command. `GET`, `SET` and short repeats of a
+    /// constant-time command are common and never slow on their own, so they are recorded only at the start of a batch.
+    /// `is` compares a command with the next one.
+    #[inline]
+    pub(super) fn needs_summary(&self, name: &[u8], count: usize, is: impl FnOnce(&Command) -> bool) -> bool {
+        let repeats = || self.commands.last().is_some_and(|last| last.is_fast && is(last));
+        let is_plain = || name.len() == 3 && count <= 3 || count <= 5 && repeats();
+        self.told.is_empty() || self.told.len() < SLOWLOG_SAMPLES_MAX && !is_plain()
     }
 
     #[inline(always)]
@@ -99,7 +104,8 @@ pub(in crate::actors::connection) async fn flush(
     }
     let ops = run.ops();
     let names_level = if run.level.is_some() { run.names_level } else { entry.session.borrow().names_level };
-    let PendingBatch { requests, commands, bytes, together: atomic, level, told: summary, .. } = std::mem::take(run);
+    let PendingBatch { requests, commands, bytes, together: atomic, level, told: summary, sources, .. } =
+        std::mem::take(run);
     let count = requests.len();
     // A stock client's batch began before the node stopped taking requests, and is completed.
     if context.is_stopping() && !entry.is_stock_client() {
@@ -117,9 +123,14 @@ pub(in crate::actors::connection) async fn flush(
     };
     let started = now.unwrap_or_else(|| context.handles.clock.monotonic());
     let tracked_writes = tracking::begin(context, entry, &requests, &commands);
-    let batch = Batch { requests, together: atomic, wire, level, now: started, deadline: started + REQUEST_TIMEOUT };
+    let mut batch =
+        Batch { requests, together: atomic, wire, level, now: started, deadline: started + REQUEST_TIMEOUT };
     let client = order::options(entry, names_level);
-    let answered = if !atomic && batch.requests.iter().any(|request| multi_get::needs_parts(context, entry, request)) {
+    let shard = if sources.is_empty() { None } else { context.router.shard_or_restore(&mut batch, client, &sources) };
+    let answered = if let Some(shard) = shard {
+        entry.local_reads.suspend();
+        Box::pin(context.router.execute_scripts(shard, batch, client, &sources)).await
+    } else if !atomic && batch.requests.iter().any(|request| multi_get::needs_parts(context, entry, request)) {
         Box::pin(multi_get::answer(context, entry, batch, client)).await
     } else {
         local_reads::answer(context, entry, batch, client).await

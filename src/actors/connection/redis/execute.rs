@@ -23,18 +23,17 @@ use crate::commands::{Command, Context, Parsed, parse};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
 
-/// Executes `commands` and appends their replies. Returns false if the connection must close.
+/// Executes `commands` after the `leading` requests, and appends the replies. Returns false if the connection must close.
 pub(in crate::actors::connection) async fn batch(
     context: &Rc<ConnectionContext>,
     entry: &Rc<ConnectionState>,
-    commands: &mut Vec<Args>,
+    (leading, commands): (Option<PendingBatch>, &mut Vec<Args>),
     out: &mut ReplyBuf,
     mut socket: Option<Socket<'_>>,
 ) -> bool {
     let (begun, mut now) = context.handles.clock.both();
     let parse_context = Context { now, value_bytes_max: context.handles.settings.value_bytes_max };
-    let mut run = PendingBatch::new(commands.len(), entry.session.borrow().level(), begun);
-    run.names_level = entry.session.borrow().names_level;
+    let mut run = leading.unwrap_or_else(|| PendingBatch::new(commands.len(), entry, begun));
     let slowlog_enabled = context.handles.live.slower_than().is_some();
     let is_monitored = context.handles.census.monitors.any();
     let mut replies = entry.session.borrow().replies();
@@ -44,7 +43,9 @@ pub(in crate::actors::connection) async fn batch(
     context.counters.borrow_mut().add(Counter::Commands, commands.len() as u64);
     for mut args in commands.drain(..) {
         let bytes: usize = args.iter().map(Bytes::len).sum();
-        let summary = if slowlog_enabled { run.summarize(&args) } else { None };
+        let is_next = |command: &Command| command.name.as_bytes().eq_ignore_ascii_case(&args[0]);
+        let summary =
+            (slowlog_enabled && run.needs_summary(&args[0], args.len(), is_next)).then(|| CapturedArgs::of(&args));
         let parsed = parse_allowed(context, entry, &mut args, &parse_context, is_monitored);
         if let Ok((command, Parsed::Request(_))) = parsed
             && was_replying

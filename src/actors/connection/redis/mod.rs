@@ -5,6 +5,7 @@ mod batch;
 mod blocking;
 pub(super) mod database;
 pub(super) mod execute;
+mod fast_path;
 mod functions;
 mod observe;
 pub(super) mod recent_changes;
@@ -75,16 +76,23 @@ async fn process_input(
             return false;
         }
         let ops_max = login::ops_max(entry, &mut state.decoder).min(state.batch_size.get());
-        let decoded = state.decoder.decode(&mut state.buf, ops_max, &mut commands);
-        let (found, buffered) = (commands.len(), state.buf.len());
+        let (mut leading, mut found) = (None, 0);
+        let decoded = state.decoder.decode_with(&mut state.buf, ops_max, &mut commands, |raw| {
+            (leading, found) = (fast_path::leading_requests(context, entry, raw), raw.len());
+            leading.as_ref().map_or(0, |run| run.requests.len())
+        });
+        let buffered = state.buf.len();
         if found > 0 {
             entry.wait_state.set(WaitState::Processing);
             let before = state.out.remaining();
             let socket = Socket { stream, input: &mut state.buf, share: &state.share };
             let open = if entry.is_sentinel {
                 Box::pin(sentinel::batch(context, entry, &mut commands, &mut state.out)).await
+            } else if let Some(run) = leading.as_mut().filter(|_| commands.is_empty()) {
+                batch::flush(context, entry, run, &mut state.out).await;
+                true
             } else {
-                execute::batch(context, entry, &mut commands, &mut state.out, Some(socket)).await
+                execute::batch(context, entry, (leading, &mut commands), &mut state.out, Some(socket)).await
             };
             state.batch_size.adapt(found, state.out.remaining().saturating_sub(before));
             state.queued = entry.transaction.borrow().held_bytes() + entry.subscriber.held_bytes();

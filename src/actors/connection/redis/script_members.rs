@@ -86,10 +86,12 @@ pub(super) fn require_all_writes(entry: &ConnectionState, command: &'static str)
 }
 
 pub(super) fn parse_sha(arg: &[u8]) -> Option<Sha> {
-    Some(Sha::try_from(arg).ok()?.map(|digit| digit.to_ascii_lowercase()))
+    let mut sha = Sha::try_from(arg).ok()?;
+    sha.make_ascii_lowercase();
+    Some(sha)
 }
 
-fn cached(context: &ConnectionContext, sha: &Sha) -> Option<Arc<Script>> {
+pub(super) fn cached(context: &ConnectionContext, sha: &Sha) -> Option<Arc<Script>> {
     context.handles.census.scripts.get(&mut context.scripts.borrow_mut(), sha)
 }
 

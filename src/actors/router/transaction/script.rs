@@ -21,7 +21,6 @@ use crate::commands::request::Request;
 use crate::commands::session::subscriptions::PubSubCommand;
 use crate::commands::store::send;
 use crate::commands::{Context, ErrorText};
-use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
 use crate::protocol::resp::writer::kind_of;
@@ -65,7 +64,7 @@ impl SuspendingHost<'_> {
 }
 
 impl Host for SuspendingHost<'_> {
-    fn call(&mut self, args: &mut Args, wire: Wire, reply: &mut Vec<u8>) -> Result<(), ErrorText> {
+    fn call(&mut self, args: &[&[u8]], wire: Wire, reply: &mut Vec<u8>) -> Result<(), ErrorText> {
         let value = match self.calls.interpret(args) {
             Called::Reply(value) => value,
             Called::Request(request) => {
@@ -86,7 +85,7 @@ impl Host for SuspendingHost<'_> {
         Ok(())
     }
 
-    fn permits(&self, args: &mut Args) -> bool {
+    fn permits(&self, args: &[&[u8]]) -> bool {
         self.calls.permits(args)
     }
 

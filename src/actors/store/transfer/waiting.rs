@@ -66,11 +66,17 @@ impl StoreActor {
         batch: Execute,
         ctx: &mut Context<Self>,
     ) -> DeferredReply<Execute> {
-        if self.replicated && batch.ops.iter().any(|op| is_partial(op) || needs_token(&batch, op)) {
+        if self.may_need_peers(&batch) {
             // A batch that returns from the disk has been here before.
             return self.execute_or_wait(batch, (!self.has_fetched_values).then(Lookups::new), ctx);
         }
         self.execute_batch(batch, ctx)
+    }
+
+    /// Returns true if the batch may have to wait for a token, or for a value from another replica.
+    #[inline]
+    pub(in crate::actors::store) fn may_need_peers(&self, batch: &Execute) -> bool {
+        self.replicated && batch.ops.iter().any(|op| is_partial(op) || needs_token(batch, op))
     }
 
     fn execute_or_wait(

@@ -22,15 +22,14 @@ use crate::commands::request::{ClusterOp, Gather, LcsOptions, MultiKeyCommand, R
 use crate::commands::session::subscriptions::PubSubCommand;
 use crate::commands::{Context, ErrorText, generic, steps};
 use crate::protocol::key_query::KeyQuery;
-use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::{ReplyBuf, header};
 use crate::protocol::resp::value::Value;
 use crate::script::calls::{Called, Calls, time_reply};
 use crate::script::timer::{TIME_LIMIT, Timer};
 use crate::script::{Host, MEMORY_LIMIT};
-use crate::storage::Lcs;
 use crate::storage::execute::{OUT_OF_MEMORY, Target};
 use crate::storage::store::Store;
+use crate::storage::{KeyLocation, Lcs};
 
 /// The time that a script gets inside the store, where it blocks the thread and cannot be killed. It then runs again as
 /// a transaction. If its lease ends sooner, it runs again with a new one.
@@ -69,7 +68,7 @@ pub(super) struct ScriptHost<'a> {
 }
 
 impl Host for ScriptHost<'_> {
-    fn call(&mut self, args: &mut Args, wire: Wire, reply: &mut Vec<u8>) -> Result<(), ErrorText> {
+    fn call(&mut self, args: &[&[u8]], wire: Wire, reply: &mut Vec<u8>) -> Result<(), ErrorText> {
         let value = match self.calls.interpret(args) {
             Called::Reply(value) => value,
             Called::Request(request) => {
@@ -95,7 +94,7 @@ impl Host for ScriptHost<'_> {
         self.check_memory(0)
     }
 
-    fn permits(&self, args: &mut Args) -> bool {
+    fn permits(&self, args: &[&[u8]]) -> bool {
         self.calls.permits(args)
     }
 
@@ -242,7 +241,15 @@ impl<'a> ScriptHost<'a> {
             self.needs_time = true;
             return Err(TIME_LIMIT.into());
         }
-        for key in generic::stored_keys(op) {
+        self.admit(&op.key)?;
+        let location = match op.key == self.target.key.bytes {
+            true => KeyLocation { table: self.target.table as u32, hash: self.target.key.hash },
+            false => self.store.location(Partition::of(&op.key), &op.key),
+        };
+        if op.act.writes() {
+            self.undo.save_at(self.store, location, &op.key, self.target.now);
+        }
+        for key in generic::other_stored_keys(op) {
             self.admit(&key)?;
             if op.act.writes() {
                 self.undo.save(self.store, self.target, key);
@@ -253,14 +260,15 @@ impl<'a> ScriptHost<'a> {
             self.store.begin_observed(op, self.target.now)?;
         }
         self.store.scripts.visited = Some(Vec::new());
+        let needs_values = self.store.records_changes();
         std::mem::swap(&mut self.rng, &mut self.store.rng);
-        self.store.execute_nested(op, self.target.now, replies, &mut |key, entry| {
+        self.store.execute_nested_at(location, op, self.target.now, replies, &mut |key, entry| {
             self.effect_bytes += key.len() + size_of::<(Bytes, Entry)>();
             let entry = entry.to_entry_with(|value| {
                 self.effect_bytes += value.len();
-                Bytes::copy_from_slice(value)
+                if needs_values { self.calls.arena.copy(value) } else { Bytes::new() }
             });
-            self.writes.push((if key == op.key { op.key.clone() } else { Bytes::copy_from_slice(key) }, entry));
+            self.writes.push((if key == op.key { op.key.clone() } else { self.calls.arena.copy(key) }, entry));
         });
         std::mem::swap(&mut self.rng, &mut self.store.rng);
         self.store.scripts.visited.take().iter().flatten().try_for_each(|key| self.admit(key))?;

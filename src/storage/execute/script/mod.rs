@@ -17,7 +17,7 @@ use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::op::Op;
 use crate::base::reply::{ReplySink, Wire};
 use crate::base::slot::Partition;
-use crate::commands::eval::{Call, is_script};
+use crate::commands::eval::{Call, RERUN, is_script};
 use crate::commands::session::subscriptions::PubSubCommand;
 use crate::commands::store::send;
 use crate::commands::{ErrorText, generic};
@@ -25,6 +25,7 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::writer::kind_of;
 use crate::script::timer::ScriptControl;
 use crate::script::{self, Failure, Host};
+use crate::storage::KeyLocation;
 use crate::storage::store::Store;
 use host::ScriptHost;
 pub(super) use undo::UndoLog;
@@ -75,7 +76,7 @@ impl Store {
         sink: &mut impl ReplySink,
         mutated: &mut impl Mutated,
     ) {
-        let Some(call) = Call::decode(op) else { return send(&Err("ERR malformed operation".into()), sink) };
+        let Some(call) = Call::decode_any(op) else { return send(&Err("ERR malformed operation".into()), sink) };
         let mut buffer = std::mem::take(&mut self.scripts.buffer);
         let bytes_max = self.scripts.memory_bytes_max.map(|max| max.max(self.memory_bytes()));
         let live_bytes = self.usage.live_bytes;
@@ -87,7 +88,9 @@ impl Store {
         {
             result = Err(Failure::Stopped(late));
         }
-        let (rerun, ScriptHost { undo, writes, messages, needs_time, .. }) = (host.rerun(), host);
+        let needs_source = call.lacks_source() && matches!(&result, Err(Failure::Stopped(text)) if text.0 == RERUN);
+        let rerun = host.rerun().or_else(|| needs_source.then(|| RERUN.into()));
+        let ScriptHost { undo, writes, messages, needs_time, .. } = host;
         self.scripts.needs_thread = needs_time && self.scripts.may_change_thread;
         let runs_again = rerun.is_some();
         if let Some(rerun) = rerun {
@@ -169,9 +172,20 @@ impl Store {
         op: &Op,
         now: UnixMs,
         replies: &mut ReplyBuf,
+        mutated: &mut dyn FnMut(&[u8], EntryRef<'_>),
+    ) {
+        self.execute_nested_at(self.location(Partition::of(&op.key), &op.key), op, now, replies, mutated);
+    }
+
+    fn execute_nested_at(
+        &mut self,
+        location: KeyLocation,
+        op: &Op,
+        now: UnixMs,
+        replies: &mut ReplyBuf,
         mut mutated: &mut dyn FnMut(&[u8], EntryRef<'_>),
     ) {
-        self.execute(op, now, replies, &mut mutated);
+        self.execute_at(location, op, now, replies, &mut mutated);
     }
 
     /// Returns true if another replica may have values that were evicted here.

@@ -1,13 +1,17 @@
 //! An undo log for a script's writes. Copies of large values and collections share their memory.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
-use crate::base::hlc::Version;
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::slot::Partition;
+use crate::storage::KeyLocation;
 use crate::storage::execute::Target;
 use crate::storage::persistence::journal::Checkpoint;
 use crate::storage::store::Store;
+use crate::storage::table::entries::Key;
 use crate::storage::table::packed::Packed;
 
 enum Saved {
@@ -16,9 +20,14 @@ enum Saved {
     Absent,
 }
 
+/// A log with up to this many keys is searched without an index.
+const SCANNED_KEYS_MAX: usize = 16;
+
 pub(in crate::storage::execute) struct UndoLog {
     /// Each key, its entry, and its last write as `WATCH` knows it.
-    entries: BTreeMap<Bytes, (Saved, Version)>,
+    entries: SmallVec<[(Bytes, Saved, Version); 2]>,
+    /// The keys after the first [`SCANNED_KEYS_MAX`].
+    index: BTreeSet<Bytes>,
     journal: Checkpoint,
     /// The number of queued events to keep.
     pub(in crate::storage) events: usize,
@@ -29,7 +38,8 @@ pub(in crate::storage::execute) struct UndoLog {
 impl UndoLog {
     pub(in crate::storage::execute) fn new(store: &Store) -> Self {
         Self {
-            entries: BTreeMap::new(),
+            entries: SmallVec::new(),
+            index: BTreeSet::new(),
             journal: store.journal.checkpoint(),
             events: store.notices.position(),
             bytes: 0,
@@ -38,23 +48,28 @@ impl UndoLog {
 
     /// Saves a key before it is written.
     pub(in crate::storage::execute) fn save(&mut self, store: &mut Store, target: Target<'_>, stored: Bytes) {
-        if self.entries.contains_key(&stored) {
+        self.save_at(store, store.location(Partition::of(&stored), &stored), &stored, target.now);
+    }
+
+    pub(super) fn save_at(&mut self, store: &mut Store, location: KeyLocation, stored: &Bytes, now: UnixMs) {
+        if self.entries.iter().take(SCANNED_KEYS_MAX).any(|(key, ..)| key == stored)
+            || self.entries.len() >= SCANNED_KEYS_MAX && !self.index.insert(stored.clone())
+        {
             return;
         }
-        let (table, key) = store.find(&stored);
+        let (table, key) = (location.table as usize, Key { bytes: stored, hash: location.hash });
         // An expiry is reported once, so it must not be undone.
-        store.locate(table, key, target.now, false);
+        let at = store.locate(table, key, now, false);
         let table = &store.tables[table];
-        let saved = match table.peek(key) {
+        let saved = match at.map_or_else(|| table.peek(key), |at| table.at(at)) {
             Some(live) => {
                 self.bytes += live.value().len();
-                Saved::Value(Packed::new(&stored, &live.content()))
+                Saved::Value(Packed::new(stored, &live.content()))
             }
             None => table.version(key).map_or(Saved::Absent, Saved::Tombstone),
         };
         self.bytes += stored.len() + size_of::<(Bytes, Saved)>();
-        let watched = store.watched.newest(key.hash, Version::ZERO);
-        self.entries.insert(stored, (saved, watched));
+        self.entries.push((stored.clone(), saved, store.watched.newest(key.hash, Version::ZERO)));
     }
 
     pub(in crate::storage::execute) fn is_used(&self) -> bool {
@@ -63,7 +78,7 @@ impl UndoLog {
 
     /// Restores the saved entries with their versions, and discards the log records and events of the writes.
     pub(in crate::storage::execute) fn roll_back(self, store: &mut Store) {
-        for (key, (saved, watched)) in self.entries {
+        for (key, saved, watched) in self.entries {
             let (table, key) = store.find(&key);
             store.watched.written(key.hash, watched);
             match saved {

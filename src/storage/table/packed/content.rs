@@ -144,6 +144,7 @@ pub(super) struct Shape {
 }
 
 impl Shape {
+    #[inline]
     pub(super) fn of(key_len: usize, content: &Content<'_>) -> Self {
         assert!(key_len <= KEY_BYTES_MAX + crate::base::database::PREFIX_BYTES, "key length is checked during parsing");
         let mut flags = if key_len > usize::from(u8::MAX) { WIDE_KEY } else { 0 };
@@ -166,6 +167,7 @@ impl Shape {
         Self::lay_out(flags, key_len, value_len)
     }
 
+    #[inline]
     pub(super) fn lay_out(flags: u8, key_len: usize, value_len: usize) -> Self {
         let key_at = KEY_LEN_AT + if flags & WIDE_KEY != 0 { 3 } else { 1 };
         let mut at = key_at + key_len;

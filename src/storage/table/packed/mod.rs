@@ -3,7 +3,6 @@
 #![allow(unsafe_code)]
 
 mod content;
-mod prefetch;
 mod slot;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
@@ -28,7 +27,6 @@ use content::{
     Shape, TOMBSTONE, VOLATILE, WIDE_KEY,
 };
 pub(in crate::storage) use content::{Content, ContentBody, Value};
-pub(in crate::storage) use prefetch::prefetch;
 pub(in crate::storage) use slot::{Slot, Stamp};
 
 /// Bits of the memcached state byte.
@@ -183,7 +181,13 @@ impl<'t> PackedRef<'t> {
     pub(in crate::storage) fn large_collection(self) -> Option<&'t Collection> {
         // SAFETY: with these flags the offset holds an initialised `Collection`, aligned by `lay_out` and valid for `'t`.
         (self.flags() & LARGE_COLLECTION == LARGE_COLLECTION)
-            .then(|| unsafe { self.at.add(self.shape().value_at).cast().as_ref() })
+            .then(|| unsafe { self.at.add(self.shared_at()).cast().as_ref() })
+    }
+
+    /// The offset of the value, given that the entry has the flag `SHARED`.
+    #[inline]
+    fn shared_at(self) -> usize {
+        Shape::lay_out(self.flags() | SHARED, self.key_span().1, 0).value_at
     }
 
     /// The type of the value, or `None` for a string.

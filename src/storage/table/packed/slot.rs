@@ -13,10 +13,10 @@ use std::ptr::{self, NonNull};
 
 use bytes::Bytes;
 
-use super::content::{ALIGN, Content, ContentBody, DEADLINE, FLAGS_AT, HIT, Shape, Value};
-use super::prefetch::prefetch;
+use super::content::{ALIGN, COLD, Content, ContentBody, DEADLINE, FLAGS_AT, HIT, SHARED, Shape, Value};
 use super::{Packed, PackedRef, drop_shared, encode_deadline, mark_volatile, write_body, write_header};
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::prefetch::prefetch;
 use crate::base::size;
 use crate::storage::memory::defrag::PageUsage;
 use crate::types::collection::Collection;
@@ -168,10 +168,35 @@ impl Slot {
         self.set_expiry_bit(content.has_deadline());
     }
 
+    /// Replaces a value in place if both are stored inline, with the same fields and size class. `stamp` derives the new
+    /// version from the old one. Returns both.
+    #[inline]
+    pub(in crate::storage) fn overwrite_same_size(
+        &mut self,
+        body: ContentBody<'_>,
+        stamp: impl FnOnce(Version) -> Version,
+    ) -> Option<(Version, Version)> {
+        let entry = self.get()?;
+        let (at, old, previous) = (entry.at, entry.shape(), entry.version());
+        let new = Shape::of(old.key_len, &Content { version: previous, body });
+        let is_inline = new.flags & (SHARED | COLD) == 0;
+        if !is_inline || new.flags != old.flags || new.total != old.total && new.memory() != old.memory() {
+            return None;
+        }
+        let content = Content { version: stamp(previous), body };
+        // SAFETY: as in `overwrite`. The old value owns nothing outside the allocation.
+        unsafe {
+            write_header(at, &new, &content);
+            write_body(at, &new, &content);
+        }
+        Some((previous, content.version))
+    }
+
     /// Changes a large collection in place. `edit` returns the entry's new version, if it gets one.
     ///
     /// # Panics
     /// If the slot holds no large collection.
+    #[inline]
     pub(in crate::storage) fn edit_collection(&mut self, edit: impl FnOnce(&mut Collection) -> Option<Version>) {
         let entry =
             self.get().filter(|entry| entry.large_collection().is_some()).expect("the caller has checked the value");

@@ -15,10 +15,21 @@ impl Arena {
         if bytes.len() > SHARED_BYTES_MAX {
             return Bytes::copy_from_slice(bytes);
         }
-        if !self.0.try_reclaim(bytes.len()) {
+        self.join(bytes.len(), |out| out.extend_from_slice(bytes))
+    }
+
+    /// Returns what `write` appends, which should be at most `bytes_max` bytes.
+    #[inline]
+    pub(crate) fn join(&mut self, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+        if bytes_max > SHARED_BYTES_MAX {
+            let mut own = BytesMut::with_capacity(bytes_max);
+            write(&mut own);
+            return own.freeze();
+        }
+        if !self.0.try_reclaim(bytes_max) {
             self.0 = BytesMut::with_capacity(BLOCK_BYTES);
         }
-        self.0.extend_from_slice(bytes);
+        write(&mut self.0);
         self.0.split().freeze()
     }
 }

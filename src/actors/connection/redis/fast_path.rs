@@ -1,0 +1,116 @@
+//! Turns the leading commands of a read into requests, directly from the read buffer.
+//!
+//! It takes only valid and permitted commands on keys, from a connection with no transaction or other special state. It
+//! stops at the first other command, without any effect, and leaves the rest to `execute`.
+
+use bytes::Bytes;
+
+use super::batch::PendingBatch;
+use super::scripts;
+use crate::actors::connection::{ConnectionContext, ConnectionState};
+use crate::base::counters::Counter;
+use crate::base::op::Op;
+use crate::base::user::User;
+use crate::commands::database::scope;
+use crate::commands::generic::{self, ArgRefs};
+use crate::commands::request::Request;
+use crate::commands::session::control::Replies;
+use crate::commands::session::slowlog::CapturedArgs;
+use crate::commands::{self, Command, Context, Parsed, access};
+use crate::protocol::resp::raw::{RawCommand, RawCommands};
+
+/// The state shared by all commands of one read.
+struct Parser<'a> {
+    context: &'a ConnectionContext,
+    parse_context: Context,
+    user: Option<&'a User>,
+    database: u8,
+}
+
+/// Returns the requests of the eligible leading commands, or `None` if the connection cannot use the fast path.
+pub(super) fn leading_requests(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    commands: RawCommands<'_>,
+) -> Option<PendingBatch> {
+    let (session, handles) = (entry.session.borrow(), &context.handles);
+    let user = session.login().user().map(AsRef::as_ref);
+    let is_restricted = session.is_subscribed() || session.login().needs_auth() || user.is_some_and(User::has_rules);
+    let is_observed = handles.census.monitors.any() || handles.census.pause_state.is_set();
+    let is_queued = entry.transaction.borrow().is_open();
+    if is_restricted || is_observed || is_queued || entry.is_sentinel || session.replies() != Replies::On {
+        return None;
+    }
+    let (begun, now) = handles.clock.both();
+    let parse_context = Context { now, value_bytes_max: handles.settings.value_bytes_max };
+    let parser = Parser { context, parse_context, user, database: session.database() };
+    let (mut run, has_slowlog) =
+        (PendingBatch::new(commands.len(), entry, begun), handles.live.slower_than().is_some());
+    for raw in commands.iter() {
+        let Some((command, request)) = parser.parse(raw, &mut run) else { break };
+        if has_slowlog && run.needs_summary(raw.arg(0), raw.len(), |last| std::ptr::eq(last, command)) {
+            run.told.push(CapturedArgs::of_raw(raw));
+        }
+        run.push(request, (command, raw.bytes()), None);
+    }
+    drop(session);
+    if let Some(last) = run.commands.last() {
+        entry.session.borrow_mut().note(last.name, now);
+        context.counters.borrow_mut().add(Counter::Commands, run.commands.len() as u64);
+    }
+    Some(run)
+}
+
+impl Parser<'_> {
+    #[inline(always)]
+    fn parse(&self, raw: RawCommand<'_>, run: &mut PendingBatch) -> Option<(&'static Command, Request)> {
+        if raw.len() < 2 {
+            return None;
+        }
+        let Some((command, act)) = commands::get_or_set(raw.arg(0), raw.arg(1), raw.len()) else {
+            return self.parse_any(raw, run);
+        };
+        let value = if raw.len() > 2 { raw.shared(2) } else { Bytes::new() };
+        self.admit(Request::One(Op { key: raw.shared(1), act, value })).map(|request| (command, request))
+    }
+
+    fn parse_any(&self, raw: RawCommand<'_>, run: &mut PendingBatch) -> Option<(&'static Command, Request)> {
+        let command = commands::lookup(raw.arg(0)).filter(|command| !command.may_block)?;
+        let mut args = ArgRefs::new();
+        if command.is_generic() || command.keys.is_none() {
+            raw.args().for_each(|arg| args.push(arg));
+        }
+        if command.keys.is_none() {
+            return scripts::cached_call(self.context, (command, &args), (self.user, self.database), run)
+                .map(|request| (command, request));
+        }
+        let request = match generic::encode_single_key(command, &args, &mut self.context.arena.borrow_mut()) {
+            Some(op) => Request::One(op),
+            None => match commands::parse(&mut raw.to_args(), &self.parse_context) {
+                Ok((_, Parsed::Request(request))) => request,
+                _ => return None,
+            },
+        };
+        self.admit(request).map(|request| (command, request))
+    }
+
+    /// Checks the user's rights, and applies the database.
+    #[inline(always)]
+    fn admit(&self, mut request: Request) -> Option<Request> {
+        let is_permitted = self.user.is_none_or(|user| access::request(user, &request).is_ok());
+        (is_permitted && scope(&mut request, self.database).is_ok()).then_some(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::COMMANDS;
+
+    #[test]
+    fn commands_on_keys_need_no_check_that_the_fast_path_omits() {
+        for command in COMMANDS.iter().filter(|command| command.keys.is_some()) {
+            assert!(!command.is_for_admins() && !command.is_audited(), "{}", command.name);
+            assert!(command.subcommands.is_empty(), "{}", command.name);
+        }
+    }
+}
