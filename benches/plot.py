@@ -1,47 +1,52 @@
 #!/usr/bin/env python3
-"""Plots the rows of docs/data/compare.md for one thread and 50 connections as docs/throughput.svg."""
+"""Plots the comparisons with Valkey in the first table of docs/BENCHMARKS.md as docs/throughput.svg."""
 
+from html import escape
 from pathlib import Path
 
 DOCS = Path(__file__).resolve().parents[1] / "docs"
-COLOURS = {"redis": "#d55e00", "memcached": "#999999", "trellis": "#0072b2"}
+WIDTH, LEFT, TOP, ROW_HEIGHT = 880, 350, 56, 19
+RATIO_MAX = 3.0
+FASTER, SLOWER = "#0072b2", "#d55e00"
 
 
 def read_rows() -> list[dict[str, str]]:
-    """Returns the GET and SET rows of the first table, keyed by column name."""
-    blocks = (DOCS / "data" / "compare.md").read_text().split("\n\n")
-    table = next(block for block in blocks if block.startswith("| threads"))
+    """Returns the rows, keyed by column name."""
+    blocks = (DOCS / "BENCHMARKS.md").read_text().split("\n\n")
+    table = next(block for block in blocks if block.startswith("| Case"))
     header, _, *body = (line.strip("| ").split(" | ") for line in table.splitlines())
     rows = [dict(zip(header, cells, strict=True)) for cells in body]
-    rows = [row for row in rows if (row["threads"], row["connections"]) == ("1", "50") and row["load"] != "90/10"]
-    return sorted(rows, key=lambda row: row["load"])
+    return [row for row in rows if row["Baseline"] not in ("memcached", "1 thread")]
 
 
-def text(x: int, y: int, label: str | int, size: int = 13) -> str:
-    return f'<text x="{x}" y="{y}" font-size="{size}" text-anchor="middle">{label}</text>'
+def x_of(ratio: float) -> int:
+    return LEFT + round(min(ratio, RATIO_MAX) / RATIO_MAX * (WIDTH - LEFT - 30))
 
 
-def rect(x: int, y: int, width: int, height: int, colour: str) -> str:
-    return f'<rect x="{x}" y="{y}" width="{width}" height="{height}" fill="{colour}"/>'
+def text(x: int, y: int, label: str, anchor: str = "middle") -> str:
+    return f'<text x="{x}" y="{y}" text-anchor="{anchor}">{escape(label)}</text>'
+
+
+def line(start: tuple[int, int], end: tuple[int, int], colour: str, width: int = 1) -> str:
+    return f'<path d="M{start[0]} {start[1]}L{end[0]} {end[1]}" stroke="{colour}" stroke-width="{width}"/>'
 
 
 def main() -> None:
     rows = read_rows()
-    servers = [name for name in COLOURS if f"{name} /s" in rows[0]]
-    rates = [[int(row[f"{name} /s"].replace(",", "")) for name in servers] for row in rows]
-    scale = 230 / max(map(max, rates))
-    parts = [rect(0, 0, 880, 360, "white")]
-    parts.append(text(440, 22, "Thousand requests per second (one thread, 50 connections)", 15))
-    for i, name in enumerate(servers):
-        parts += [rect(290 + 105 * i, 54, 90, 5, COLOURS[name]), text(335 + 105 * i, 49, name)]
-    for group, row in enumerate(rows):
-        left = 30 + group * 840 // len(rows)
-        parts += [text(left + 42, 333, row["load"]), text(left + 42, 349, f"pipeline {row['pipeline']}")]
-        for i, rate in enumerate(rates[group]):
-            x, height = left + 28 * i, round(rate * scale)
-            parts.append(rect(x, 315 - height, 26, height, COLOURS[servers[i]]))
-            parts.append(text(x + 13, 311 - height, round(rate / 1000), 11))
-    start = '<svg xmlns="http://www.w3.org/2000/svg" width="880" height="360" font-family="sans-serif">'
+    height = TOP + ROW_HEIGHT * len(rows)
+    parts = [f'<rect width="{WIDTH}" height="{height}" fill="white"/>']
+    parts.append(text(WIDTH // 2, 18, "Throughput relative to Valkey: median and range"))
+    for tick in (0, 0.5, 1, 1.5, 2, 2.5, 3):
+        colour = "black" if tick == 1 else "#dddddd"
+        parts += [text(x_of(tick), TOP - 18, f"{tick:g}"), line((x_of(tick), TOP - 12), (x_of(tick), height), colour)]
+    for n, row in enumerate(rows):
+        y, ratio = TOP + n * ROW_HEIGHT, float(row["Ratio"])
+        low, high = (x_of(float(bound)) for bound in row["Range"].split("-"))
+        parts.append(text(LEFT - 8, y + 4, row["Case"], "end"))
+        parts.append(line((x_of(1), y), (x_of(ratio), y), FASTER if ratio >= 1 else SLOWER, 12))
+        parts.append(line((low, y), (high, y), "black"))
+    size = f'width="{WIDTH}" height="{height}"'
+    start = f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="12">'
     (DOCS / "throughput.svg").write_text("\n".join([start, *parts, "</svg>\n"]))
 
 

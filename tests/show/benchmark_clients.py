@@ -69,7 +69,8 @@ class JobQueue:
 
     def __init__(self, stack, node, _keys, program):
         self.log = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="trellis-")), "log")
-        command = [program[0], Path(__file__).with_name(program[1]), str(node.port)]
+        interpreter, script, *arguments = program
+        command = [interpreter, Path(__file__).with_name(script), str(node.port), *arguments]
         with self.log.open("w") as log:
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": log}
             self.process = stack.enter_context(subprocess.Popen(command, text=True, **pipes))
@@ -85,4 +86,5 @@ class JobQueue:
 
 
 BullMQ = partial(JobQueue, program=("node", "benchmark_bullmq.mjs"))
-Sidekiq = partial(JobQueue, program=("ruby", "benchmark_sidekiq.rb"))
+Sidekiq = partial(JobQueue, program=("ruby", "benchmark_sidekiq.rb", "50"))
+SerialSidekiq = partial(JobQueue, program=("ruby", "benchmark_sidekiq.rb", "1"))

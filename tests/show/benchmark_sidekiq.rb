@@ -1,4 +1,5 @@
-# A Sidekiq producer and a worker process with default settings. Usage: ruby benchmark_sidekiq.rb PORT
+# A Sidekiq producer and a worker process, with default settings apart from the number of threads in each.
+# Usage: ruby benchmark_sidekiq.rb PORT THREADS
 # Each input line is a number of jobs to run. One line of JSON reports jobs per second, and the p99 of adding one.
 
 require "json"
@@ -16,20 +17,25 @@ return if Sidekiq.server?
 
 def now = Process.clock_gettime(Process::CLOCK_MONOTONIC)
 
+# Returns the latency.
+def add_job
+  sent = now
+  Count.perform_async
+  now - sent
+end
+
 ENV["REDIS_URL"] = "redis://127.0.0.1:#{ARGV.fetch(0)}"
-worker = spawn("sidekiq", "-r", File.expand_path(__FILE__), "-t", "1", out: File::NULL)
+threads = Integer(ARGV.fetch(1))
+Sidekiq.configure_client { |config| config.redis = { size: threads } }
+worker = spawn("sidekiq", "-r", File.expand_path(__FILE__), "-c", threads.to_s, out: File::NULL)
 at_exit { Process.kill("KILL", worker) }
 $stdout.sync = true
 
 $stdin.each_line do |line|
-  jobs = Integer(line)
+  jobs = Integer(line) / threads * threads
   Sidekiq.redis { |redis| redis.set("done", 0) }
   start = now
-  latencies = Array.new(jobs) do
-    sent = now
-    Count.perform_async
-    now - sent
-  end
+  latencies = Array.new(threads) { Thread.new { Array.new(jobs / threads) { add_job } } }.flat_map(&:value)
   until Sidekiq.redis { |redis| redis.get("done") }.to_i == jobs
     abort "the jobs did not finish" if now > start + 60
     sleep 0.005

@@ -20,7 +20,7 @@ from functools import partial
 from pathlib import Path
 
 import stage
-from benchmark_clients import COMMANDS, BullMQ, Sidekiq, TrellisBench, ValkeyBenchmark
+from benchmark_clients import COMMANDS, BullMQ, SerialSidekiq, Sidekiq, TrellisBench, ValkeyBenchmark
 from benchmark_servers import (
     ask,
     cpu_seconds,
@@ -84,6 +84,8 @@ def comparisons():
     for name, client, _ in queues:
         yield Comparison("One node", one, *single, {(name, 1): 1.0}, client)
     yield Comparison("Three nodes", three, *replicated, get_and_set(0.9, 0.9, 0.9, 1.0))
+    for name, client, _ in queues:
+        yield Comparison("Three nodes", three, *replicated, {(name, 1): None}, client)
     local, quorum = partial(three, "--read-from", "local"), partial(three, "--consistency", "quorum")
     yield Comparison("Three nodes, local reads", local, *replicated, {("GET", 1): None, ("GET", 16): None})
     yield Comparison("Three nodes, quorum", quorum, *replicated, {("SET", 16): 0.75, ("INCR", 16): 0.5})
@@ -91,6 +93,8 @@ def comparisons():
     yield Comparison("Three nodes, strong", partial(trellis_strong, "key:"), *logged, workloads)
     for name, client, prefix in queues:
         yield Comparison("Three nodes, strong", partial(trellis_strong, prefix), *logged, {(name, 1): 0.8}, client)
+    workloads = {("Sidekiq with one thread, jobs", 1): None}
+    yield Comparison("Three nodes, strong", partial(trellis_strong, ""), *logged, workloads, SerialSidekiq)
     client = partial(TrellisBench, flags=["--cluster"])
     yield Comparison("Three nodes, cluster client", three, "Valkey Cluster", valkey_cluster, get_and_set(), client)
     ours, client = partial(one, "--memcached-port", "0"), partial(TrellisBench, protocol="memcached")

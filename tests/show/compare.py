@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """One node against redis-server and memcached, all without a disk and with equal threads: rates, latencies and processor time by trellis-bench, the
-servers taking turns, and resident bytes an entry. Prints Markdown; with --write it goes into docs/data/compare.md. benches/compare.sh builds
+servers taking turns, and resident bytes an entry. Prints Markdown; with --write it goes into target/compare.md. benches/compare.sh builds
 and runs it.
 
 Server and client share the machine's cores, so a rate says what both cost together; the processor time, from /proc, says what the server costs."""
@@ -19,7 +19,6 @@ from cluster import Node
 from servers import memcached, redis_server
 from stage import bench
 
-BEGIN, END = "<!-- compare.py writes from here -->", "<!-- to here -->"
 # As memcached is asked: by its meta commands, which it answers several of in one system call.
 LOADS = {"GET": ("get", "mg"), "SET": ("set", "ms"), "90/10": ("get:90,set:10", "mg:90,ms:10")}
 # Least share of the better one's rate, by pipeline: of GET, and of what writes.
@@ -185,10 +184,8 @@ def memory(options):
 
 
 def written(text):
-    """Puts the text between the marks in docs/data/compare.md."""
-    page = Path(__file__).resolve().parents[2] / "docs" / "data" / "compare.md"
-    before, _, rest = page.read_text().partition(BEGIN)
-    page.write_text(f"{before}{BEGIN}\n{text}\n{END}{rest.partition(END)[2]}")
+    """Puts the text into target/compare.md."""
+    (Path(__file__).resolve().parents[2] / "target" / "compare.md").write_text(f"{text}\n")
 
 
 def first_line(*command):
@@ -214,7 +211,7 @@ def main():
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--ms", type=int, default=1_000, help="of a run")
     parser.add_argument("--only", choices=["rates", "memory"], help="one half")
-    parser.add_argument("--write", action="store_true", help="into docs/data/compare.md")
+    parser.add_argument("--write", action="store_true", help="into target/compare.md")
     options = stage.parsed(parser)
     if options.short:
         options.threads, options.connections, options.pipelines, options.rounds, options.ms = [1], [50], [1, 16], 3, 500

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Three nodes at 70% of what they can take, for 20 minutes or as long as told: values that expire, caches so full that they evict, and one
 member that stops half-way and returns without its data. Its memory and every queue must be as flat at the end as before. Draws latencies, memory and
-queues over time; with --write the picture goes to docs/soak.svg.
+queues over time; the picture goes to --plot.
 
 Requests come at a fixed rate whether or not replies do, each timed from when it was due, so no stall is hidden. The member that stops has no clients of its own."""
 
@@ -149,7 +149,6 @@ def main():
     parser.add_argument("--ttl", default="30s")
     parser.add_argument("--max-memory", default="64mb", help="of each node, less than all entries take")
     parser.add_argument("--plot", type=Path, default=Path("target/soak.svg"))
-    parser.add_argument("--write", action="store_true", help="the picture into docs/soak.svg")
     options = stage.parsed(parser)
     with cluster(3, "--threads", "1", "--max-memory", options.max_memory, ports=True, named=True) as nodes:
         # Closed, with caches as full as they will be.
@@ -161,7 +160,7 @@ def main():
         points, away = soaked(nodes, rate, options)
         eventually(lambda: all(met(node, nodes) for node in nodes), "all members see each other and are ready", 60)
         judge(points, nodes, options)
-    plot = Path(__file__).resolve().parents[2] / "docs" / "soak.svg" if options.write else options.plot
+    plot = options.plot
     plot.write_text(drawn(points, away))
     say("drawn in", plot)
     stage.finish()
