@@ -32,6 +32,9 @@ REDIS_8_WRITES = [
     ["HINCRBYFLOAT", "v8:hash", "a", 0.5],
     ["HGETEX", "v8:hash", "PERSIST", "FIELDS", 1, "b"],
     ["HGETDEL", "v8:hash", "FIELDS", 1, "c"],
+]
+# Valkey 9.1 has the commands above, but not these.
+REDIS_8_STREAM_WRITES = [
     *(["XADD", "v8:log", n, "f", "v"] for n in range(1, 9)),
     ["XGROUP", "CREATE", "v8:log", "g", 0],
     ["XREADGROUP", "GROUP", "g", "c", "COUNT", 6, "STREAMS", "v8:log", ">"],
@@ -180,6 +183,8 @@ def check_follow(program, node):
             execute(source, [["GEOADD", "places", 1, 1, "here"], search, radius])
             if has_command(source, "MSETEX"):
                 execute(source, REDIS_8_WRITES)
+            if has_command(source, "XACKDEL"):
+                execute(source, REDIS_8_STREAM_WRITES)
             same(follower.cut_over(), 0, follower.output())
             same("the cluster refused" in follower.output(), False, "commands between any keys are accepted")
         expect_equal(server, node, "follow")
