@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Plots the comparisons with Valkey in the first table of docs/BENCHMARKS.md as docs/throughput.svg."""
+"""Plots the comparisons with Valkey in the first table of docs/internals/BENCHMARKS.md as throughput.svg."""
 
 from html import escape
 from pathlib import Path
 
-DOCS = Path(__file__).resolve().parents[1] / "docs"
+DOCS = Path(__file__).resolve().parents[1] / "docs" / "internals"
 WIDTH, LEFT, TOP, ROW_HEIGHT = 880, 350, 56, 19
 RATIO_MAX = 3.0
 FASTER, SLOWER = "#0072b2", "#d55e00"

@@ -1,4 +1,4 @@
-# Prometheus alerts, explained in docs/OPERATIONS.md. They expect a job named `trellis` that scrapes one cluster.
+# Prometheus alerts, explained in docs/guides/OPERATIONS.md. They expect a job named `trellis` that scrapes one cluster.
 groups:
   - name: trellis
     rules:

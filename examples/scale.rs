@@ -1,4 +1,4 @@
-//! Measures per-node overhead in clusters of 10, 100 and 1000 members, for `docs/BENCHMARKS.md`. Uses the real ring,
+//! Measures per-node overhead in clusters of 10, 100 and 1000 members. Uses the real ring,
 //! membership and gossip code on a lossless simulated network. Only the CPU times vary between runs.
 //!
 //! Run it with `cargo run --release --features experiments --example scale`.

@@ -1,4 +1,4 @@
-"""Verifies an exported key history, as docs/HISTORY.md specifies. Signed entries need `pip install cryptography`."""
+"""Verifies an exported key history, as HISTORY.md specifies. Signed entries need `pip install cryptography`."""
 
 import argparse
 import base64

@@ -56,7 +56,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! The other modules are the layers of a node. `docs/ARCHITECTURE.md` describes them.
+//! The other modules are the layers of a node. `docs/internals/ARCHITECTURE.md` describes them.
 
 // The client shares its lower layers with the server, and uses only part of them.
 #![cfg_attr(not(feature = "server"), allow(dead_code, unreachable_pub, unused_imports))]

@@ -1,4 +1,4 @@
-//! Encrypts and authenticates gossip datagrams, and rejects replays. See also `docs/PROTOCOL.md`.
+//! Encrypts and authenticates gossip datagrams, and rejects replays. See also `docs/internals/PROTOCOL.md`.
 //!
 //! ```text
 //! offset  bytes  field

@@ -1,5 +1,5 @@
 //! Optional wire and disk features. A node uses one only when the members concerned support it, so that a cluster can
-//! be upgraded and rolled back node by node. See "Features" in `docs/PROTOCOL.md`.
+//! be upgraded and rolled back node by node. See "Features" in `docs/internals/PROTOCOL.md`.
 
 use std::time::Duration;
 

@@ -83,7 +83,7 @@ impl ResolvesClientCert for CertResolver {
 }
 
 // The alternative provider adds post-quantum key exchange, but also minutes of C compilation.
-#[allow(deprecated, reason = "ring stays maintained; see docs/adr/0023-tls-and-node-certificates.md")]
+#[allow(deprecated, reason = "ring stays maintained; see docs/internals/adr/0023-tls-and-node-certificates.md")]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

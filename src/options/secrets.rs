@@ -34,7 +34,7 @@ fn read_password(path: &Path) -> Result<String, OptionsError> {
     let password = content.trim_end_matches(['\r', '\n']);
     if password.contains('\n') {
         let reason = "a password file must have one line. If a running cluster uses this file, all its lines are the \
-                      password: see \"A new password\" in docs/SECURITY.md";
+                      password: see \"A new password\" in docs/reference/SECURITY.md";
         return Err(OptionsError::Malformed { path: path.to_owned(), line: 2, reason: reason.into() });
     }
     Ok(format!("{bom}{password}"))

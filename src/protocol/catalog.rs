@@ -1,4 +1,5 @@
-//! The catalog: the users and function libraries that every node has in full. See "Catalog" in `docs/PROTOCOL.md`.
+//! The catalog: the users and function libraries that every node has in full.
+//! See "Catalog" in `docs/internals/PROTOCOL.md`.
 //!
 //! It is one value with a version. A later version replaces it whole, so deleted entries need no tombstones.
 
@@ -278,7 +279,7 @@ mod tests {
     fn the_encoding_is_the_documented_one() {
         let hex: Vec<String> = example(7, 300).encoded().iter().map(|byte| format!("{byte:02x}")).collect();
         let hex = format!("`{}`", hex.join(" "));
-        assert!(include_str!("../../docs/PROTOCOL.md").contains(&hex), "{hex}");
+        assert!(include_str!("../../docs/internals/PROTOCOL.md").contains(&hex), "{hex}");
     }
 
     #[test]

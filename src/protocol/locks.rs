@@ -1,5 +1,5 @@
 //! The messages with which a transaction's driver locks slots on their replicas. See "Transactions" in
-//! `docs/PROTOCOL.md`.
+//! `docs/internals/PROTOCOL.md`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The messages with which members find paths to each other. See "Paths" in `docs/PROTOCOL.md`.
+//! The messages with which members find paths to each other. See "Paths" in `docs/internals/PROTOCOL.md`.
 
 use std::net::SocketAddr;
 

@@ -84,7 +84,7 @@ def signed_path(node, private_key, key, value):
 
 
 def check_vector(folder):
-    blocks = (ROOT / "docs" / "HISTORY.md").read_text().split("```")
+    blocks = (ROOT / "docs" / "reference" / "HISTORY.md").read_text().split("```")
     chain = json.loads(blocks[-2].removeprefix("json"))
     same(example["statement"](chain, chain["entries"][0]), bytes.fromhex(blocks[-4].removeprefix("text")), "statement")
     verify_with_both(folder, chain)

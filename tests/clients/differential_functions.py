@@ -2,7 +2,7 @@
 """Compares FUNCTION and FCALL on three nodes with Redis 7.4, which REDIS_SERVER names, in RESP2 and RESP3.
 
 Payloads also go to and from each server in REDIS_SERVERS. Not compared: the text of FUNCTION HELP, the order of
-FUNCTION LIST, the bytes of FUNCTION DUMP, and changes of a library's own state (docs/SCRIPTING.md).
+FUNCTION LIST, the bytes of FUNCTION DUMP, and changes of a library's own state (docs/reference/SCRIPTING.md).
 """
 
 import os

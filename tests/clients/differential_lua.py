@@ -16,7 +16,7 @@ from resp import Connection, command
 
 from cluster import cluster
 
-# The differences that docs/SCRIPTING.md states.
+# The differences that docs/reference/SCRIPTING.md states.
 ONLY_IN_REDIS = {"cjson.new", "__redis__err__handler", "cmsgpack._COPYRIGHT", "cmsgpack._DESCRIPTION"}
 ONLY_IN_TRELLIS = {"server"}
 # Their results depend on the process or the time, or they change the server. The corpus covers them.

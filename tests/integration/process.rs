@@ -354,7 +354,7 @@ fn every_line_of_the_metrics_page_is_valid() {
 fn deploy_files() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files = std::fs::read_dir(root.join("deploy")).expect("a folder").map(|file| file.expect("readable").path());
-    let files = files.chain([root.join("docs/OPERATIONS.md")]);
+    let files = files.chain([root.join("docs/guides/OPERATIONS.md")]);
     files.map(|path| (path.display().to_string(), std::fs::read_to_string(&path).expect("text"))).collect()
 }
 

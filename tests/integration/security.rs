@@ -1,4 +1,5 @@
-//! Authentication and authorization with passwords, users and cluster keys. `docs/SECURITY.md` has the threat model.
+//! Authentication and authorization with passwords, users and cluster keys.
+//! `docs/reference/SECURITY.md` has the threat model.
 
 mod acl;
 mod keys;

@@ -1,4 +1,4 @@
-//! Checks the sources against the rules in `docs/ARCHITECTURE.md` and `CONTRIBUTING.md`. Each rule is also tested on
+//! Checks the sources against the rules in `ARCHITECTURE.md` and `CONTRIBUTING.md`. Each rule is also tested on
 //! deliberate violations.
 
 mod cycles;

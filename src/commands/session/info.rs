@@ -316,7 +316,7 @@ fn cpu(facts: &InfoFacts, _: &Details, out: &mut String) {
 }
 
 /// Reports cluster mode as disabled although `CLUSTER` works, because Redis Cluster's restrictions do not apply
-/// (docs/COMPATIBILITY.md).
+/// (docs/reference/COMPATIBILITY.md).
 fn cluster(_: &InfoFacts, _: &Details, out: &mut String) {
     lines!(out, "Cluster", "cluster_enabled" => 0,);
 }

@@ -1,4 +1,4 @@
-//! The hash-chained transactions of a key. `docs/HISTORY.md` specifies their encoding.
+//! The hash-chained transactions of a key. `docs/reference/HISTORY.md` specifies their encoding.
 
 mod fields;
 mod request;

@@ -1,5 +1,5 @@
 //! Golden tests for native frames. Changing these bytes requires a new protocol version. Every variant needs a
-//! discriminant and an example, and the examples must match `docs/PROTOCOL.md`.
+//! discriminant and an example, and the examples must match `docs/internals/PROTOCOL.md`.
 
 mod auth;
 mod catalog;
@@ -27,7 +27,7 @@ use repair::*;
 
 /// An example of one variant.
 struct Pin {
-    /// The name used in `docs/PROTOCOL.md`.
+    /// The name used in `docs/internals/PROTOCOL.md`.
     name: &'static str,
     number: usize,
     bytes: Vec<u8>,
@@ -432,7 +432,7 @@ fn levels_wires_and_kinds_of_reply_keep_their_bytes() {
 
 /// Rows of the document's tables that carry an example: number, name and bytes.
 fn documented() -> BTreeSet<(usize, String, String)> {
-    let text = include_str!("../../../docs/PROTOCOL.md");
+    let text = include_str!("../../../docs/internals/PROTOCOL.md");
     let rows = text.lines().filter_map(|line| {
         let cells: Vec<&str> = line.strip_prefix("| ")?.strip_suffix(" |")?.split(" | ").map(str::trim).collect();
         let [number, name, _, example] = cells[..] else { return None };
@@ -479,5 +479,5 @@ fn the_document_shows_these_bytes_and_no_others() {
         .collect();
     assert_eq!(documented(), pinned);
     let preface = format!("`{}`", hex(&PREFACE));
-    assert!(include_str!("../../../docs/PROTOCOL.md").contains(&preface), "{preface}");
+    assert!(include_str!("../../../docs/internals/PROTOCOL.md").contains(&preface), "{preface}");
 }

@@ -1,4 +1,5 @@
-//! Messages of the native protocol, used by peers and ring-aware clients. `docs/PROTOCOL.md` specifies the encoding.
+//! Messages of the native protocol, used by peers and ring-aware clients.
+//! `docs/internals/PROTOCOL.md` specifies the encoding.
 //!
 //! A connection opens with [`PREFACE`], then carries frames both ways: a little-endian `u32` length, then one postcard
 //! [`Message`].

@@ -1,4 +1,4 @@
-//! Online rotation of the cluster key, following `docs/SECURITY.md`.
+//! Online rotation of the cluster key, following `docs/reference/SECURITY.md`.
 
 use std::fs::{File, read_to_string};
 

@@ -220,7 +220,7 @@ impl Run {
         self.spawn(counted(self.load.clone(), clients::work(self.load.clone(), self.plan.pace_ms)));
     }
 
-    /// Applies a join, leave or restart as `docs/OPERATIONS.md` describes, and waits until the cluster is healthy.
+    /// Applies a join, leave or restart as an operator would, and waits until the cluster is healthy.
     pub(super) fn apply_planned(&mut self, change: Fault) {
         if let Fault::Restart(n) = change {
             self.hosts[n].may_stop.set(None);
