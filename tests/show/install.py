@@ -1,18 +1,29 @@
-"""Installs the committed code outside the checkout, from Git and from `cargo package`, and runs the README's examples.
+"""Installs Trellis outside the checkout, and runs the shell examples of the README and guides that come with it.
 
-The examples need the ports 5000 to 5003, 15000 to 15003, 6379 and 8080, and redis-server, redis-cli and curl.
+`archive` uses .ci/release. `git` and `package` compile the committed code.
+
+The `sh` blocks of a page run in order as one `bash -e` script, in an empty directory, beside a new `trellis dev`
+cluster on ports 5000 to 5002 and an empty Redis on 6379. They can use the installed programs, the system's utilities,
+redis-cli, redis-server, curl, openssl and python3. A page may start nodes on ports 5003 to 5099 and Sentinels on 26379
+to 26389. Its processes are killed when it ends. This needs Linux.
+
+A comment after a command and at least two spaces is expected output: the command must print these words, in which `...`
+stands for any text. Put other comments on their own lines.
 """
 
 import argparse
+import contextlib
+import ctypes
+import hashlib
 import os
 import re
+import shutil
+import signal
 import socket
 import subprocess
 import sys
 import tarfile
 import tempfile
-import threading
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -20,73 +31,222 @@ sys.path.insert(0, str(ROOT / "tests" / "clients"))
 
 from cluster import eventually
 
-
-def install(folder, method, options):
-    """Returns the directory of the programs, and the README that comes with them."""
-    source, readme = ["--git", ROOT.as_uri(), "trellis"], ROOT / "README.md"
-    if method == "package":
-        subprocess.run(["git", "clone", "--quiet", ROOT, folder / "clone"], check=True)
-        package = ["cargo", "package", "--no-verify", "--target-dir", folder / "packaged"]
-        subprocess.run(package, cwd=folder / "clone", check=True)
-        with tarfile.open(next(folder.glob("packaged/package/*.crate"))) as archive:
-            archive.extractall(folder / "unpacked", filter="data")
-        unpacked = next((folder / "unpacked").iterdir())
-        source, readme = ["--path", unpacked], unpacked / "README.md"
-    subprocess.run(
-        ["cargo", "install", "--locked", "--root", folder / method, *source, *options], cwd=folder, check=True
-    )
-    return folder / method / "bin", readme.read_text()
+WAYS = ("archive", "git", "package")
+TOOLS = ("redis-cli", "redis-server", "curl", "openssl", "python3")
+PORTS = (*range(5000, 5100), *range(15000, 15100), *range(26379, 26390), 6379, 8080)
+PAGE_SECONDS_MAX = 600
+PR_SET_CHILD_SUBREAPER = 36
+# Matches a here-document, so that its lines are left alone, or a command of one or more lines with expected output.
+EXPECTATION = re.compile(
+    r"^[^\n]*(?<!<)<<-? ?['\"]?(?P<end>\w+)(?s:.*?)^\s*(?P=end)$"
+    r"|^(?P<command>(?:.*(?:\\|\||&&)\n)* *[^#\s].*?) {2,}# (?P<expected>.+)$",
+    re.MULTILINE,
+)
 
 
-class Receiver(BaseHTTPRequestHandler):
-    def do_POST(self):
-        self.server.bodies.append(self.rfile.read(int(self.headers["Content-Length"])))
-        self.send_response(204)
-        self.end_headers()
+class ExampleError(Exception):
+    """An example failed, or printed something unexpected."""
 
 
-def run_examples(programs, readme, folder):
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("TRELLIS_")}
-    environment["PATH"] = f"{programs}:{environment['PATH']}"
-    options = {"cwd": folder, "env": environment, "stdout": subprocess.PIPE, "text": True}
+def unpack(file, folder):
+    """Returns the archive's only top-level directory."""
+    with tarfile.open(file) as archive:
+        archive.extractall(folder / "unpacked", filter="data")
+    (top,) = (folder / "unpacked").iterdir()
+    return top
 
-    def shell(script):
-        return subprocess.run(["bash", "-ec", script], check=True, timeout=120, **options).stdout
 
-    _, *examples = re.findall(r"```sh\n(.*?)```", readme, re.DOTALL)
-    receiver = HTTPServer(("127.0.0.1", 8080), Receiver)
-    receiver.bodies = []
-    threading.Thread(target=receiver.serve_forever, daemon=True).start()
-    servers = [subprocess.Popen(["redis-server", "--bind", "127.0.0.1", "--save", ""], **options)]
+def install_archive(folder):
+    output = folder / "release"
+    subprocess.run([ROOT / ".ci" / "release", output], cwd=ROOT, check=True)
+    (archive,) = output.glob("trellis-*.tar.gz")
+    checksums = [line.split() for file in output.iterdir() if file != archive for line in file.read_text().splitlines()]
+    if [hashlib.sha256(archive.read_bytes()).hexdigest(), archive.name] not in checksums:
+        sys.exit(f"the checksum of {archive.name} is missing or wrong")
+    top = unpack(archive, folder)
+    return top / "bin", top
+
+
+def install(way, folder, cargo_options):
+    """Returns the directory of the programs, and that of the README which comes with them."""
+    if way == "archive":
+        return install_archive(folder)
+    top, source = folder / "clone", ["--git", ROOT.as_uri(), "trellis"]
+    subprocess.run(["git", "clone", "--quiet", ROOT, top], check=True)
+    if way == "package":
+        subprocess.run(["cargo", "package", "--no-verify", "--target-dir", folder / "packaged"], cwd=top, check=True)
+        top = unpack(next(folder.glob("packaged/package/*.crate")), folder)
+        source = ["--path", top]
+    subprocess.run(["cargo", "install", "--locked", "--root", folder, *source, *cargo_options], cwd=folder, check=True)
+    return folder / "bin", top
+
+
+def blocks(page, language):
+    found = re.findall(rf"^( *)```{language}\n(.*?)^\1```", page.read_text(), re.DOTALL | re.MULTILINE)
+    return [re.sub(rf"(?m)^{indent}", "", block) for indent, block in found]
+
+
+def script_of(page):
+    """Returns the script and its expectations. The script marks where each checked command's output starts and ends."""
+    examples, expectations = blocks(page, "sh"), []
+    if page.name == "README.md":
+        examples.remove(next(example for example in examples if example.startswith("cargo ")))
+
+    def mark(match):
+        if match["end"]:
+            return match[0]
+        expectations.append((match["command"], match["expected"]))
+        number = len(expectations) - 1
+        return f"echo '<output {number}>'\n{match['command']}\necho '</output {number}>'"
+
+    return EXPECTATION.sub(mark, "".join(examples)), expectations
+
+
+def check_output(output, expectations):
+    for number, (command, expected) in enumerate(expectations):
+        printed = re.search(rf"<output {number}>(.*?)</output {number}>", output, re.DOTALL)
+        words = " ".join(printed[1].split()) if printed else ""
+        pattern = ".*".join(re.escape(part) for part in " ".join(expected.split()).split("..."))
+        if not re.search(rf"(?<!\w){pattern}(?!\w)", words):
+            raise ExampleError(f"{command}\n  expected: {expected}\n  printed:  {words}")
+
+
+def kill_descendants():
+    """This process is a subreaper, so the children of each killed process become its own, as do daemons."""
+    while True:
+        children = []
+        for status in Path("/proc").glob("[0-9]*/status"):
+            with contextlib.suppress(OSError):
+                if f"\nPPid:\t{os.getpid()}\n".encode() in status.read_bytes():
+                    children.append(int(status.parent.name))
+        if not children:
+            return
+        for child in children:
+            os.kill(child, signal.SIGKILL)
+            os.waitpid(child, 0)
+
+
+def user_environment(programs, folder):
+    """A new user's environment, without this shell's variables and Python packages."""
+    for tool in TOOLS:
+        (folder / "tools" / tool).symlink_to(Path(shutil.which(tool)).resolve())
+    path = f"{programs}:{folder / 'tools'}:/usr/bin:/bin"
+    return {"PATH": path, "HOME": str(folder / "home"), "TMPDIR": str(folder / "tmp"), "LANG": "C.UTF-8"}
+
+
+def start_servers(folder, options):
+    log = folder / "servers.log"
+    with log.open("a") as file:
+        for command in (["redis-server", "--bind", "127.0.0.1", "--save", ""], ["trellis", "dev"]):
+            subprocess.Popen(command, cwd=folder / "tmp", stdout=file, stderr=file, **options)
+    for ready in ("Ready to accept connections", "Ctrl-C"):
+        eventually(lambda ready=ready: ready in log.read_text(), f"a server prints {ready!r}", 120)
+
+
+def check_installation(readme, folder, options):
+    """The README's configuration is valid, and the programs include the dashboard."""
+    (folder / "trellis.toml").write_text(blocks(readme, "toml")[0])
+    script = "trellis --config trellis.toml --check-config; curl -fsS localhost:15000/"
+    result = subprocess.run(["bash", "-ec", script], cwd=folder, capture_output=True, check=False, **options)
+    if b"<!doctype html>" not in result.stdout:
+        raise ExampleError(f"{script}\n{result.stderr.decode()}")
+
+
+def run_page(page, programs, folder):
+    """Returns whether the examples worked, and shows their output if not."""
+    script, expectations = script_of(page)
+    for name in ("tools", "home", "tmp", "work"):
+        (folder / name).mkdir()
+    options = {"env": user_environment(programs, folder), "stdin": subprocess.DEVNULL, "start_new_session": True}
+    log = folder / "output.log"
     try:
-        servers.append(subprocess.Popen(["trellis", "dev"], **options))
-        assert any(line.startswith("Ctrl-C") for line in servers[1].stdout), "trellis dev did not start"
-        shell("redis-cli -p 6379 rpush migrated a b")
-        for example in examples:
-            output = shell(example)
-            print(example, output, sep="", flush=True)
-            assert output.count("hello") == example.count("# hello"), output
-        assert shell("trellis-cli lrange migrated 0 -1; curl -s localhost:15000/").startswith("a\nb\n<!doctype html>")
-        eventually(lambda: receiver.bodies == [b'{"user": 7}'], "the job is delivered", 30)
-        (folder / "trellis.toml").write_text(re.search(r"```toml\n(.*?)```", readme, re.DOTALL)[1])
-        shell("trellis --config trellis.toml --check-config")
+        with log.open("a") as file:
+            start_servers(folder, options)
+            if page.name == "README.md":
+                check_installation(page, folder, options)
+            (folder / "page.sh").write_text(f"""trap 'echo "failed: $BASH_COMMAND"' ERR\n{script}""")
+            shell = subprocess.Popen(
+                ["bash", "-e", folder / "page.sh"], cwd=folder / "work", stdout=file, stderr=file, **options
+            )
+        try:
+            if code := shell.wait(PAGE_SECONDS_MAX):
+                raise ExampleError(f"exit status {code}")
+        except subprocess.TimeoutExpired:
+            raise ExampleError(f"not finished after {PAGE_SECONDS_MAX} s") from None
+        check_output(log.read_text(errors="replace"), expectations)
+    except ExampleError as error:
+        print(log.read_text(errors="replace"), f"FAILED {page.name}: {error}", sep="\n", flush=True)
+        return False
     finally:
-        for server in servers:
-            server.terminate()
-            server.wait()
-        receiver.shutdown()
-        receiver.server_close()
+        kill_descendants()
+    print(f"ok {page.name}: {len(expectations)} outputs checked", flush=True)
+    return True
 
 
-parser = argparse.ArgumentParser(description=__doc__)
-parser.add_argument("--target-dir", default=ROOT / "target" / "install", help="where to build")
-parser.add_argument("--debug", action="store_true", help="use the faster development profile")
-arguments = parser.parse_args()
-# The examples must not reach a server that someone else has started.
-for port in [*range(5000, 5004), *range(15000, 15004), 6379]:
-    socket.create_server(("127.0.0.1", port)).close()
-with tempfile.TemporaryDirectory() as name:
-    for way in ("git", "package"):
-        build = ["--target-dir", Path(arguments.target_dir).resolve(), *["--debug"] * arguments.debug]
-        run_examples(*install(Path(name), way, build), Path(name))
-        print(f"installed from {way}: the README's examples ran", flush=True)
+def run_pages(programs, top, selection):
+    """Returns the names of the pages that failed."""
+    guides = sorted((top / "docs" / "guides").glob("*.md"))
+    if not guides:
+        sys.exit(f"{top} has no docs/guides")
+    pages = [page for page in [top / "README.md", *guides] if page.name != "KUBERNETES.md" and blocks(page, "sh")]
+    pages = [page for page in pages if selection.search(page.name)]
+    if not pages:
+        sys.exit(f"no page with examples matches {selection.pattern!r}")
+    failed = []
+    for page in pages:
+        # The examples must not reach a server that someone else has started.
+        for port in PORTS:
+            try:
+                socket.create_server(("127.0.0.1", port)).close()
+            except OSError as error:
+                sys.exit(f"the examples need port {port}: {error.strerror}")
+        with tempfile.TemporaryDirectory(prefix="trellis-") as folder:
+            if not run_page(page, programs, Path(folder)):
+                failed.append(page.name)
+    return failed
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("ways", nargs="*", metavar="WAY", help="archive, git or package (default: all)")
+    parser.add_argument("--programs", type=Path, metavar="DIR", help="use these programs and the checkout's pages")
+    parser.add_argument("--pages", default="", metavar="REGEX", help="run only the pages whose file names match")
+    parser.add_argument("--target-dir", type=Path, default=ROOT / "target" / "install", help="for git and package")
+    parser.add_argument("--debug", action="store_true", help="use the faster development profile for git and package")
+    arguments = parser.parse_args()
+    try:
+        arguments.pages = re.compile(arguments.pages, re.IGNORECASE)
+    except re.error as error:
+        parser.error(f"--pages: {error}")
+    if unknown := set(arguments.ways) - set(WAYS):
+        parser.error(f"unknown way {unknown.pop()!r}; choose from {', '.join(WAYS)}")
+    if arguments.programs and arguments.ways:
+        parser.error("give either ways to install or --programs")
+    if arguments.programs and not (arguments.programs / "trellis").is_file():
+        parser.error(f"{arguments.programs} has no program named trellis")
+    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
+        parser.error(f"the examples need {', '.join(missing)}")
+    return arguments
+
+
+def main():
+    arguments = parse_arguments()
+    if ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
+        sys.exit("cannot become a subreaper")
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    cargo_options = ["--target-dir", arguments.target_dir.resolve(), *["--debug"] * arguments.debug]
+    failed = []
+    if arguments.programs:
+        failed = run_pages(arguments.programs.resolve(), ROOT, arguments.pages)
+    else:
+        for way in arguments.ways or WAYS:
+            with tempfile.TemporaryDirectory(prefix="trellis-") as folder:
+                programs, top = install(way, Path(folder), cargo_options)
+                print(f"installed from {way}", flush=True)
+                failed += [f"{name} ({way})" for name in run_pages(programs, top, arguments.pages)]
+    if failed:
+        sys.exit(f"failed: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    main()
