@@ -121,3 +121,19 @@ fn dev_runs_three_nodes_and_cleans_up() {
     assert!(killed.expect("a message").starts_with("node1 has exited"));
     assert!(nodes.iter().all(|node| !kill("0", &node[3])) && !Path::new(&row("Data")[1]).exists());
 }
+
+#[test]
+fn the_nodes_of_dev_stop_when_it_is_killed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut command = program(assert_cmd::cargo::cargo_bin!("trellis"));
+    command.args(["dev", "--port", "0", "--data-dir"]).arg(dir.path());
+    let mut dev = command.stdout(Stdio::piped()).spawn().expect("it starts");
+    let lines = BufReader::new(dev.stdout.take().expect("piped")).lines().map_while(Result::ok);
+    let banner = lines.take_while(|line| !line.starts_with("Ctrl-C")).collect::<Vec<_>>().join("\n");
+    dev.kill().expect("it runs");
+    dev.wait().expect("a child");
+    for name in ["node1", "node2", "node3"] {
+        let address = crate::running::cli::row(&banner, name)[1];
+        until("the node stops", || (cli(address, "ping").status.code() == Some(3)).then_some(()));
+    }
+}

@@ -26,7 +26,9 @@ fn run(args: &[&str], env: &[(&str, &str)], code: i32) -> Output {
 
 #[test]
 fn a_missing_port_is_a_usage_error() {
-    assert_eq!(refusal(&[], &[]), "trellis: a port is needed: trellis <port> [seed ...]\n");
+    assert_eq!(refusal(&["--node-id", "a"], &[]), "trellis: a port is needed: trellis <port> [seed ...]\n");
+    let bare = refusal(&[], &[]);
+    assert!(bare.contains("  trellis dev ") && bare.contains("  trellis <port> [seed ...] "), "{bare}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use futures_util::future::{join_all, select_all};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
-use tokio::process::{Child, Command};
+use tokio::process::{Child, ChildStdin, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -26,10 +26,14 @@ const JOIN_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A node exits within 10 s of SIGTERM.
 const STOP_MAX: Duration = Duration::from_secs(12);
+/// Marks a process as a node of `trellis dev`.
+const CHILD_VARIABLE: &str = "_TRELLIS_DEV_NODE";
 
 struct Node {
     name: String,
     process: Child,
+    /// The node stops when this closes.
+    _input: Option<ChildStdin>,
     log: JoinHandle<()>,
     /// The node's ready line.
     ready: String,
@@ -45,6 +49,16 @@ impl Node {
 /// Prints a line. A closed output must not prevent the cleanup.
 fn say(text: &str) {
     let _ = writeln!(io::stdout(), "{text}");
+}
+
+/// In a node of `trellis dev`, stops the process when its standard input closes, even if the parent got SIGKILL.
+pub(crate) fn stop_with_parent() {
+    if std::env::var_os(CHILD_VARIABLE).is_some() {
+        std::thread::spawn(|| {
+            let _ = io::copy(&mut io::stdin(), &mut io::sink());
+            let _ = kill(Pid::this(), Signal::SIGTERM);
+        });
+    }
 }
 
 pub(crate) fn main() -> ExitCode {
@@ -130,13 +144,13 @@ fn spawn(dev: &DevCommand, index: u16, seed: Option<String>, dir: &Path) -> io::
     command.args(flags.memcached_port.into_iter().flat_map(|first| ["--memcached-port".to_owned(), port(first)]));
     command.args(dev.sentinel_port.into_iter().flat_map(|first| ["--sentinel-port".to_owned(), port(first)]));
     command.args(dev.sentinel_name.iter().map(|name| format!("--sentinel-name={name}")));
-    command.args(&flags.options).env("TRELLIS_THREADS", "1");
+    command.args(&flags.options).env(CHILD_VARIABLE, "1");
     command.env("RUST_LOG", std::env::var_os("RUST_LOG").unwrap_or(LOG_FILTER.into()));
     // In its own process group, a node does not get the terminal's Ctrl-C before this process does.
-    command.process_group(0).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut process = command.spawn()?;
     let log = tokio::spawn(forward_log(name.clone(), process.stderr.take().expect("it is piped")));
-    Ok(Node { name, process, log, ready: String::new() })
+    Ok(Node { name, _input: process.stdin.take(), process, log, ready: String::new() })
 }
 
 async fn forward_log(name: String, log: impl AsyncRead + Unpin) {

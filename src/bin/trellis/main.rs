@@ -19,11 +19,12 @@ use trellis::actors::node::{self, Node, World};
 use trellis::actors::runtime::clock::Clock;
 use trellis::actors::runtime::identity::Identity;
 use trellis::base::limits::OUTBOX_BYTES_MAX;
-use trellis::config::{AdminPort, CONNECTIONS_DEFAULT, Config, Services};
+use trellis::config::{AdminPort, CONNECTIONS_DEFAULT, Config, ConfigError, Services};
 use trellis::net::Listener;
 use trellis::net::descriptors::{self, TooFew};
 use trellis::net::tls::Tls;
 use trellis::net::{Net, PlainListener};
+use trellis::options::OptionsError;
 use trellis::{admin, options, telemetry};
 
 #[global_allocator]
@@ -35,6 +36,15 @@ unsafe extern "C" {
     /// Returns the calling thread's free pages to the system.
     safe fn mi_collect(force: bool);
 }
+
+const WAYS_TO_START: &str = "\
+There are two ways to start Trellis:
+
+  trellis dev                   Run three nodes on this machine, to try it out
+  trellis <port> [seed ...]     Run one node; a seed is the address of any member to join
+
+`trellis --help` lists all settings.
+";
 
 const COULD_NOT_START: u8 = 1;
 const BAD_SETTINGS: u8 = 2;
@@ -52,9 +62,14 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|first| first == "dev") {
         return dev::main();
     }
+    dev::stop_with_parent();
     let mut warnings = Vec::new();
     let (mut config, mut services, only_check) = match options::from_process_with_warnings(&mut warnings) {
         Ok(read) => read,
+        Err(OptionsError::Config(ConfigError::NoPort)) if std::env::args_os().len() == 1 => {
+            let _ = io::stderr().write_all(WAYS_TO_START.as_bytes());
+            return ExitCode::from(BAD_SETTINGS);
+        }
         Err(error) => return ExitCode::from(error.report()),
     };
     if let Err(error) = telemetry::init(config.log_format) {
