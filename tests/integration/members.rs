@@ -34,6 +34,7 @@ fn member_transfers_its_data_leaves_and_rejoins() {
         assert_eq!(gone.wait().0, Some(0));
         let log = gone.log();
         assert!(log.contains("stopping (left the cluster)") && !log.contains("ERROR"), "{log}");
+        assert!(!log.contains("state=Down"), "a member that has left is not down: {log}");
         let members = nodes[0].json("/v1/members");
         let listed: Vec<&str> =
             members["members"].as_array().expect("a list").iter().filter_map(|m| m["id"].as_str()).collect();

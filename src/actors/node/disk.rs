@@ -17,7 +17,7 @@ use crate::protocol::journal::Change;
 use crate::storage::Store;
 
 /// Maximum wait for the final sync. Acknowledged writes are already as durable as `--fsync` requires.
-const CLOSE_MAX: Duration = Duration::from_millis(700);
+const CLOSE_MAX: Duration = Duration::from_secs(3);
 
 /// The reason why a data directory is unusable.
 #[derive(Debug, thiserror::Error)]

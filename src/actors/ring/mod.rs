@@ -40,7 +40,7 @@ use crate::base::hlc::UnixMs;
 use crate::base::id::NodeId;
 use crate::cluster::features::FeatureTable;
 use crate::cluster::forget::{Absences, may_forget};
-use crate::cluster::membership::{Member, Membership};
+use crate::cluster::membership::{Member, MemberState, Membership};
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::ring::Ring;
 use crate::cluster::rules::RuleTable;
@@ -388,8 +388,10 @@ impl RingActor {
 }
 
 /// Logs a liveness change. A down member is a warning, because its replicas are unavailable.
-fn log_liveness(node: &NodeId, &LivenessReport { liveness, address, .. }: &LivenessReport) {
-    if liveness == Liveness::Down {
+fn log_liveness(node: &NodeId, &LivenessReport { liveness, address, .. }: &LivenessReport, has_left: bool) {
+    if has_left {
+        tracing::info!(%node, state = ?MemberState::Left, %address, "member");
+    } else if liveness == Liveness::Down {
         tracing::warn!(%node, state = ?liveness, %address, "member");
     } else {
         tracing::info!(%node, state = ?liveness, %address, "member");
@@ -466,8 +468,9 @@ impl Handler<LivenessChanged> for RingActor {
             return;
         }
         if let Some(sighting) = seen.sighting {
-            let known = self.membership.member(&seen.id).is_some_and(|m| m.incarnation == sighting.incarnation);
-            log_liveness(&seen.id, &sighting);
+            let known = self.membership.member(&seen.id).filter(|m| m.incarnation == sighting.incarnation);
+            log_liveness(&seen.id, &sighting, known.is_some_and(|member| member.state == MemberState::Left));
+            let known = known.is_some();
             if let Some(before) = before.filter(|before| before.incarnation == sighting.incarnation)
                 && sighting.liveness == Liveness::Alive
             {
