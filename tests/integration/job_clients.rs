@@ -130,6 +130,7 @@ fn cli_prints_tables_and_exit_codes() {
         b"job create c j --route r --at 2099-01-01T01:00:00+01:00\nhook put h --route r --prefix \"\\x1b[2J\\n\"\n";
     expect(&cli_with(at, &[], typed), 0, "j\nOK\n", "");
     assert_eq!(row(&stdout_of(&cli(at, "job list c")), "j"), ["j", "scheduled", "r", "2099-01-01T00:00:00Z", "-"]);
+    assert_eq!(row(&stdout_of(&cli(at, "job list")), "c")[..3], ["c", "j", "scheduled"]);
     assert_eq!(row(&stdout_of(&cli(at, "hook list")), "h"), ["h", r"\x1b[2J\n", "set,del,expired", "r", "false"]);
     assert_eq!(row(&stdout_of(&cli(at, "route list")), "r")[..3], ["r", "publish", "news"]);
     expect(&cli(at, "job cancel c j"), 0, "cancelled\n", "");

@@ -14,10 +14,10 @@ pub(crate) enum JobCommand {
     Put(Box<PutJob>),
     /// Show a job and its attempts
     Get(JobName),
-    /// List the jobs of a collection
+    /// List jobs
     List {
-        /// Name of the collection; `_hooks` holds hook events
-        collection: String,
+        /// Name of the collection; `_hooks` holds hook events [default: all, for admins]
+        collection: Option<String>,
         /// Only jobs in this state
         #[arg(long, value_parser = ["scheduled", "running", "done", "dead"])]
         state: Option<String>,

@@ -7,10 +7,11 @@ use super::super::show;
 use super::super::terminal::escape;
 use super::input::Fields;
 
-/// Formats a list of `jobs`, `routes`, `hooks`, `keyspaces`, `groups` or `attempts`.
+/// Formats a list of `jobs`, `all jobs`, `routes`, `hooks`, `keyspaces`, `groups` or `attempts`.
 pub(crate) fn table(kind: &str, rows: &[Box<RawValue>]) -> String {
     let columns: &[&str] = match kind {
         "jobs" => &["id", "state", "route", "trigger_ms", "cron"],
+        "all jobs" => &["collection", "id", "state", "route", "trigger_ms", "cron"],
         "routes" => &["id", "type", "target", "signed"],
         "hooks" => &["id", "prefix", "events", "route", "transient"],
         "keyspaces" => {

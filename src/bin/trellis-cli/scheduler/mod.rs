@@ -33,7 +33,8 @@ impl Cluster {
             }
             JobCommand::Get(JobName { collection, id }) => self.print_record(&["jobs", &collection, &id]).await,
             JobCommand::List { collection, state, from, to, paging } => {
-                self.list(&["jobs", &collection], json!({ "state": state, "from": from, "to": to }), paging).await
+                let path: Vec<_> = ["jobs"].into_iter().chain(collection.as_deref()).collect();
+                self.list(&path, json!({ "state": state, "from": from, "to": to }), paging).await
             }
             JobCommand::Cancel(JobName { collection, id }) => {
                 let text = |job: Cancelled| {
@@ -118,7 +119,7 @@ impl Cluster {
             let rows = serde_json::to_string(&rows).map_err(std::io::Error::from)?;
             return line(&display::json(&format!("{{\"{kind}\":{rows},\"cursor\":{cursor}}}")));
         }
-        line(&display::table(kind, &rows))?;
+        line(&display::table(if path == ["jobs"] { "all jobs" } else { kind }, &rows))?;
         if !cursor.is_null() {
             report(format_args!("continue with --cursor {}", show::text(&cursor)));
         }
