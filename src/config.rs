@@ -280,7 +280,7 @@ impl Config {
             advertise: option("advertise", &s.advertise, "host or host:port", advertise)?,
             admin: admin(s.admin_port.as_deref(), port)?,
             memcached: Memcached::new(s)?,
-            cluster_name: parse_or("cluster-name", &s.cluster_name, default_cluster(), NAME, |t| t.parse().ok())?,
+            cluster_name: parse_or("cluster-name", &s.cluster_name, ClusterName::standard(), NAME, |t| t.parse().ok())?,
             unix: option("unix", &s.unix, "a path of 1 to 107 bytes", unix_path)?,
             replication: parse_or(
                 "replication-factor",
@@ -447,10 +447,6 @@ fn milliseconds(
 /// Zero means never.
 fn nonzero(duration: Duration) -> Option<Duration> {
     (!duration.is_zero()).then_some(duration)
-}
-
-fn default_cluster() -> ClusterName {
-    "trellis".parse().expect("a short plain name")
 }
 
 fn admin(text: Option<&str>, port: u16) -> Result<AdminPort, ConfigError> {

@@ -112,6 +112,13 @@ pub struct RequestId {
     pub sequence: u64,
 }
 
+impl ClusterName {
+    /// The name of a cluster that was not given one.
+    pub(crate) fn standard() -> Self {
+        "trellis".parse().expect("a short plain name")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

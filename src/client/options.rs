@@ -39,7 +39,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            cluster: "trellis".parse().expect("the default cluster name is valid"),
+            cluster: ClusterName::standard(),
             consistency: None,
             timeout: TIMEOUT_DEFAULT,
             connections_per_node: CONNECTIONS_PER_NODE,

@@ -229,8 +229,13 @@ fn connecting_to_the_admin_port_is_diagnosed() {
 fn server_error_exits_with_1() {
     let node = Node::start(&["0", "--cluster-name", "other", "--max-value-size", "1mb"]);
     let at = node.main.as_str();
-    let names = "another cluster name: `trellis` where this is `other`; try --cluster-name";
-    expect(&cli(at, "get k"), 1, "", &format!("{at} refused: {names}\n"));
+    let refusal = format!("{at} refused: another cluster name: `trellis` where this is `other`\n");
+    for command in ["get k", "put k v", "set k v", "ping", "status", "job list"] {
+        expect(&cli(at, &format!("--cluster-name trellis {command}")), 1, "", &refusal);
+    }
+    expect(&cli(at, "--cluster-name other exists k"), 0, "0\n", "");
+    expect(&cli(at, "exists k"), 0, "0\n", "");
+    expect(&cli(at, "get k"), 1, "", "key not found\n");
     expect(&cli(at, "get k --cluster-name other"), 1, "", "key not found\n");
     expect(&cli(at, "--cluster-name other forget nobody"), 1, "", "no such member\n");
     let large = cli_with(at, &[b"--cluster-name", b"other", b"put", b"k", b"-"], &vec![b'x'; 1024 * 1024 + 1]);

@@ -24,9 +24,9 @@ pub(crate) struct Arguments {
     /// Consistency level: one, quorum or all [default: the node's]
     #[arg(long, global = true, value_name = "LEVEL")]
     pub(crate) consistency: Option<Level>,
-    /// Name of the cluster
-    #[arg(long, global = true, value_name = "NAME", default_value = "trellis")]
-    pub(crate) cluster_name: ClusterName,
+    /// Refuse to work on a cluster with another name
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) cluster_name: Option<ClusterName>,
     /// Print results as JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,

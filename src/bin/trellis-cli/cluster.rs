@@ -5,6 +5,7 @@ use serde_json::Value as Json;
 use super::Failure;
 use super::arguments::Arguments;
 use super::resp::Endpoint;
+use trellis::base::id::ClusterName;
 use trellis::base::level::Level;
 use trellis::client::{Applied, Client, Error, ErrorKind, Options, Request, TIMEOUT_MAX};
 use trellis::commands::access::NOAUTH;
@@ -30,7 +31,10 @@ impl Cluster {
     pub(crate) async fn connect(arguments: &Arguments) -> Result<Self, Failure> {
         let (endpoint, database) = arguments.connect.resolve()?;
         let server = endpoint.server.clone();
-        let mut options = Options::default().cluster_name(arguments.cluster_name.clone()).timeout(TIMEOUT_MAX);
+        let mut options = Options::default().timeout(TIMEOUT_MAX);
+        if let Some(name) = &arguments.cluster_name {
+            options = options.cluster_name(name.clone());
+        }
         if let Some(level) = arguments.consistency {
             options = options.consistency(level);
         }
@@ -41,7 +45,11 @@ impl Cluster {
             options = options.tls(tls.clone());
         }
         let password = endpoint.login.as_ref().map(|(_, password)| password.as_str());
-        let client = options.connect([&server]).await.map_err(|error| not_connected(&server, &error, password))?;
+        let mut connected = options.clone().connect([&server]).await;
+        if let (None, Some(name)) = (&arguments.cluster_name, connected.as_ref().err().and_then(actual_name)) {
+            connected = options.cluster_name(name).connect([&server]).await;
+        }
+        let client = connected.map_err(|error| not_connected(&server, &error, password))?;
         Ok(Self { client, server, level: arguments.consistency, json: arguments.json, database, endpoint })
     }
 
@@ -95,6 +103,11 @@ impl Cluster {
     }
 }
 
+/// Returns the name of the node's cluster, with which a refusal of another name ends.
+fn actual_name(error: &Error) -> Option<ClusterName> {
+    error.to_string().split_once(OTHER_CLUSTER)?.1.rsplit('`').nth(1)?.parse().ok()
+}
+
 fn not_connected(server: &str, error: &Error, password: Option<&str>) -> Failure {
     let text = error.to_string();
     let reason = text.strip_prefix(server).map_or(text.as_str(), |rest| rest.trim_start_matches([':', ' ']));
@@ -102,7 +115,6 @@ fn not_connected(server: &str, error: &Error, password: Option<&str>) -> Failure
         ErrorKind::Refused => match reason.strip_prefix("refused: ") {
             Some(reason) => {
                 let hint = match reason {
-                    _ if reason.starts_with(OTHER_CLUSTER) => "; try --cluster-name",
                     NOAUTH => LOGIN_HINT,
                     _ if password == Some("") => " The password file is empty.",
                     _ if password.is_some_and(|text| text.trim() != text) => {

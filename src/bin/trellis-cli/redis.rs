@@ -27,6 +27,10 @@ pub(crate) async fn run(arguments: &Arguments, words: &[OsString]) -> Result<(),
     if arguments.last_from_stdin {
         command.push(standard_input()?.into());
     }
+    if arguments.cluster_name.is_some() {
+        // Only the native protocol checks the name.
+        cluster::Cluster::connect(arguments).await?;
+    }
     let (endpoint, database) = arguments.connect.resolve()?;
     let mut connection = endpoint.connect().await?;
     if arguments.json {

@@ -105,7 +105,11 @@ pub(super) async fn serve(
     if log_due(&context.refusal_logged, context.handles.clock.monotonic()) {
         tracing::warn!(from = ?stream.peer_address(), reason, "native connection refused");
     }
-    let _ = stream.write_all(&frame::to_bytes(&Message::Refused { reason: &reason })).await;
+    refuse(&mut stream, &reason).await;
+}
+
+async fn refuse(stream: &mut Stream, reason: &str) {
+    let _ = stream.write_all(&frame::to_bytes(&Message::Refused { reason })).await;
     let _ = stream.shutdown().await;
 }
 
@@ -142,7 +146,13 @@ async fn handshake(
     };
     let identity = &context.handles.identity;
     if hello.cluster != identity.cluster.as_str() {
-        return Err(CloseReason::Rejected(other_cluster(hello.cluster, &identity.cluster).into()));
+        let reason = other_cluster(hello.cluster, &identity.cluster);
+        if hello.peer.is_none() && hello.cluster == ClusterName::standard().as_str() {
+            // `trellis-cli` learns the name from this refusal, so it is not logged.
+            refuse(stream, &reason).await;
+            return Err(CloseReason::Hangup);
+        }
+        return Err(CloseReason::Rejected(reason.into()));
     }
     if hello.peer.as_ref().and_then(|peer| peer.expects).is_some_and(|expected| expected != identity.node.as_str()) {
         return Err(CloseReason::Rejected("unexpected node ID".into()));
