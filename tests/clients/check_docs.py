@@ -57,7 +57,9 @@ def references(file):
 
 def main():
     listing = subprocess.run(["git", "ls-files", "-z"], cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
-    files = [ROOT / name for name in listing.stdout.split("\0") if (ROOT / name).is_file()]
+    tracked = (ROOT / name for name in listing.stdout.split("\0"))
+    # This script names docs/README.md, which is optional.
+    files = [file for file in tracked if file.is_file() and file != Path(__file__).resolve()]
     problems, indexed, count = [], set(INDEXES), 0
     for file in files:
         for line, target, base in references(file):
