@@ -60,6 +60,9 @@ class Handler(BaseHTTPRequestHandler):
             self.send_error(413)
             return
         delivery_id, body = self.headers.get("webhook-id", ""), self.rfile.read(length)
+        if "webhook-signature" not in self.headers:
+            self.send_error(401, "No signature: set the route's secret to WEBHOOK_SECRET")
+            return
         if not self.is_authentic(delivery_id, body):
             self.send_error(401, "Wrong signature or expired timestamp")
             return
