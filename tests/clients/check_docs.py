@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Checks the links of the documentation. Run it in a Git checkout; it needs no server.
 
 - Every relative link in a tracked Markdown file resolves, including its anchor.
