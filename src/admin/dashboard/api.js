@@ -1,6 +1,8 @@
 // Requests to this node's HTTP API. Credentials stay in memory, so they last until the page is closed or reloaded.
 
 const TIMEOUT_MS = 8000;
+/** The node may return short or empty pages. After this many, the user decides whether to continue. */
+const SPARSE_PAGES_MAX = 20;
 
 /**
  * @typedef {{id: string, address: string, admin: ?string, state: string, leaving: boolean, zone: ?string,
@@ -8,7 +10,7 @@ const TIMEOUT_MS = 8000;
  *   rtt_ms: ?number}} Member
  * @typedef {{node_id: string, cluster: string, version: string, uptime_ms: number, not_ready: ?string,
  *   members: Member[], keys: number, hints_pending: number, under_replicated_partitions: number,
- *   not_safe_to_stop: ?string, problems: string[], warnings: string[],
+ *   blobs: {chunks: number, missing_chunks: number, lost: string[]},
  *   rebalance: ?{partitions_left: number, partitions_moved: number, left_ms: ?number}}} Status
  */
 
@@ -37,11 +39,11 @@ export function hasCredentials() {
     return authorization !== "";
 }
 
-/** @param {string} path @param {string} [method] @returns {Promise<Response>} */
-export async function request(path, method = "GET") {
+/** @param {string} path @param {string} [method] @param {Record<string, string>} [headers] */
+export async function request(path, method = "GET", headers = {}) {
     const response = await fetch(path, {
         method,
-        headers: authorization ? { Authorization: authorization } : {},
+        headers: authorization ? { ...headers, Authorization: authorization } : headers,
         // With "omit", the browser neither shows its own login dialog nor stores the password.
         credentials: "omit",
         cache: "no-store",
@@ -49,7 +51,8 @@ export async function request(path, method = "GET") {
     }).catch(() => {
         throw new Error("This node does not respond.");
     });
-    if (!response.ok) {
+    // A causal key with siblings has status 300.
+    if (!response.ok && response.status !== 300) {
         const body = await response.json().catch(() => null);
         throw new ApiError(response.status, body?.error?.message ?? `HTTP status ${response.status}`);
     }
@@ -59,4 +62,34 @@ export async function request(path, method = "GET") {
 /** @template T @param {string} path @returns {Promise<T>} */
 export async function get(path) {
     return (await request(path)).json();
+}
+
+/**
+ * Yields the pages of a listing. Any of them may be empty.
+ * @param {string} path With a query. @param {?string} [cursor]
+ * @returns {AsyncGenerator<any>}
+ */
+export async function* pages(path, cursor = "") {
+    while (cursor !== null) {
+        /** @type {{cursor: ?string}} */
+        const page = await get(`${path}&cursor=${encodeURIComponent(cursor)}`);
+        yield page;
+        cursor = page.cursor;
+    }
+}
+
+/**
+ * Reads pages until it has `wanted` entries, or has read `SPARSE_PAGES_MAX` pages.
+ * @template T @param {string} path @param {string} field @param {string} cursor @param {number} wanted
+ * @returns {Promise<{entries: T[], next: ?string}>}
+ */
+export async function collect(path, field, cursor, wanted) {
+    const entries = [];
+    let [next, read] = [null, 0];
+    for await (const page of pages(path, cursor)) {
+        entries.push(...page[field]);
+        next = page.cursor;
+        if (entries.length >= wanted || ++read === SPARSE_PAGES_MAX) break;
+    }
+    return { entries, next };
 }

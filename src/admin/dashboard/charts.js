@@ -1,44 +1,51 @@
-// Draws line charts of the sampled metrics.
+// Draws line charts of the history that the nodes keep.
 
 import { el, svg } from "./dom.js";
-import { WINDOW_MS, history } from "./metrics.js";
+import { count, duration, percent, size } from "./format.js";
 
-/** A line is interrupted if no sample was taken for this long. */
+const WINDOW_MS = 300_000;
+/** A line is interrupted if there is no point for this long. A value this old is no longer shown as current. */
 const GAP_MS = 10_000;
 
-/** @typedef {keyof import("./metrics.js").Point} Field */
+/**
+ * @typedef {{at_ms: number, commands_per_s: number, p50_ms: ?number, p99_ms: ?number, hit_rate: ?number,
+ *   memory_bytes: number, resident_bytes: number}} Point
+ * @typedef {{title: string, format: (value: number) => string, series: Record<string, keyof Point>,
+ *   top?: number}} Chart `series` has each line's field by label. `top` fixes the end of the scale.
+ */
 
-/** @param {Field} field @param {number} top */
-function path(field, top) {
-    const now = history.at(-1)?.at ?? 0;
-    const steps = history.map((point, index) => {
-        if (!Number.isFinite(point[field])) return "";
-        const before = history[index - 1];
-        const isJoined = before && Number.isFinite(before[field]) && point.at - before.at < GAP_MS;
-        const position = `${100 - (100 * (now - point.at)) / WINDOW_MS} ${100 - (100 * point[field]) / top}`;
+/** @type {Chart[]} */
+const CHARTS = [
+    { title: "Throughput", format: (value) => `${count(value)}/s`, series: { commands: "commands_per_s" } },
+    { title: "Latency", format: duration, series: { p50: "p50_ms", p99: "p99_ms" } },
+    { title: "Hit rate", format: percent, series: { hits: "hit_rate" }, top: 1 },
+    { title: "Memory", format: size, series: { data: "memory_bytes", resident: "resident_bytes" } },
+];
+
+/** @param {Point[]} points @param {number} nowMs @param {keyof Point} field @param {number} top */
+function path(points, nowMs, field, top) {
+    const steps = points.map((point, index) => {
+        const [value, before] = [point[field], points[index - 1]];
+        if (value === null) return "";
+        const isJoined = before && before[field] !== null && point.at_ms - before.at_ms < GAP_MS;
+        const position = `${100 - (100 * (nowMs - point.at_ms)) / WINDOW_MS} ${100 - (100 * value) / top}`;
         return isJoined ? `L${position}` : `M${position}h0`;
     });
     return steps.join("");
 }
 
-/**
- * @param {string} title
- * @param {(value: number) => string} format
- * @param {[string, Field][]} series The label and field of each line.
- * @param {number} [fixedTop] The end of the scale, if it does not follow the values.
- */
-export function chart(title, format, series, fixedTop) {
-    const values = series.flatMap(([, field]) => history.map((point) => point[field])).filter(Number.isFinite);
+/** @param {Chart} chart @param {Point[]} points @param {number} nowMs */
+function chart({ title, format, series, top: fixedTop }, points, nowMs) {
+    const fields = Object.values(series);
+    const values = fields.flatMap((field) => points.map((point) => point[field] ?? 0));
     const top = fixedTop ?? (Math.max(0, ...values) * 1.1 || 1);
-    const legend = series.map(([label, field], index) => {
-        const value = history.at(-1)?.[field] ?? NaN;
-        return el(
-            "span",
-            { class: `series-${index}` },
-            `${label} `,
-            el("strong", {}, Number.isFinite(value) ? format(value) : "–"),
-        );
+    const latest = points.findLast((point) => nowMs - point.at_ms < GAP_MS);
+    const legend = Object.entries(series).map(([label, field], index) => {
+        const value = latest?.[field] ?? null;
+        const figure = el("strong", {}, value === null ? "–" : format(value));
+        return el("span", { class: `series-${index}` }, `${label} `, figure);
     });
+    const lines = fields.map((field, at) => svg("path", { class: `series-${at}`, d: path(points, nowMs, field, top) }));
     return el(
         "section",
         { class: "card" },
@@ -48,8 +55,14 @@ export function chart(title, format, series, fixedTop) {
             "svg",
             { class: "plot", viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" },
             svg("path", { class: "grid", d: "M0 0h100M0 50h100M0 100h100" }),
-            ...series.map(([, field], index) => svg("path", { class: `series-${index}`, d: path(field, top) })),
+            ...lines,
         ),
         el("div", { class: "axis" }, el("span", {}, `${WINDOW_MS / 60_000} min ago`), el("span", {}, "now")),
     );
+}
+
+/** @param {Point[]} history Oldest first. @param {number} nowMs By the node's clock. */
+export function charts(history, nowMs) {
+    const points = history.filter((point) => nowMs - point.at_ms <= WINDOW_MS);
+    return CHARTS.map((kind) => chart(kind, points, nowMs));
 }

@@ -2,6 +2,8 @@
 
 /** @typedef {Node | string} Child */
 
+const PHONE_COLUMNS_MAX = 3;
+
 /**
  * @template {Element} E
  * @param {E} element @param {Record<string, string | number>} attributes @param {Child[]} children
@@ -42,11 +44,92 @@ export function code(text) {
     return el("code", {}, text);
 }
 
+/** A date and time for a table. A phone shows them on two lines. @param {number} unixMs */
+export function timestamp(unixMs) {
+    const date = new Date(unixMs);
+    const parts = [date.toLocaleDateString([], { dateStyle: "medium" }), date.toLocaleTimeString()];
+    return el("time", { datetime: date.toISOString() }, el("span", {}, parts[0]), " ", el("span", {}, parts[1]));
+}
+
 /** @param {string} text @param {() => void} action */
 export function button(text, action) {
     const element = el("button", { type: "button" }, text);
     element.addEventListener("click", action);
     return element;
+}
+
+/** @param {string} [placeholder] */
+export function searchField(placeholder = "") {
+    return el("input", { type: "search", placeholder, autocapitalize: "off", spellcheck: "false" });
+}
+
+/** A row of buttons. @param {Child[]} buttons */
+export function actions(...buttons) {
+    return el("div", { class: "actions" }, ...buttons);
+}
+
+/** @param {string} label @param {string} value @param {string} [tone] */
+export function tile(label, value, tone = "") {
+    return el("div", { class: "card" }, el("span", { class: "muted" }, label), el("strong", { class: tone }, value));
+}
+
+/** @param {Record<string, Child>} values By label. Empty ones are omitted. */
+export function facts(values) {
+    const present = Object.entries(values).filter(([, value]) => value);
+    return el("dl", {}, ...present.flatMap(([label, value]) => [el("dt", {}, label), el("dd", {}, value)]));
+}
+
+/**
+ * A link that selects an entry of a list. `show` fills `details`, which then gets the focus.
+ * @param {string} text @param {HTMLElement} details @param {() => Promise<void>} show
+ */
+export function selector(text, details, show) {
+    const link = el("a", { href: location.hash }, code(text));
+    link.addEventListener("click", async (event) => {
+        event.preventDefault();
+        link.closest("table")?.querySelector("[aria-current]")?.removeAttribute("aria-current");
+        link.setAttribute("aria-current", "true");
+        await show();
+        details.focus();
+    });
+    return link;
+}
+
+/** @param {string} question @param {string} consequence @param {string} action @returns {Promise<boolean>} */
+export function confirmed(question, consequence, action) {
+    const dialog = el("dialog", { class: "card", "aria-label": question }, el("h2", {}, question), note(consequence));
+    const [back, proceed] = [button("Back", () => dialog.close()), button(action, () => dialog.close("yes"))];
+    proceed.className = "danger";
+    dialog.append(actions(back, proceed));
+    document.body.append(dialog);
+    dialog.showModal();
+    return new Promise((resolve) => {
+        dialog.addEventListener("close", () => {
+            dialog.remove();
+            resolve(dialog.returnValue === "yes");
+        });
+    });
+}
+
+/** The progress of a long task. The task must end when the user stops it, or when the element leaves the page. */
+export class Progress {
+    #bar = el("progress", { "aria-label": "Progress" });
+    #text = el("span");
+    element = actions(
+        this.#bar,
+        this.#text,
+        button("Stop", () => this.element.remove()),
+    );
+
+    get isStopped() {
+        return !this.element.isConnected;
+    }
+
+    /** @param {string} text @param {number} [fraction] */
+    report(text, fraction) {
+        this.#text.textContent = text;
+        if (fraction !== undefined) this.#bar.value = fraction;
+    }
 }
 
 /** @param {() => void} submit @param {string} action @param {Record<string, HTMLElement>} fields By label. */
@@ -62,9 +145,9 @@ export function form(submit, action, fields) {
 
 /** @type {Record<string, string>} */
 const TONES = {
-    ...{ alive: "good", active: "good", present: "good", done: "good" },
+    ...{ alive: "good", active: "good", present: "good", done: "good", delivered: "good" },
     ...{ suspect: "warn", leaving: "warn", pending: "warn", running: "warn", absent: "warn" },
-    ...{ down: "bad", dead: "bad", unreachable: "bad", "no leader": "bad" },
+    ...{ down: "bad", dead: "bad", unreachable: "bad", "no leader": "bad", failed: "bad", lost: "bad" },
 };
 
 /** @param {string} state */
@@ -72,17 +155,23 @@ export function badge(state) {
     return el("span", { class: `badge ${TONES[state] ?? "muted"}` }, state);
 }
 
-/** A table that scrolls sideways if needed. @param {string} name @param {string[]} headings @param {Child[][]} rows */
+/**
+ * A table that scrolls sideways if needed. On a phone, one with many columns shows each row as a block instead.
+ * @param {string} name @param {string[]} headings @param {Child[][]} rows
+ */
 export function table(name, headings, rows) {
     const head = el("tr", {}, ...headings.map((heading) => el("th", { scope: "col" }, heading)));
-    const body = rows.map((row) => el("tr", {}, ...row.map((cell) => el("td", {}, cell))));
-    const attributes = { class: "scroll", tabindex: 0, role: "group", "aria-label": name };
+    const cell = (/** @type {Child} */ content, /** @type {number} */ at) =>
+        el("td", { "data-label": headings[at] }, content);
+    const body = rows.map((row) => el("tr", {}, ...row.map(cell)));
+    const kind = headings.length > PHONE_COLUMNS_MAX ? "scroll wide" : "scroll";
+    const attributes = { class: kind, tabindex: 0, role: "group", "aria-label": name };
     return el("div", attributes, el("table", {}, el("thead", {}, head), el("tbody", {}, ...body)));
 }
 
 /**
- * Makes the children of `parent` equal to `children`. It keeps the nodes that exist, and with them the focus, selection
- * and scroll position. New listeners are therefore ignored.
+ * Makes the children of `parent` equal to `children`. It keeps the nodes that exist, and with them the focus,
+ * selection, scroll position and unfolded details. New listeners are therefore ignored.
  * @param {Node} parent @param {Node[]} children
  */
 export function update(parent, ...children) {
@@ -93,7 +182,7 @@ export function update(parent, ...children) {
         } else if (
             old instanceof Element &&
             child instanceof Element &&
-            old.cloneNode().isEqualNode(child.cloneNode())
+            (old.cloneNode().isEqualNode(child.cloneNode()) || [old, child].every((it) => it.tagName === "DETAILS"))
         ) {
             update(old, ...child.childNodes);
         } else if (!old.isEqualNode(child)) {

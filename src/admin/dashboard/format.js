@@ -10,6 +10,11 @@ export function count(value) {
     return Math.round(value).toLocaleString("en");
 }
 
+/** @param {number} value @param {string} noun In the singular. */
+export function counted(value, noun) {
+    return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+}
+
 /** @param {number} value */
 export function percent(value) {
     return `${THREE_DIGITS.format(value * 100)}%`;
@@ -60,4 +65,14 @@ export function escapeBytes(binary) {
 export function data(value) {
     if (typeof value === "string") return visible(value);
     return "base64" in value ? escapeBytes(atob(value.base64)) : `${data(value.start)}… (${size(value.size)})`;
+}
+
+/** @param {string} base64 @param {boolean} [isCut] Whether it may end within a character. @returns {Data} */
+export function fromBase64(base64, isCut = false) {
+    const bytes = Uint8Array.from(atob(base64), (byte) => byte.charCodeAt(0));
+    try {
+        return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes, { stream: isCut });
+    } catch {
+        return { base64 };
+    }
 }

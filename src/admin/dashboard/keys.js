@@ -1,132 +1,124 @@
-// The key browser: finds keys by prefix, and shows a key's content and each replica's version.
+// The key browser: finds keys by glob or prefix, and finds the largest ones.
 
-import { get } from "./api.js";
-import { badge, button, card, code, el, failure, form, loader, note, table } from "./dom.js";
-import { count, data, duration, escapeBytes, size, visible } from "./format.js";
+import { collect, pages } from "./api.js";
+import { Progress, actions, button, el, form, loader, note, searchField, selector, table } from "./dom.js";
+import { counted, duration, escapeBytes, size, visible } from "./format.js";
+import { historyCard, keyCards } from "./key.js";
 
 const PAGE_KEYS = 100;
+const SCAN_PAGE_KEYS = 2000;
+const LARGEST_KEYS = 50;
 const DATABASES = 16;
-/** The node may return empty pages. After this many, the user decides whether to continue. */
-const EMPTY_PAGES_MAX = 10;
-/** @type {Record<string, string[]>} */
-const HEADINGS = {
-    hash: ["Field", "Value"],
-    list: ["Element"],
-    set: ["Member"],
-    zset: ["Member", "Score"],
-    stream: ["ID", "Fields"],
-};
+const HINT = "Select a key to see its content and replicas.";
 
 /**
- * @typedef {import("./format.js").Data} Data
- * @typedef {{name: string, encoded: string, db: string}} Key
- * @typedef {{keys: {key: ?string, path: ?string}[], cursor: ?string}} KeyPage
- * @typedef {{type: string, length: number, ttl_ms: ?number, rows: Data[][], cursor: ?string}} Content
- * @typedef {{partition: number, replicas: {id: string, copy: string, version: ?string}[]}} Placement
+ * @typedef {import("./key.js").Key} Key
+ * @typedef {{key: ?string, path: ?string, type: ?string, size: ?number, ttl_ms: ?number}} Listed
  */
 
-/** @param {KeyPage["keys"][0]} listed @param {string} db @returns {Key} */
+/** @param {Listed} listed @param {string} db @returns {Key} */
 function keyOf({ key, path }, db) {
     const encoded = path?.replace(/.*[/=]/, "") ?? "";
     const binary = encoded.replace(/%(..)/g, (_, hex) => String.fromCharCode(parseInt(hex, 16)));
     return { name: key === null ? escapeBytes(binary) : visible(key) || "(empty)", encoded, db };
 }
 
-/** @param {Content} content */
-function rowsOf({ type, rows }) {
-    if (!(type in HEADINGS)) return el("pre", { tabindex: 0 }, data(rows[0][0]));
-    const fields = (/** @type {Data[]} */ cells) =>
-        cells.map((cell, at) => data(cell) + (at % 2 ? "\n" : " = ")).join("");
-    const cells = rows.map((row) => (type === "stream" ? [data(row[0]), fields(row.slice(1))] : row.map(data)));
-    return table(
-        "Content",
-        HEADINGS[type],
-        cells.map((row) => row.map(code)),
-    );
+/** @param {string} text */
+function isGlob(text) {
+    return /[*?[]/.test(text);
 }
 
-/** @param {Key} key */
-async function replicas({ encoded, db }) {
-    if (/^\.\.?$/.test(encoded)) return note("Browsers cannot request the replicas of this key. Use trellis-cli ring.");
-    /** @type {Placement} */
-    const placement = await get(`v1/ring/${encoded}?db=${db}`);
-    const versions = new Set(placement.replicas.filter(({ copy }) => copy !== "unreachable").map((it) => it.version));
-    const rows = placement.replicas.map(({ id, copy, version }) => [id, badge(copy), code(version ?? "–")]);
-    const verdict = versions.size > 1 ? el("p", { class: "warn" }, "The replicas differ.") : "";
-    const title = `Replicas of partition ${placement.partition}`;
-    return card(title, verdict, table("Replicas", ["Node", "Copy", "Version"], rows));
+/** @param {string} text A glob or a prefix. @param {string} db @param {number} limit */
+function listPath(text, db, limit) {
+    const filter = `${isGlob(text) ? "match" : "prefix"}=${encodeURIComponent(text)}`;
+    return `v1/kv?${filter}&db=${db}&details=true&limit=${limit}`;
+}
+
+/** Scans the keys, and keeps only the largest. @param {string} path @param {Progress} progress */
+async function findLargest(path, progress) {
+    /** @type {Listed[]} */
+    let largest = [];
+    let [scanned, isComplete] = [0, false];
+    for await (const { keys, cursor } of pages(path)) {
+        // A scan may return a key twice.
+        const distinct = new Map([...largest, ...keys].map((listed) => [listed.path, listed]));
+        largest = [...distinct.values()].sort((a, b) => (b.size ?? 0) - (a.size ?? 0)).slice(0, LARGEST_KEYS);
+        scanned += keys.length;
+        isComplete = cursor === null;
+        progress.report(`Scanned ${counted(scanned, "key")}`);
+        if (progress.isStopped) break;
+    }
+    return { largest, scanned, isComplete };
 }
 
 /** @type {import("./main.js").View} */
 export function keys(root) {
-    const prefix = el("input", { type: "search", autocapitalize: "off", spellcheck: "false" });
+    const pattern = searchField("user:* or a prefix");
     const database = el("select", {}, ...Array.from({ length: DATABASES }, (_, db) => el("option", {}, String(db))));
-    const [results, details] = [el("div", { class: "card" }), el("div", { class: "stack" })];
+    const [results, details] = [el("div", { class: "card results" }), el("div", { class: "stack" }, note(HINT))];
     const [loadResults, loadDetails] = [loader(results), loader(details)];
 
-    /** @param {Key} key @param {string} cursor */
-    async function content(key, cursor) {
-        /** @type {Content} */
-        const page = await get(`v1/inspect?key=${key.encoded}&db=${key.db}&cursor=${cursor}`);
-        const length = page.type in HEADINGS ? `length ${count(page.length)}` : size(page.length);
-        const expiry = page.ttl_ms === null ? "no expiry" : `expires in ${duration(page.ttl_ms)}`;
-        const next = page.cursor;
-        const more = next
-            ? el(
-                  "p",
-                  {},
-                  button("Next page", () => show(key, next)),
-              )
-            : "";
-        return card(key.name, note(`${page.type} · ${length} · ${expiry}`), rowsOf(page), more);
-    }
-
-    /** @param {Key} key @param {string} cursor */
+    /** @param {Key} key @param {string} cursor @returns {Promise<void>} */
     function show(key, cursor) {
-        return loadDetails(() => Promise.all([content(key, cursor), replicas(key)].map((part) => part.catch(failure))));
+        return loadDetails(() => keyCards(key, cursor, (next) => show(key, next)));
     }
 
-    /** @param {Key} key */
-    function item(key) {
-        const link = el("a", { href: "#keys" }, code(key.name));
-        link.addEventListener("click", async (event) => {
-            event.preventDefault();
-            results.querySelector("[aria-current]")?.removeAttribute("aria-current");
-            link.setAttribute("aria-current", "true");
-            await show(key, "");
-            details.focus();
+    /** @param {Listed[]} found @param {string} db */
+    function keyTable(found, db) {
+        const rows = found.map((listed) => {
+            const key = keyOf(listed, db);
+            return [
+                selector(key.name, details, () => show(key, "")),
+                listed.type ?? "–",
+                listed.size === null ? "–" : size(listed.size),
+                listed.ttl_ms === null ? "–" : duration(listed.ttl_ms),
+            ];
         });
-        return el("li", {}, link);
+        const list = table("Keys", ["Key", "Type", "Size", "TTL"], rows);
+        // Its columns are narrow enough for a phone.
+        list.classList.remove("wide");
+        return list;
+    }
+
+    /** A deleted key is in no listing, but may have a history. @param {string} text @param {string} db */
+    function showDeleted(text, db) {
+        const key = { name: visible(text), encoded: encodeURIComponent(text), db };
+        loadDetails(async () => [(await historyCard(key).catch(() => null)) ?? note(HINT)]);
     }
 
     /** @param {string} text @param {string} db @param {string} cursor */
     function search(text, db, cursor) {
         return loadResults(async () => {
-            /** @type {KeyPage} */
-            let page = { keys: [], cursor };
-            for (let tries = 0; !page.keys.length && page.cursor !== null && tries < EMPTY_PAGES_MAX; tries++) {
-                page = await get(
-                    `v1/kv?prefix=${encodeURIComponent(text)}&db=${db}&limit=${PAGE_KEYS}&cursor=${page.cursor}`,
-                );
-            }
-            const found = page.keys.map((listed) => keyOf(listed, db));
-            found.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
-            const next = page.cursor;
+            /** @type {{entries: Listed[], next: ?string}} */
+            const { entries, next } = await collect(listPath(text, db, PAGE_KEYS), "keys", cursor, PAGE_KEYS);
+            const order = new Intl.Collator("en", { numeric: true });
+            entries.sort((a, b) => order.compare(keyOf(a, db).name, keyOf(b, db).name));
+            if (!entries.length && text && !isGlob(text)) showDeleted(text, db);
             return [
-                found.length
-                    ? el("ul", { class: "keys" }, ...found.map(item))
-                    : note(next ? "No keys so far." : "No keys."),
-                next ? button("More keys", () => search(text, db, next)) : "",
+                entries.length ? keyTable(entries, db) : note(next ? "No keys so far." : "No keys."),
+                next ? actions(button("More keys", () => search(text, db, next))) : "",
             ];
         });
     }
 
-    const submit = () => search(prefix.value, database.value, "");
+    function showLargest() {
+        const [progress, db] = [new Progress(), database.value];
+        results.replaceChildren(progress.element);
+        return loadResults(async () => {
+            const path = listPath(pattern.value, db, SCAN_PAGE_KEYS);
+            const { largest, scanned, isComplete } = await findLargest(path, progress);
+            return [
+                el("h2", {}, `The largest of ${counted(scanned, "key")}`),
+                isComplete ? "" : el("p", { class: "warn" }, "The scan was stopped, so there may be larger keys."),
+                largest.length ? keyTable(largest, db) : note("No keys."),
+            ];
+        });
+    }
+
+    const submit = () => search(pattern.value, database.value, "");
+    const filter = form(submit, "Search", { Pattern: pattern, Database: database });
+    filter.append(button("Largest keys", showLargest));
     database.addEventListener("change", submit);
-    details.append(note("Select a key to see its content and replicas."));
-    root.append(
-        form(submit, "Search", { Prefix: prefix, Database: database }),
-        el("div", { class: "split" }, results, details),
-    );
+    root.append(filter, el("div", { class: "split even" }, results, details));
     submit();
 }

@@ -1,13 +1,14 @@
 // Logs in, switches between the views and refreshes the current one.
 
 import { ApiError, clearCredentials, get, hasCredentials, setCredentials } from "./api.js";
+import { blobs } from "./blobs.js";
 import { el, failure, form } from "./dom.js";
 import { jobs } from "./jobs.js";
 import { keys } from "./keys.js";
 import { keyspaces } from "./keyspaces.js";
-import { sample } from "./metrics.js";
 import { overview } from "./overview.js";
 import { ring } from "./ring.js";
+import { routes } from "./routes.js";
 import { slowLog } from "./slowlog.js";
 
 const REFRESH_MS = 2000;
@@ -25,6 +26,8 @@ const VIEWS = new Map([
     ["#keys", ["Keys", keys]],
     ["#keyspaces", ["Keyspaces", keyspaces]],
     ["#jobs", ["Jobs", jobs]],
+    ["#routes", ["Routes", routes]],
+    ["#blobs", ["Blobs", blobs]],
     ["#slowlog", ["Slow log", slowLog]],
 ]);
 
@@ -48,6 +51,7 @@ function showView() {
     main.replaceChildren(heading, root);
     document.title = `${title} · Trellis`;
     heading.focus();
+    document.querySelector("dialog")?.close();
     const refresh = view(root);
     let isForbidden = false;
     refreshView = async () => {
@@ -83,8 +87,6 @@ async function poll() {
         const isFirst = !status;
         /** @type {Status} */
         const current = await get("v1/status");
-        // The node withholds its metrics while a component is unresponsive. The charts then have a gap.
-        await sample().catch(() => {});
         status = current;
         node.textContent = `${status.cluster} · ${status.node_id} · v${status.version}`;
         alert.textContent = "";

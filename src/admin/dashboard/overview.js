@@ -1,17 +1,29 @@
-// The overview: cluster health, members, and this node's charts.
+// The overview: the cluster's problems, members and charts.
 
-import { chart } from "./charts.js";
-import { badge, card, el, failure, table, update } from "./dom.js";
-import { count, duration, percent, size } from "./format.js";
-import { latest } from "./metrics.js";
+import { get } from "./api.js";
+import { charts } from "./charts.js";
+import { badge, card, el, failure, table, tile, update } from "./dom.js";
+import { count, duration, size } from "./format.js";
+import { problemList } from "./problems.js";
 
-/** @param {string} label @param {string} value @param {string} [tone] */
-function tile(label, value, tone = "") {
-    return el("div", { class: "card" }, el("span", { class: "muted" }, label), el("strong", { class: tone }, value));
+const COLUMNS = ["Node", "State", "Address", "Zone", "Path", "Round trip", "Partitions", "Keys", "Memory", "Dashboard"];
+
+/**
+ * @typedef {import("./charts.js").Point} Point
+ * @typedef {{id: string, error: ?string, keys: ?number, memory_max_bytes: ?number, history: Point[]}} Figures
+ * @typedef {{now_ms: number, problems: import("./problems.js").Problem[], history: Point[],
+ *   members: Figures[]}} Cluster
+ */
+
+/** @param {Figures} [figures] */
+function usage(figures) {
+    const [bytes, limit] = [figures?.history.at(-1)?.memory_bytes, figures?.memory_max_bytes];
+    const memory = bytes === undefined ? "–" : size(bytes) + (limit ? ` of ${size(limit)}` : "");
+    return [typeof figures?.keys === "number" ? count(figures.keys) : "–", memory];
 }
 
-/** @param {import("./api.js").Member} member @param {string} ownId */
-function memberRow(member, ownId) {
+/** @param {import("./api.js").Member} member @param {string} ownId @param {Figures} [figures] */
+function memberRow(member, ownId, figures) {
     const state = member.state === "alive" && member.leaving ? "leaving" : member.state;
     const link = member.admin ? el("a", { href: `${location.protocol}//${member.admin}/` }, member.admin) : "off";
     const dashboard = member.id === ownId ? "this node" : link;
@@ -19,53 +31,57 @@ function memberRow(member, ownId) {
     const path = member.relay ? `relayed by ${member.relay}` : (member.path ?? "none");
     const rtt = member.rtt_ms === null ? "–" : duration(member.rtt_ms);
     const reach = member.id === ownId ? ["–", "–"] : [path, rtt];
-    return [member.id, badge(state), address, member.zone ?? "–", ...reach, count(member.partitions), dashboard];
+    const load = [count(member.partitions), ...usage(figures)];
+    return [member.id, badge(state), address, member.zone ?? "–", ...reach, ...load, dashboard];
+}
+
+/** @param {import("./api.js").Status} status @param {Figures[]} figures */
+function summary(status, figures) {
+    const members = status.members.filter((member) => member.state !== "left");
+    const alive = members.filter((member) => member.state === "alive").length;
+    const lacking = status.under_replicated_partitions;
+    const byId = new Map(figures.map((member) => [member.id, member]));
+    const rows = status.members.map((member) => memberRow(member, status.node_id, byId.get(member.id)));
+    return [
+        el(
+            "div",
+            { class: "tiles" },
+            tile("Members alive", `${alive} of ${members.length}`, alive < members.length ? "bad" : "good"),
+            tile("Under-replicated", count(lacking), lacking ? "warn" : "good"),
+            tile("Hints on this node", count(status.hints_pending)),
+            tile("Uptime of this node", duration(status.uptime_ms)),
+        ),
+        card("Members", table("Members", COLUMNS, rows)),
+    ];
 }
 
 /** @type {import("./main.js").View} */
 export function overview(root) {
+    const [top, plots, scope] = [el("div", { class: "stack" }), el("div", { class: "charts" }), el("select")];
+    const chooser = el("label", { class: "toggle", hidden: "" }, "Charts for", scope);
+    /** @type {Cluster | undefined} */
+    let cluster;
+
+    function draw() {
+        if (!cluster) return;
+        const options = cluster.members.map(({ id }) => el("option", { value: id }, id));
+        update(scope, el("option", { value: "" }, "the whole cluster"), ...options);
+        const { history } = cluster.members.find(({ id }) => id === scope.value) ?? cluster;
+        update(plots, ...charts(history, cluster.now_ms));
+        chooser.hidden = false;
+    }
+
+    scope.addEventListener("change", draw);
+    root.append(top, chooser, plots);
     return async (status) => {
-        const members = status.members.filter((member) => member.state !== "left");
-        const alive = members.filter((member) => member.state === "alive").length;
-        const lacking = status.under_replicated_partitions;
-        const problems = [...status.problems, ...status.warnings];
-        if (status.not_ready && !problems.includes(status.not_ready)) problems.push(`Not ready: ${status.not_ready}`);
-        const headings = ["Node", "State", "Address", "Zone", "Path", "Round trip", "Partitions", "Dashboard"];
-        const limit = latest("memory_max_bytes");
-        update(
-            root,
-            el("div", problems.length ? {} : { hidden: "" }, ...problems.map(failure)),
-            el(
-                "div",
-                { class: "tiles" },
-                tile("Members alive", `${alive} of ${members.length}`, alive < members.length ? "bad" : "good"),
-                tile("Under-replicated", count(lacking), lacking ? "warn" : "good"),
-                tile("Keys on this node", count(status.keys)),
-                tile("Hints pending", count(status.hints_pending)),
-                tile("Uptime", duration(status.uptime_ms)),
-            ),
-            card(
-                "Members",
-                table(
-                    "Members",
-                    headings,
-                    status.members.map((member) => memberRow(member, status.node_id)),
-                ),
-            ),
-            el(
-                "div",
-                { class: "charts" },
-                chart("Throughput of this node", (value) => `${count(value)}/s`, [["commands", "commands"]]),
-                chart("Latency", duration, [
-                    ["p50", "p50"],
-                    ["p99", "p99"],
-                ]),
-                chart("Hit rate", percent, [["hits", "hitRate"]], 1),
-                chart(limit ? `Memory (limit ${size(limit)})` : "Memory", size, [
-                    ["data", "memory"],
-                    ["resident", "resident"],
-                ]),
-            ),
-        );
+        let problems;
+        try {
+            cluster = /** @type {Cluster} */ (await get("v1/cluster"));
+            problems = problemList(cluster.problems);
+        } catch (error) {
+            problems = failure(error);
+        }
+        update(top, problems, ...summary(status, cluster?.members ?? []));
+        draw();
     };
 }

@@ -1,8 +1,8 @@
 // The slow log of this node.
 
 import { get } from "./api.js";
-import { card, code, note, table, update } from "./dom.js";
-import { data, duration, time, visible } from "./format.js";
+import { card, code, note, table, timestamp, update } from "./dom.js";
+import { data, duration, visible } from "./format.js";
 
 /**
  * @typedef {{threshold_us: ?number, entries: {time_ms: number, duration_us: number,
@@ -17,7 +17,7 @@ export function slowLog(root) {
         const rows = entries.map((entry) => [
             duration(entry.duration_us / 1000),
             code(entry.command.map(data).join(" ")),
-            time(entry.time_ms),
+            timestamp(entry.time_ms),
             visible(`${entry.client} ${entry.client_name}`),
         ]);
         const title =
