@@ -22,8 +22,6 @@ def queries(dashboard):
 
 def main():
     rules, compose = (yaml.safe_load((DEPLOY / name).read_text()) for name in ("prometheus-rules.yaml", "compose.yaml"))
-    kinds = [part["kind"] for part in yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text()) if part]
-    same({"Service", "StatefulSet"} <= set(kinds), True, f"Kubernetes: {kinds}")
     same(len(compose["services"]) >= 3, True, "a compose file with three nodes")
     for rule in (rule for group in rules["groups"] for rule in group["rules"]):
         same({"alert", "expr", "labels", "annotations"} <= set(rule), True, f"an alert: {rule}")

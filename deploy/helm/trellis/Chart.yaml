@@ -1,0 +1,6 @@
+apiVersion: v2
+name: trellis
+description: A replicated cache and key-value store for Redis and memcached clients
+type: application
+version: 0.3.0
+appVersion: "0.3.0"

@@ -1,0 +1,123 @@
+{{- $scheme := .Values.tls.secretName | empty | ternary "HTTP" "HTTPS" }}
+{{- $preStopSeconds := add 10 .Values.timeouts.safeToStopSeconds }}
+{{- $needsZone := eq .Values.spread.zones "required" }}
+{{- $pods := dict "matchLabels" (include "trellis.nodeLabels" . | fromYaml) }}
+{{- $machines := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $pods }}
+{{- $checksum := dict "checksum/config" (include "trellis.config" . | sha256sum) -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ include "trellis.name" . | quote }}
+  labels: {{- include "trellis.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ include "trellis.name" . }}-nodes
+  replicas: {{ .Values.replicas }}
+  # With ordered startup, a first pod that cannot resolve its seed yet would wait for ever to join a cluster.
+  # Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  selector: {{ toJson $pods }}
+  template:
+    metadata:
+      labels: {{- include "trellis.nodeLabels" . | nindent 8 }}
+      annotations: {{ merge $checksum .Values.podAnnotations | toJson }}
+    spec:
+      {{- include "trellis.pod" . | nindent 6 }}
+      # The time of preStop, and 15 s for the node, which exits within 10 s.
+      terminationGracePeriodSeconds: {{ add $preStopSeconds 15 }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.spread.machines "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $machines }}]
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $machines }}}]
+          {{- end }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ $needsZone | ternary "DoNotSchedule" "ScheduleAnyway" }}
+          labelSelector: {{ toJson $pods }}
+      containers:
+        - name: trellis
+          {{- include "trellis.container" . | nindent 10 }}
+          command:
+            - sh
+            - -c
+            - |
+              if [ -z "$ZONE" ]; then
+                  echo 'this pod has no topology.kubernetes.io/zone label, so the node does not know its zone' >&2
+                  {{- if $needsZone }}
+                  exit 2
+                  {{- end }}
+              fi
+              exec trellis --config /etc/trellis/config/trellis.toml ${ZONE:+--zone "$ZONE"}
+          env:
+            - name: TRELLIS_NODE_ID
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            # Clients can verify a name against the certificate. The full name is in the pod's /etc/hosts, so the node
+            # resolves it before DNS does.
+            - name: TRELLIS_ADVERTISE
+              value: $(TRELLIS_NODE_ID).{{ include "trellis.domain" . }}
+            # Kubernetes copies this label from the machine when it schedules the pod.
+            - name: ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          ports:
+            {{- range $name, $port := include "trellis.clientPorts" . | fromYaml }}
+            - {name: {{ $name }}, containerPort: {{ $port }}}
+            {{- end }}
+            - {name: gossip, containerPort: 5000, protocol: UDP}
+            - {name: admin, containerPort: 15000}
+            {{- if .Values.sentinel.enabled }}
+            - {name: sentinel, containerPort: 26379}
+            {{- end }}
+          resources: {{ .Values.resources | default dict | toJson }}
+          startupProbe:
+            httpGet: {path: /health/live, port: admin, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 3
+            failureThreshold: {{ div .Values.timeouts.startupSeconds 2 }}
+          # A separate grace period keeps a hung node from getting the full time of preStop.
+          livenessProbe:
+            httpGet: {path: /health/live, port: admin, scheme: {{ $scheme }}}
+            timeoutSeconds: 3
+            terminationGracePeriodSeconds: 15
+          readinessProbe:
+            httpGet: {path: /health/ready, port: admin, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 3
+          lifecycle:
+            preStop:
+              exec:
+                # Keep serving for 10 s, while the pod is removed from the services' endpoints. Then wait until the
+                # node is safe to stop. The previous pod being ready is not enough.
+                command:
+                  - timeout
+                  - {{ quote $preStopSeconds }}
+                  - sh
+                  - -c
+                  - |
+                    sleep 10
+                    until trellis-cli localhost:5000 {{ include "trellis.login" . }} status --json |
+                        grep -q '"safe_to_stop": *true'; do sleep 1; done
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/trellis}
+            - {name: config, mountPath: /etc/trellis/config, readOnly: true}
+            {{- include "trellis.secretMounts" . | nindent 12 }}
+      volumes:
+        - name: config
+          configMap: {name: {{ include "trellis.name" . | quote }}}
+        {{- include "trellis.secretVolumes" . | nindent 8 }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClassName }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.persistence.size }}}

@@ -1,0 +1,82 @@
+# See docs/guides/KUBERNETES.md.
+
+# The name of the StatefulSet and the prefix of all other names. The default is the release's name.
+fullnameOverride: ""
+
+# The number of nodes. Lower it only with Helm, whose hooks move the data first.
+replicas: 3
+
+image:
+  # Build the image with deploy/Dockerfile, push it to your registry, and put its name here.
+  repository: trellis
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of secrets.
+  pullSecrets: []
+
+# Settings of docs/reference/CONFIGURATION.md, by their names in the configuration file. `memcached-port` and
+# `grpc-port` are also added to the service.
+config:
+  # About half of the memory limit below.
+  max-memory: 1gb
+
+# Keyspaces to create if they are missing, such as {name: queues, prefix: "bull:", mode: strong}.
+keyspaces: []
+
+auth:
+  # An existing secret with the keys `password` and `cluster.key`. The default is the StatefulSet's name.
+  secretName: ""
+  # Whether that secret also has the key `users.toml`.
+  usersFile: false
+
+tls:
+  # An existing secret with the keys `tls.crt`, `tls.key` and `ca.crt`. Without one, all traffic is plain text.
+  secretName: ""
+
+sentinel:
+  # Adds the service NAME-sentinel, on port 26379.
+  enabled: false
+
+serviceMonitor:
+  # Needs the Prometheus Operator.
+  enabled: false
+  # An existing secret with the keys `username` and `password`, for a user who may read.
+  secretName: ""
+  interval: 30s
+  # Labels by which your Prometheus selects its ServiceMonitors.
+  labels: {}
+
+# Kubernetes refuses changes to these after the installation.
+persistence:
+  size: 4Gi
+  # The default is the cluster's default class.
+  storageClassName: ""
+
+resources:
+  requests: {cpu: "1", memory: 2Gi}
+  limits: {memory: 2Gi}
+
+spread:
+  # `required` never puts two pods on one machine. Use `preferred` for a trial on fewer machines than pods.
+  machines: required
+  # `required` keeps the zones even, and starts no node that does not know its zone.
+  zones: preferred
+
+timeouts:
+  # How long a node may take to load its data.
+  startupSeconds: 600
+  # How long a terminating pod waits until its node is safe to stop.
+  safeToStopSeconds: 300
+  # How long each hook of a scale-down may take. Helm's --timeout also applies.
+  scaleDownSeconds: 3600
+
+# The DNS domain of the Kubernetes cluster.
+clusterDomain: cluster.local
+
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+# More environment variables for the nodes, such as {name: RUST_LOG, value: debug}.
+extraEnv: []
