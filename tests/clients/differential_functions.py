@@ -9,7 +9,7 @@ import os
 
 import redis
 from checked import passed, same
-from redis_source import redis_server
+from redis_source import has_command, redis_server
 from resp import Connection, Refusal, command
 
 from cluster import cluster
@@ -186,7 +186,8 @@ def main():
             check_payloads(server, nodes)
         for program in filter(None, os.environ.get("REDIS_SERVERS", "").split(":")):
             with redis_server(program) as server:
-                check_payloads(server, nodes)
+                if has_command(server.connection, "FUNCTION"):
+                    check_payloads(server, nodes)
         check_cluster_client(nodes[1])
         check_size_limit(nodes[2])
     print(passed())

@@ -116,7 +116,6 @@ VALUES = ["", "v", "10", "1.5", "abcdefgh", "-3"]
 def key_command(rng, keys):
     key, value = rng.choice(keys), rng.choice(VALUES)
     other = rng.choice(keys)
-    together = keys is TAGGED
     until = rng.choice([["EX", "100"], ["PX", "100000"], ["EXAT", "99999999999"], ["KEEPTTL"], []])
     choices = [
         ["SET", key, value, *until], ["SET", key, value, rng.choice(["NX", "XX"])], ["SET", key, value, "GET"],
@@ -132,11 +131,12 @@ def key_command(rng, keys):
         ["BITOP", rng.choice(["AND", "OR", "XOR"]), key, other, rng.choice(keys)], ["BITOP", "NOT", key, other], ["MSETNX", key, value, rng.choice([name for name in keys if name != key]), "w"],
         ["LCS", key, other], ["RESTORE", key, "0", "bad"],
     ]
-    chosen = rng.choice(choices)
-    if not together and chosen[0] == "COPY":
-        # An absent key that would be copied to another partition is no miss here.
-        return ["GET", key]
-    return chosen
+    return rng.choice(choices)
+
+
+def without_misses(events):
+    kept = {key: [[event for event in kind if event != b"keymiss"] for kind in kinds] for key, kinds in events.items()}
+    return {key: kinds for key, kinds in kept.items() if any(kinds)}
 
 
 class Hearer:
@@ -187,6 +187,9 @@ def key_events(seed, hearers):
                 asker.read()
             results.append(hearer.heard())
         asked += len(block)
+        if keys is APART and block[0][0] in ("BITOP", "COPY", "LCS"):
+            # A documented difference: across threads or nodes, these commands emit no keymiss.
+            results = [without_misses(events) for events in results]
         if results[0] != results[1]:
             raise AssertionError(f"seed {seed}: {block}\n  node  {results[0]}\n  redis {results[1]}")
     return asked

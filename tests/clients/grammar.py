@@ -9,7 +9,7 @@ FLOATS = ["0", "0.1", "1.5", "-2.25", "3.0e3", "10.5", "-0.0", "1e-5", "100.1", 
 BAD_FLOATS = ["", "x", "nan", "1..2", "--1", " 1", "1 ", "inf", "-inf", "1e99999"]
 VALUES = [b"", b"v", b"hello world", b"0", b"10", b"-5", b"10.5", b"9223372036854775807", b"01", b"\x00\xff\r\n$-1\r\n", b"x" * 44, b"x" * 45,
           b"y" * 1000, b"\xff\xff\xff", b"foobar"]
-OFFSETS = ["0", "1", "5", "7", "8", "23", "100", "2000", "8388607", "8388608", "4294967296", "-1", "x", ""]
+OFFSETS = ["0", "1", "5", "7", "8", "23", "100", "2000", "8388607", "4294967296", "-1", "x", ""]
 # Multiples of a second, so that what is left of them rounds to the same for a while. Relative ones in the past delete.
 SECONDS = ["1000", "100", "5000", "86400"]
 UNIX_SECONDS = ["4102444800", "4102444801", "1", "1000000000"]

@@ -31,5 +31,7 @@ def generate(rng, key):
 
 
 def accepts(args):
-    # Redis overflows on this index, and may take it for the last element.
+    # Redis overflows on these indexes, and may take them for the last element.
+    if args[0] == b"LSET" and b"9223372036854775807" in args:
+        return False
     return args[0] not in (b"LSET", b"LINDEX") or b"-9223372036854775808" not in args
