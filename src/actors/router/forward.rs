@@ -370,7 +370,7 @@ async fn send(
             let is_late = matches!(&outcome, AttemptOutcome::Replies(replies) if !late_mask(replies).is_empty());
             let had_time =
                 options.start_by.is_none() && router.clock.monotonic() < sent + router.clock.round_trip.call_begins();
-            if is_late && had_time && options.level == Level::One {
+            if is_late && had_time {
                 // The call arrived in time, so the estimate of the peer's clock used for its start deadline is wrong.
                 router.replication.do_send(ClockDrifted(Some(peer)));
             }
