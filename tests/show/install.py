@@ -34,7 +34,7 @@ from cluster import eventually
 WAYS = ("archive", "git", "package")
 TOOLS = ("redis-cli", "redis-server", "curl", "openssl", "python3")
 PORTS = (*range(5000, 5100), *range(15000, 15100), *range(26379, 26390), 6379, 8080)
-PAGE_SECONDS_MAX = 600
+PAGE_SECONDS_MAX = 300
 PR_SET_CHILD_SUBREAPER = 36
 # Matches a here-document, so that its lines are left alone, or a command of one or more lines with expected output.
 EXPECTATION = re.compile(
