@@ -57,6 +57,12 @@ install_packages() {
     for pair; do is_installed "$pair" || skip "${pair#*:}" 'cannot be installed'; done
 }
 
+# install_conda FOLDER PACKAGE...: installs programs from conda-forge under the target directory. Fails if it cannot.
+install_conda() {
+    [[ -d $TARGET/$1/bin ]] || micromamba create --yes --quiet --prefix "$TARGET/$1" --channel conda-forge "${@:2}" ||
+        { skip "${*:2}" 'cannot be installed'; return 1; }
+}
+
 # install_clients [PYTHON-PACKAGE...]: installs client libraries and linters under the target directory.
 install_clients() {
     python3 -m venv "$TARGET/clients-venv"
