@@ -33,7 +33,7 @@ struct Arguments {
     /// Run only this scenario. By default, seeds cycle through all scenarios.
     #[arg(long, value_parser = scenario)]
     scenario: Option<Scenario>,
-    /// Run only clients at this consistency level, `run_seed` or `quorum`. Both run by default.
+    /// Run only clients at this consistency level, `one` or `quorum`. Both run by default.
     #[arg(long)]
     level: Option<Level>,
     /// Print every event.
@@ -137,7 +137,7 @@ impl Total {
         );
     }
 
-    /// Prints the anomalies at level `run_seed` and the convergence times.
+    /// Prints the anomalies at level `one` and the convergence times.
     fn print_figures(&mut self) {
         let l = &self.losses;
         let counts = [
