@@ -275,6 +275,10 @@ class Writer:
                 return
             try:
                 with contextlib.closing(Client(self.nodes[self.index])) as client:
+                    if client.node.arguments[0] == self.data.old:
+                        # After a slow handshake, 0.2.0 misjudges a peer's clock and fails quorum writes until a
+                        # request at level one makes it reconnect.
+                        client.http("GET", f"/v1/kv/absent:{number}?consistency=one", allowed=[404])
                     self.data.write(kind, client, f"{self.index}-{number}")
                 self.counts[kind] += 1
             except Refusal as refusal:
