@@ -25,6 +25,8 @@ use crate::base::reply::Wire;
 use crate::commands::database::scope;
 use crate::commands::request::Request;
 use crate::commands::{self, Context, Parsed};
+use crate::protocol::causal;
+use crate::protocol::keyspace::Mode;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 
@@ -49,16 +51,18 @@ fn whole_characters(bytes: &[u8]) -> &[u8] {
     }
 }
 
+fn element_json(bytes: &[u8]) -> Json {
+    if bytes.len() <= ELEMENT_BYTES_MAX {
+        return bytes_json(bytes);
+    }
+    json!({ "start": bytes_json(whole_characters(&bytes[..ELEMENT_BYTES_MAX])), "size": bytes.len() })
+}
+
 /// Appends the scalars of a reply to a row.
 fn flatten(reply: &Value, row: &mut Vec<Json>) {
     match reply {
         Value::Array(values) => values.iter().for_each(|value| flatten(value, row)),
-        Value::Bulk(bytes) if bytes.len() > ELEMENT_BYTES_MAX => {
-            row.push(
-                json!({ "start": bytes_json(whole_characters(&bytes[..ELEMENT_BYTES_MAX])), "size": bytes.len() }),
-            );
-        }
-        Value::Bulk(bytes) => row.push(bytes_json(bytes)),
+        Value::Bulk(bytes) => row.push(element_json(bytes)),
         _ => {}
     }
 }
@@ -104,6 +108,22 @@ impl KeyReader<'_> {
 
     async fn array(&self, name: &str, options: &[&str]) -> Result<Vec<Value>, ApiError> {
         if let Value::Array(values) = self.call(name, options).await? { Ok(values) } else { Err(unexpected()) }
+    }
+
+    /// The values of a causal key, newest first.
+    async fn siblings(&self) -> Result<Json, ApiError> {
+        let wanted = HttpOperation::Key(causal::Request::Get { context: None }.op(self.database, &self.key));
+        let request = HttpKeyRequest { wanted, name: "http_inspect", wire: Wire::Resp2, level: self.level };
+        let Value::Bulk(reply) = ask_resp(self.handles, &self.key, request).await? else { return Err(unexpected()) };
+        let describe = |sibling: &causal::Sibling| {
+            json!({
+                "value": element_json(&sibling.value),
+                "size": sibling.value.len(),
+                "version": sibling.version.to_text(),
+                "ttl_ms": sibling.expires_ms.map(|at| at.saturating_sub(self.handles.clock.unix_ms())),
+            })
+        };
+        Ok(causal::Reply::decode(&reply).ok_or_else(unexpected)?.siblings.iter().map(describe).collect())
     }
 
     /// Returns the rows from `cursor` onwards, and the next cursor.
@@ -158,7 +178,8 @@ async fn describe(handles: &Handles, budget: &BodyBudget, request: &HttpRequest)
         return Err(ApiError::LongKey);
     }
     budget.check()?;
-    let level = level(&query)?.or_else(|| handles.view.load().keyspaces.level_of(&stored_key(database, &key)));
+    let keyspace = handles.view.load().keyspaces.of(&stored_key(database, &key)).cloned();
+    let level = level(&query)?.or_else(|| keyspace.as_ref()?.consistency);
     let reader = KeyReader { handles, database, key, level: level.unwrap_or(handles.settings.consistency) };
     let Value::Simple(kind) = reader.call("TYPE", &[]).await? else { return Err(unexpected()) };
     let kind = String::from_utf8_lossy(&kind);
@@ -175,7 +196,17 @@ async fn describe(handles: &Handles, budget: &BodyBudget, request: &HttpRequest)
     let ttl_ms = Some(reader.integer("PTTL").await?).filter(|ttl| *ttl >= 0);
     let (rows, cursor) =
         reader.page(&kind, length, &String::from_utf8_lossy(query.value("cursor").unwrap_or(b"0"))).await?;
-    let body = json!({ "type": kind, "length": length, "ttl_ms": ttl_ms, "rows": rows, "cursor": cursor }).to_string();
-    let body = ResponseBody::new(handles, body.into());
+    let is_causal = keyspace.as_ref().is_some_and(|rule| rule.mode == Mode::Causal);
+    let body = json!({
+        "type": kind,
+        "length": length,
+        "ttl_ms": ttl_ms,
+        "rows": rows,
+        "cursor": cursor,
+        "keyspace": keyspace.as_ref().map(|rule| &rule.name),
+        "has_history": keyspace.as_ref().is_some_and(|rule| rule.history > 0),
+        "siblings": if is_causal { reader.siblings().await? } else { Json::Null },
+    });
+    let body = ResponseBody::new(handles, body.to_string().into());
     Ok(HttpResponse::Ok().content_type(ContentType::json()).insert_header((CACHE_CONTROL, "no-store")).body(body))
 }

@@ -7,10 +7,12 @@ use actix_web::http::header::ContentType;
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::{Bytes, BytesMut};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use serde::Serialize;
 use serde_json::{Value as Json, json};
 
 use super::body::BodyBudget;
 use super::error::ApiError;
+use super::key_details::{self, KeyDetails};
 use super::keys::{PREFIX, count_rejection, level};
 use super::query::Query;
 use super::response_body::ResponseBody;
@@ -21,12 +23,14 @@ use crate::base::database::stored_key;
 use crate::base::level::Level;
 use crate::base::limits::{COMMAND_BYTES_MAX, KEY_BYTES_MAX};
 use crate::base::reply::Wire;
+use crate::base::user::{Denied, User};
+use crate::commands::equivalents;
 use crate::commands::request::ClusterOp;
 use crate::protocol::key_query::KeyQuery;
 use crate::protocol::resp::read::ReplyReader;
 use crate::protocol::resp::value::Value;
 
-pub(super) const PARAMETERS: &[&str] = &["prefix", "cursor", "limit", "consistency", "db"];
+const PARAMETERS: &[&str] = &["prefix", "match", "details", "cursor", "limit", "consistency", "db"];
 /// Default number of keys per page.
 const LIMIT_DEFAULT: usize = 1_000;
 /// Maximum number of keys per page.
@@ -44,8 +48,9 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// The parameters of a list request.
 struct ListParams {
     database: u8,
-    /// The requested prefix as a glob pattern.
+    /// The requested glob pattern, or the prefix as one.
     pattern: Option<Bytes>,
+    has_details: bool,
     cursor: u64,
     limit: usize,
     level: Level,
@@ -55,8 +60,11 @@ impl ListParams {
     fn read(request: &HttpRequest, handles: &Handles) -> Result<Self, ApiError> {
         let query = Query::parse(request.query_string(), PARAMETERS)?;
         let database = query.database()?;
-        let prefix = query.value("prefix");
-        if prefix.is_some_and(|prefix| prefix.len() > KEY_BYTES_MAX) {
+        let (prefix, pattern) = (query.value("prefix"), query.value("match"));
+        if prefix.is_some() && pattern.is_some() {
+            return Err(ApiError::malformed("`prefix` cannot be combined with `match`"));
+        }
+        if prefix.or(pattern).is_some_and(|text| text.len() > KEY_BYTES_MAX) {
             return Err(ApiError::LongKey);
         }
         let wanted = format!("a number from 1 to {LIMIT_MAX}");
@@ -70,14 +78,45 @@ impl ListParams {
         })?;
         Ok(Self {
             database,
-            pattern: prefix.or((database != 0).then_some(&[][..])).map(glob),
+            pattern: pattern.map(Bytes::copy_from_slice).or(prefix.or((database != 0).then_some(&[][..])).map(glob)),
+            has_details: query.read("details", "true or false", |text| text.parse().ok())?.unwrap_or(false),
             cursor: cursor.unwrap_or(0),
             limit: limit.unwrap_or(LIMIT_DEFAULT),
             level: level(&query)?
-                .or_else(|| handles.view.load().keyspaces.level_of(&stored_key(database, prefix.unwrap_or_default())))
+                .or_else(|| handles.view.load().keyspaces.level_of(&stored_key(database, &common_prefix(&query))))
                 .unwrap_or(handles.settings.consistency),
         })
     }
+}
+
+/// The text that every listed key starts with.
+fn common_prefix(query: &Query) -> Vec<u8> {
+    match query.value("match") {
+        Some(pattern) => KeyQuery::matching(pattern).literal_prefix(),
+        None => query.value("prefix").unwrap_or_default().to_vec(),
+    }
+}
+
+/// Checks that the user may see every key that the query could list.
+pub(super) fn authorize(user: &User, query: &str) -> Result<(), Denied> {
+    let Ok(query) = Query::parse(query, PARAMETERS) else { return equivalents::listing(user, b"") };
+    let has_details = query.value("details") == Some(b"true");
+    let check = if has_details { equivalents::detailed_listing } else { equivalents::listing };
+    check(user, &common_prefix(&query))
+}
+
+#[derive(Serialize)]
+struct ListPage {
+    cursor: Option<String>,
+    keys: Vec<ListedKey>,
+}
+
+#[derive(Serialize)]
+struct ListedKey {
+    #[serde(flatten)]
+    name: Json,
+    #[serde(flatten)]
+    details: Option<KeyDetails>,
 }
 
 /// Parses a number that has only lowercase digits and no sign.
@@ -125,7 +164,12 @@ async fn page(handles: &Handles, budget: &BodyBudget, request: &HttpRequest) -> 
             break;
         }
     }
-    let next = cut(&mut keys, params.limit, PAGE_BYTES_MAX, cursor_at).unwrap_or(cursor);
+    let mut next = cut(&mut keys, params.limit, PAGE_BYTES_MAX, cursor_at).unwrap_or(cursor);
+    let mut details = Vec::new().into_iter();
+    if params.has_details {
+        details = key_details::read(handles, params.database, &keys).await?.into_iter();
+        next = cut(&mut keys, details.len(), usize::MAX, cursor_at).unwrap_or(next);
+    }
     let cursor = (next != 0).then(|| format!("{next:x}"));
     let describe = |key: &Bytes| match params.database {
         0 => key_json(key),
@@ -135,8 +179,12 @@ async fn page(handles: &Handles, budget: &BodyBudget, request: &HttpRequest) -> 
             json!({ "key": str::from_utf8(key).ok(), "path": path })
         }
     };
-    let keys: Vec<Json> = keys.iter().map(describe).collect();
-    let body = json!({ "keys": keys, "cursor": cursor }).to_string();
+    let listed = |key| ListedKey {
+        name: describe(key),
+        details: params.has_details.then(|| details.next().unwrap_or_default()),
+    };
+    let page = ListPage { cursor, keys: keys.iter().map(listed).collect() };
+    let body = serde_json::to_vec(&page).expect("a page has only string keys");
     Ok(HttpResponse::Ok().content_type(ContentType::json()).body(ResponseBody::new(handles, body.into())))
 }
 

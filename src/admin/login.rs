@@ -13,7 +13,7 @@ use actix_web::{HttpMessage, HttpResponse, web};
 
 use super::keys::{LIST, PREFIX};
 use super::query::{self, Query};
-use super::{dashboard, inspect, list, refuse, slow_log};
+use super::{dashboard, inspect, list, overview, refuse, slow_log};
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::Error;
 use crate::actors::runtime::auth::{Authenticator, LoginError};
@@ -164,7 +164,10 @@ fn authorize(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
     if !reads || is_path(slow_log::PATH) {
         user.needs(Right::Admin)
     } else if is_path(LIST) {
-        equivalents::listing(user, &parameter(list::PARAMETERS, "prefix"))
+        list::authorize(user, request.query_string())
+    } else if is_path(overview::JOB_COUNTS_PATH) {
+        // The handler rejects an invalid query.
+        overview::counted_listing(request.query_string()).map_or(Ok(()), |listing| listing.authorize(user, "GET"))
     } else if is_path(inspect::PATH) {
         equivalents::inspection(user, &parameter(inspect::PARAMETERS, "key"))
     } else if is_path("/v1/watch") {

@@ -15,10 +15,12 @@ mod grpc;
 mod history;
 mod inspect;
 mod jobs;
+mod key_details;
 mod keys;
 mod list;
 mod login;
 mod metrics;
+mod overview;
 mod query;
 mod response_body;
 mod slow_log;
@@ -125,6 +127,8 @@ fn pages() -> Vec<Page> {
         get(inspect::PATH, web::to(inspect::inspect)),
         get(slow_log::PATH, web::to(slow_log::list)),
         jobs_page("/v1/jobs", &[Method::GET]),
+        get(overview::JOB_COUNTS_PATH, web::to(overview::job_counts)),
+        get("/v1/cluster", web::to(overview::cluster)),
         get("/metrics", web::to(metrics_page)),
         get("/v1/status", json_of("v1/status")),
         get("/v1/members", json_of("v1/members")),

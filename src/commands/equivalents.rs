@@ -117,6 +117,12 @@ pub(crate) fn listing(user: &User, prefix: &[u8]) -> Result<(), Denied> {
     check(&rules, &["scan", "get"], &|selector| selector.allows_prefix(prefix, KeyAccess::READ))
 }
 
+/// Checks a listing that also shows the type, size and expiry of each key.
+pub(crate) fn detailed_listing(user: &User, prefix: &[u8]) -> Result<(), Denied> {
+    let Some(rules) = user.rules() else { return listing(user, prefix) };
+    check(&rules, &["scan", "get", "dump"], &|selector| selector.allows_prefix(prefix, KeyAccess::READ))
+}
+
 /// Checks a request for the status or statistics of a node or the cluster.
 pub(crate) fn status(user: &User) -> Result<(), Denied> {
     user.rules().map_or(Ok(()), |rules| check(&rules, &["info"], &|_| true))

@@ -41,6 +41,11 @@ pub enum HttpOperation {
     Scan(ClusterOp),
 }
 
+/// Independent reads that count as one command with this name.
+#[derive(Message)]
+#[rtype(result = "ReplyBuf")]
+struct HttpReads(&'static str, Vec<Op>);
+
 /// Increments a counter for a request that the HTTP layer rejected.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
@@ -54,6 +59,18 @@ async fn answer(
         HttpOperation::Key(op) => (op.act.writes(), op.key.len() + op.value.len(), Request::One(op)),
         HttpOperation::Scan(scan) => (false, 0, Request::Cluster(scan)),
     };
+    execute(context, vec![request], (writes, bytes), name, wire, level).await
+}
+
+/// Returns a reply for each request, or a single error if the node refuses them all.
+async fn execute(
+    context: Rc<ConnectionContext>,
+    requests: Vec<Request>,
+    (writes, bytes): (bool, usize),
+    name: &'static str,
+    wire: Wire,
+    level: Level,
+) -> ReplyBuf {
     context.count(Counter::Commands);
     let deadline = context.handles.clock.monotonic() + REQUEST_TIMEOUT;
     if let Err(text) = pause::wait_out_until(&context, writes, deadline).await {
@@ -62,10 +79,11 @@ async fn answer(
     if context.is_stopping() {
         return refusal(&context, Counter::Shutdown, STOPPING, wire);
     }
-    let room = if context.budget.is_overdrawn() { None } else { context.admission.admit(request.ops(), bytes) };
+    let ops = requests.iter().map(Request::ops).sum();
+    let room = if context.budget.is_overdrawn() { None } else { context.admission.admit(ops, bytes) };
     let Some(_permit) = room else { return refusal(&context, Counter::Busy, BUSY, wire) };
     let started = context.handles.clock.monotonic();
-    let batch = Batch { requests: vec![request], together: false, wire, level, now: started, deadline };
+    let batch = Batch { requests, together: false, wire, level, now: started, deadline };
     let answered = context.router.answer(batch).await;
     context.latencies.borrow_mut().entry(name).or_default().record(started.elapsed(), 1);
     answered.unwrap_or_else(|_| refusal(&context, Counter::Shutdown, STOPPING, wire))
@@ -90,6 +108,16 @@ impl Handler<HttpKeyRequest> for Connections {
     }
 }
 
+impl Handler<HttpReads> for Connections {
+    type Result = ResponseFuture<ReplyBuf>;
+
+    fn handle(&mut self, HttpReads(name, ops): HttpReads, _: &mut Self::Context) -> Self::Result {
+        let bytes = ops.iter().map(|op| op.key.len()).sum();
+        let requests = ops.into_iter().map(Request::One).collect();
+        Box::pin(execute(self.context.clone(), requests, (false, bytes), name, Wire::Resp2, Level::One))
+    }
+}
+
 impl Handler<IncrementCounter> for Connections {
     type Result = ();
 
@@ -106,6 +134,12 @@ impl Handles {
     pub async fn ask(&self, key: &[u8], request: HttpKeyRequest) -> Result<ReplyBuf, Gone> {
         let context = self.connections.get().and_then(|actors| actors.get(self.local.shard_of(Partition::of(key))));
         Ok(context.ok_or(Gone)?.send(request).await?)
+    }
+
+    /// Runs reads as one batch at level `one`. Returns a RESP2 reply for each, or a single error if all are refused.
+    pub(crate) async fn read_all(&self, name: &'static str, ops: Vec<Op>) -> Result<ReplyBuf, Gone> {
+        let context = self.connections.get().and_then(|actors| actors.first());
+        Ok(context.ok_or(Gone)?.send(HttpReads(name, ops)).await?)
     }
 
     /// Increments a counter from outside the actors.

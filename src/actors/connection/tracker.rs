@@ -19,6 +19,7 @@ use crate::access::denial_log::DenialLog;
 use crate::access::runtime_users::RuntimeUsers;
 use crate::actors::runtime::blob_state::BlobState;
 use crate::actors::runtime::rates::NodeRates;
+use crate::actors::runtime::samples::Samples;
 use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX, WATCHES_MAX};
 use crate::base::memory::NodeMemory;
 
@@ -53,6 +54,7 @@ pub struct ConnectionTracker {
     /// Replies that clients have not read yet.
     pub(crate) replies: Arc<ReplyBudget>,
     pub(crate) rates: NodeRates,
+    pub(crate) samples: Samples,
     /// A permit per watch stream.
     pub(crate) watches: Arc<Semaphore>,
     /// The client pause state.
@@ -95,6 +97,7 @@ impl ConnectionTracker {
             sentinel: SentinelState::default(),
             replies: Arc::default(),
             rates: NodeRates::default(),
+            samples: Samples::default(),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
             pause_state: PauseState::default(),
             scripts: ScriptCache::default(),

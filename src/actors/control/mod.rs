@@ -9,6 +9,7 @@ pub(crate) mod jobs;
 mod json;
 pub(crate) mod keyspaces;
 mod membership;
+pub(crate) mod overview;
 pub mod pages;
 mod plan;
 pub mod report;

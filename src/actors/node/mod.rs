@@ -38,6 +38,7 @@ use self::identity::UnsupportedRelease;
 use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{ConnectionTracker, Connections, Open, Serve, Service, drain, pause_until_connected};
 use crate::actors::control::keyspaces::{declared, resolve_abandoned};
+use crate::actors::control::overview::sample_continuously;
 use crate::actors::gossip::{GossipActor, SayGoodbye};
 use crate::actors::paths::Dialer;
 use crate::actors::pubsub::{Broker, Waiting};
@@ -308,7 +309,8 @@ async fn start_actors<T: Transport + 'static>(
     handles.follow_users();
     let blob_task = crate::actors::blobs::start(&handles, blobs);
     let listeners = [(Some(listener), Service::Main), (unix, Service::Main), (memcached, Service::Memcached)];
-    let acceptors = serve(&handles, listeners, sentinel).await;
+    let mut acceptors = serve(&handles, listeners, sentinel).await;
+    acceptors.extend((world.net == Net::Os).then(|| spawn(sample_continuously(handles.clone()))));
     let scheduler = RunningScheduler::start(handles.clone(), world, transport);
     Ok(Node { handles, address, arbiters, scheduler, blob_task, acceptors, unix: file })
 }

@@ -13,6 +13,7 @@ pub mod lazy_free;
 pub mod process;
 pub(crate) mod query;
 pub(crate) mod rates;
+pub(crate) mod samples;
 pub mod settings;
 pub(crate) mod task;
 pub mod view;

@@ -36,6 +36,11 @@ struct ListJobs(Query);
 #[rtype(result = "JobStats")]
 struct CountJobs;
 
+/// Counts the jobs of one collection, or of all, by state.
+#[derive(Message)]
+#[rtype(result = "[u64; 4]")]
+struct CountStates(Option<String>);
+
 /// Asks for the routes that have finished jobs.
 #[derive(Message)]
 #[rtype(result = "BTreeSet<String>")]
@@ -140,6 +145,15 @@ impl Handler<CountJobs> for StoreActor {
     }
 }
 
+impl Handler<CountStates> for StoreActor {
+    type Result = MessageResult<CountStates>;
+
+    fn handle(&mut self, CountStates(collection): CountStates, _: &mut Self::Context) -> Self::Result {
+        let view = self.view.load();
+        MessageResult(self.core.count_jobs(|p| view.route(p).serving.first() == Some(&view.me), collection))
+    }
+}
+
 impl Local {
     /// One page of the jobs or routes on this node.
     pub(crate) async fn list_jobs(&self, query: &Query) -> Result<Vec<Position>, Gone> {
@@ -150,5 +164,11 @@ impl Local {
     /// Counts the jobs that this node coordinates, so that the sum over all nodes counts each job once.
     pub(crate) async fn job_stats(&self) -> Result<JobStats, Gone> {
         Ok(self.ask_all(|| CountJobs).await?.into_iter().fold(JobStats::default(), JobStats::merged))
+    }
+
+    /// Like [`Self::job_stats`], but only by state, and optionally for one collection.
+    pub(crate) async fn count_jobs(&self, collection: Option<&str>) -> Result<[u64; 4], Gone> {
+        let stores = self.ask_all(|| CountStates(collection.map(str::to_owned))).await?;
+        Ok(std::array::from_fn(|state| stores.iter().map(|counts| counts[state]).sum()))
     }
 }

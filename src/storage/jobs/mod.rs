@@ -12,7 +12,7 @@ use super::table::job_index::JobIndex;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
 use crate::jobs::job;
-use crate::jobs::list::{Position, Query, Subject};
+use crate::jobs::list::{Filter, Position, Query, Subject};
 use crate::protocol::history::Hash;
 
 /// Overdue jobs counted per partition, which bounds the cost of a scrape.
@@ -145,6 +145,19 @@ impl Store {
         };
         let remaining = self.job_indexes().filter(|(partition, _)| u64::from(partition.0) >= query.after.trigger_ms);
         remaining.flat_map(positions).filter(|position| *position > query.after).take(query.limit).collect()
+    }
+
+    /// Counts the jobs of one collection, or of all, by state. It visits no job.
+    pub(crate) fn count_jobs(&self, among: impl Fn(Partition) -> bool, collection: Option<String>) -> [u64; 4] {
+        let (filter, mut counts) = (Filter { collection, ..Filter::default() }, [0; 4]);
+        for (_, index) in self.job_indexes().filter(|(partition, _)| among(*partition)) {
+            if filter.collection.is_some() {
+                index.lengths(&filter).for_each(|(state, jobs)| counts[state as usize] += jobs as u64);
+            } else {
+                counts.iter_mut().zip(index.counts).for_each(|(count, jobs)| *count += jobs);
+            }
+        }
+        counts
     }
 
     /// Counts the jobs in the partitions selected by `among`.

@@ -181,6 +181,11 @@ impl JobIndex {
         }
     }
 
+    /// The state and length of each queue that `filter` lists, whatever its times.
+    pub(in crate::storage) fn lengths<'a>(&'a self, filter: &'a Filter) -> impl Iterator<Item = (State, usize)> {
+        self.listed_queues(filter).filter_map(|(name, queue)| Some((name.lane.listed?, queue.len())))
+    }
+
     fn listed_queues<'a>(&'a self, filter: &'a Filter) -> impl Iterator<Item = (&'a Arc<QueueName>, &'a Queue)> {
         let first = QueueName { collection: filter.collection.clone().unwrap_or_default(), ..QueueName::default() };
         self.queues

@@ -1,0 +1,32 @@
+//! `/v1/job-counts`: the cluster's jobs by state. Each member counts the jobs that it coordinates.
+
+use serde_json::{Value, json};
+
+use super::{Absence, ask_members};
+use crate::actors::connection::handles::Handles;
+use crate::base::id::NodeId;
+use crate::base::slot::Partition;
+use crate::cluster::view::View;
+
+pub(super) const QUESTION: &str = "jobs";
+
+/// Counts the jobs of one collection, or of all. The caller must have checked the name and the user's permission.
+pub(crate) async fn job_counts(handles: &Handles, collection: Option<&str>) -> Value {
+    let view = handles.view.load_full();
+    let (mut total, mut missing) = ([0; 4], Vec::new());
+    for (id, counts) in ask_members::<[u64; 4]>(handles, &view, QUESTION, collection.unwrap_or_default()).await {
+        match counts {
+            Ok(counts) => total.iter_mut().zip(counts).for_each(|(total, count)| *total += count),
+            Err(Absence::Down) if has_stand_ins(&view, id) => {}
+            Err(_) => missing.push(id.as_str()),
+        }
+    }
+    let [scheduled, running, done, dead] = total;
+    json!({ "scheduled": scheduled, "running": running, "done": done, "dead": dead, "missing": missing })
+}
+
+/// Returns true if other members serve all the partitions of a member that is down.
+fn has_stand_ins(view: &View, id: &NodeId) -> bool {
+    let mut routes = Partition::all().map(|partition| view.route(partition));
+    view.find(id).is_none_or(|(ix, _)| routes.all(|route| !route.owners.contains(&ix) || !route.serving.is_empty()))
+}
