@@ -256,7 +256,7 @@ class Data:
                 for what, read, expected in facts:
                     try:
                         got = read(client)
-                    except (Refusal, KeyError, VERIFIER["BrokenChainError"]) as error:
+                    except (Refusal, KeyError, ValueError, VERIFIER["BrokenChainError"]) as error:
                         got = error
                     if got != expected:
                         wrong.append(f"{what} through {node.address}: {got!r:.200}, expected {expected!r}")
