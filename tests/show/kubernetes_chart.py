@@ -164,7 +164,7 @@ class Scenario:
         self.stops.append({"pod": pod.name, "hook": code, "has_data": bool(own["holds"] or status["groups"])})
 
     def check(self, step, count):
-        """The members are exactly the pods, replicas are in different zones, and every write can be read."""
+        """The members are exactly the pods, each partition is in all their zones, and every write can be read."""
         pods = [self.kubelet.pod(f"trellis-{ordinal}") for ordinal in range(count)]
         zones = {pod.name: MACHINES[pod.spec["nodeName"]] for pod in pods}
 
@@ -175,7 +175,8 @@ class Scenario:
 
         eventually(lambda: all(map(is_settled, pods)), f"{step}: the members are {zones}", 120, 1)
         ring = self.admin(pods[0], "/v1/ring")["partitions"]
-        same({len({zones[id] for id in run["replicas"]}) for run in ring}, {3}, f"{step}: zones per partition")
+        spread = {len({zones[id] for id in run["replicas"]}) for run in ring}
+        same(spread, {len(set(zones.values()))}, f"{step}: zones per partition")
         print(f"{step}: {self.load.verify()}", flush=True)
 
     def check_stops(self, ordinals, has_data):
@@ -220,13 +221,14 @@ class Scenario:
         self.check_stops([0], has_data=True)
 
     def check_small_cluster(self):
-        """Without TLS and with another cluster name, shrinks a cluster that has one copy of each key to one node."""
+        """Without TLS and with another cluster name, scales a cluster with one copy of each key from one node and back."""
         values = "auth.secretName=trellis,config.cluster-name=small,config.replication-factor=1"
         cli = "kubectl exec small-0 -- trellis-cli --password-file /etc/trellis/auth/password --cluster-name small"
         keys = [f"key{number}" for number in range(50)]
-        shell(f"helm install small {CHART} --set {values},replicas=2 --wait")
+        shell(f"helm install small {CHART} --set {values},replicas=1 --wait")
         shell(f"{cli} mset {' '.join(f'{key} {key}' for key in keys)}")
-        shell(f"helm upgrade small {CHART} --set {values},replicas=1 --wait")
+        for replicas in (2, 1):
+            shell(f"helm upgrade small {CHART} --set {values},replicas={replicas} --wait")
         same(shell(f"{cli} mget {' '.join(keys)}").split(), keys, "keys of the small cluster")
         members = json.loads(shell(f"{cli} status --json"))["members"]
         same([member["id"] for member in members if member["state"] != "left"], ["small-0"], "its members")
@@ -242,6 +244,7 @@ class Scenario:
             same(message in shell(f"helm template trellis {CHART} --set '{values}'", check=False), True, values)
         self.load = Load()
         self.check("install", 3)
+        same(len({MACHINES[pod.spec["nodeName"]] for pod in self.kubelet.pods.values()}), 3, "zones of the pods")
         self.check_monitor()
         self.check_budget()
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# `drain` moves the data off the members whose ordinal is REPLICAS or more, and `forget` removes them once they are down.
+# `drain` moves the data off the members whose ordinal is REPLICAS or more, and `forget` removes them once they stop.
 # `leave` cannot be used: the node would exit, and rejoin when Kubernetes restarts it.
 # The patterns rely on the alphabetical order of the fields in `status --json`.
 set -eu

@@ -1,5 +1,5 @@
 {{/*
-The configuration file. It must not depend on `replicas`, or scaling would restart every pod.
+The configuration file, except its seeds. It must not depend on `replicas`, or scaling would restart every pod.
 Values are written as JSON, which TOML accepts, because `toToml` turns the integers of a values file into floats.
 */}}
 {{- define "trellis.config" -}}
@@ -11,7 +11,6 @@ Values are written as JSON, which TOML accepts, because `toToml` turns the integ
 {{- end -}}
 port = 5000
 host = "0.0.0.0"
-seeds = ["{{ include "trellis.domain" . }}:5000"]
 require-join = true
 data-dir = "/var/lib/trellis"
 password-file = "/etc/trellis/auth/password"
