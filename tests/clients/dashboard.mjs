@@ -1,7 +1,9 @@
 // Drives the dashboard in headless Chromium against `trellis dev`, and saves a screenshot of every view.
 // Usage: node dashboard.mjs SCREENSHOT-DIR. TRELLIS_BIN names the server, and NODE_PATH must have playwright-core.
+// The full disk is a small file system in a mount namespace, which needs `unshare`.
 
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
 import { execFileSync, spawn } from "node:child_process";
 import console from "node:console";
 import { once } from "node:events";
@@ -14,9 +16,12 @@ import process from "node:process";
 import { createInterface } from "node:readline";
 import { URL } from "node:url";
 
+import { checkFaults } from "./dashboard_faults.mjs";
+import { checkJobs, checkRoutes } from "./dashboard_jobs.mjs";
+import { checkBlobs, checkKeys } from "./dashboard_keys.mjs";
+import { MARKUP, SCRIPT_KEY, drive } from "./dashboard_page.mjs";
+
 const { chromium } = createRequire(import.meta.url)("playwright-core");
-const SCRIPT_KEY = "<script>document.title='hacked'</script>";
-const MARKUP = "<img src=x onerror=\"document.title='hacked'\">";
 const [screenshots, server] = [process.argv[2], process.env.TRELLIS_BIN];
 const folder = mkdtempSync(path.join(tmpdir(), "trellis-dashboard-"));
 const [passwordFile, usersFile] = [path.join(folder, "password"), path.join(folder, "users")];
@@ -37,7 +42,7 @@ async function startCluster(child) {
     throw new Error("trellis dev did not start");
 }
 
-function fill(address, receiverUrl) {
+function fill(address) {
     const run = (...args) => cli([address, ...args]);
     run("keyspace", "create", "queues", "--prefix", "bull:", "--mode", "strong", "--shards", "3");
     run("keyspace", "create", "sessions", "--prefix", "session:", "--consistency", "quorum");
@@ -51,9 +56,17 @@ function fill(address, receiverUrl) {
     run("-n", "2", "set", "in-database-2", "found");
     cli([address, "import", "-"], 'SET "bytes:\\xff" "\\x00\\xfe"\n');
     run("config", "set", "slowlog-log-slower-than", "10000");
-    run("route", "put", "app", "--url", receiverUrl, "--attempts", "1");
-    run("job", "put", "mail", "<b>welcome", "--route", "app", "--delay", "1ms");
-    run("job", "put", "mail", "digest", "--route", "app", "--cron", "0 9 1 1 *");
+}
+
+// Returns a function that sends a request as the admin, and returns the response's body.
+function httpClient(url) {
+    const headers = { Authorization: `Basic ${Buffer.from("default:pässword").toString("base64")}` };
+    return async (method, path, body) => {
+        const response = await globalThis.fetch(url + path, { method, headers, body });
+        const text = await response.text();
+        assert.ok(response.ok, `${method} ${path}: ${text}`);
+        return text && JSON.parse(text);
+    };
 }
 
 // Uses only the keyboard.
@@ -66,20 +79,23 @@ async function logIn(page, user, password) {
     await page.keyboard.press("Enter");
 }
 
+async function checkCharts({ page, capture }, http) {
+    const line = page.locator(".card", { hasText: "resident" }).locator("path.series-1");
+    assert.ok((await line.getAttribute("d")).split("L").length > 3, "the first load shows history");
+    const resident = async () => parseFloat(await page.getByText(/^resident \d/).locator("strong").textContent());
+    const total = await resident();
+    const { members } = await http("GET", "v1/cluster");
+    const largest = Math.max(...members.map(({ history }) => history.at(-1).resident_bytes)) / 2 ** 20;
+    assert.ok(total > 1.5 * largest, `${total} MiB covers all members, of which the largest has ${largest} MiB`);
+    await capture("overview");
+    await page.getByLabel("Charts for").selectOption("node2");
+    assert.ok((await resident()) < total / 1.5);
+}
+
 async function check(page, { nodes, url }, receiver) {
-    const see = (text) => page.locator("main").getByText(text).first().waitFor();
-    const open = (name) => page.getByRole("link", { name, exact: true }).press("Enter");
-    const search = async (prefix) => {
-        await page.getByLabel("Prefix").fill(prefix);
-        await page.keyboard.press("Enter");
-    };
-    const capture = async (name) => {
-        await page.setViewportSize({ width: 360, height: 740 });
-        assert.ok(await page.evaluate("document.documentElement.scrollWidth <= 360"), `${name} fits a phone`);
-        await page.screenshot({ path: path.join(screenshots, `${name}-phone.png`), fullPage: true });
-        await page.setViewportSize({ width: 1200, height: 760 });
-        await page.screenshot({ path: path.join(screenshots, `${name}.png`) });
-    };
+    const ui = drive(page, screenshots);
+    const { see, open, search, capture, problem } = ui;
+    const [http, run] = [httpClient(url), (args, input) => cli([nodes[0].address, ...args], input)];
 
     const response = await page.goto(url);
     assert.match(response.headers()["content-security-policy"], /^default-src 'none'; script-src 'self';/);
@@ -91,34 +107,11 @@ async function check(page, { nodes, url }, receiver) {
     await capture("login");
     await logIn(page, "default", "pässword");
     await see("3 of 3");
-    await page.getByText(/^commands \d/).waitFor();
-    await capture("overview");
 
-    await open("Keys");
-    await search("<script>");
-    await open(SCRIPT_KEY);
-    await see(MARKUP);
-    assert.equal(await page.getByRole("row", { name: /node\d present/ }).count(), 3);
-    await search("");
-    for (const [key, content] of [
-        ["shop:set", "member"],
-        ["shop:zset", "1.5"],
-        ["shop:stream", "event = signup"],
-        ["bytes:\\xff", "\\x00\\xfe"],
-        ["shop:list", "element-99"],
-    ]) {
-        await open(key);
-        await see(content);
-    }
-    await page.getByRole("button", { name: "Next page" }).press("Enter");
-    await see("element-149");
-    await open("shop:cart");
-    await see(MARKUP);
-    await capture("keys");
-    await page.getByLabel("Database").selectOption("2");
-    await open("in-database-2");
-    await see("found");
-    assert.equal(await page.getByRole("row", { name: /node\d present/ }).count(), 3);
+    await checkKeys(ui, run);
+    await checkJobs(ui, http, receiver);
+    await checkRoutes(ui, http);
+    await checkBlobs(ui, http);
 
     await open("Keyspaces");
     await page.getByRole("row", { name: /^queues 2 node\d/ }).waitFor();
@@ -126,27 +119,15 @@ async function check(page, { nodes, url }, receiver) {
     await open("Slow log");
     await see(SCRIPT_KEY);
     await capture("slowlog");
-    assert.equal(await page.locator("main script, main img").count(), 0);
-
-    await open("Jobs");
-    await see("mail/digest");
-    await capture("jobs");
-    await page.getByLabel("State").selectOption("dead");
-    await page.getByText("mail/digest").waitFor({ state: "detached" });
-    receiver.status = 200;
-    const delivered = once(receiver.server, "request");
-    await page.getByRole("button", { name: "Retry <b>welcome" }).press("Enter");
-    await delivered;
-    await see("No jobs.");
 
     await open("Ring");
     await see("No data is moving.");
     await capture("ring");
     await open("Overview");
-    process.kill(nodes[2].pid, "SIGKILL");
-    await page.getByRole("row", { name: /^node3 down/ }).waitFor();
-    await see("2 of 3");
-    await capture("overview-down");
+    await page.reload();
+    await logIn(page, "default", "pässword");
+    await problem("No problems").waitFor();
+    await checkCharts(ui, http);
 
     await page.getByRole("button", { name: "Log out" }).click();
     await logIn(page, "shop", "shop-password");
@@ -159,6 +140,28 @@ async function check(page, { nodes, url }, receiver) {
     await see("permission denied");
     await open("Jobs");
     await see("Only admins");
+    await page.getByLabel("Collection").fill("shop:mail");
+    await page.keyboard.press("Enter");
+    await ui.press("Retry all dead jobs");
+    await ui.press("Retry all");
+    await see("Scheduled 0 of 2 dead jobs again. 2 could not be retried.");
+    await page.getByRole("row", { name: /^shop:mail\/<i>1 permission denied/ }).waitFor();
+    await capture("jobs-failures");
+    for (const view of ["Routes and hooks", "Blobs"]) {
+        await open(view);
+        await see("permission denied");
+    }
+
+    await open("Overview");
+    process.kill(nodes[2].pid, "SIGKILL");
+    await page.getByRole("row", { name: /^node3 down/ }).waitFor();
+    await see("2 of 3");
+    await problem("A member is down").getByText("node3 is down").waitFor();
+    await problem("Copies are missing").waitFor();
+    process.kill(nodes[1].pid, "SIGKILL");
+    await problem("A member is down").getByText("node2 is down").waitFor();
+    await problem("A shard cannot commit").getByText("shard 0 of keyspace ledger").waitFor();
+    await capture("overview-down");
     process.kill(nodes[0].pid, "SIGKILL");
     await page.getByText("This node does not respond.").waitFor();
 }
@@ -172,26 +175,29 @@ const receiver = { status: 500, server: createServer((_, response) => response.w
 await once(receiver.server.listen(0, "127.0.0.1"), "listening");
 const options = ["--password-file", passwordFile, "--users-file", usersFile];
 const child = spawn(server, ["dev", "--port", "0", "--", ...options], { stdio: ["ignore", "pipe", "ignore"] });
+const exited = once(child, "exit");
 const executablePath = execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
 let browser;
 try {
     const cluster = await startCluster(child);
-    fill(cluster.nodes[0].address, `http://127.0.0.1:${receiver.server.address().port}/`);
+    fill(cluster.nodes[0].address);
     browser = await chromium.launch({ executablePath, args: ["--disable-quic", "--disable-background-networking"] });
     const [page, problems] = [await browser.newPage(), []];
+    page.setDefaultTimeout(60_000);
     page.on("pageerror", (error) => problems.push(error.message));
     page.on("console", (message) => /Security Policy|Trusted/.test(message.text()) && problems.push(message.text()));
-    page.on(
-        "request",
-        (request) => new URL(request.url()).origin + "/" === cluster.url || problems.push(request.url()),
-    );
+    page.on("request", (request) => {
+        const isOwn = request.isNavigationRequest() || new URL(request.url()).origin === new URL(page.url()).origin;
+        if (!isOwn) problems.push(request.url());
+    });
     await check(page, cluster, receiver);
+    await checkFaults(drive(page, screenshots), server, folder);
     assert.deepEqual(problems, []);
     console.log(`dashboard checks passed; screenshots are in ${screenshots}`);
 } finally {
     await browser?.close();
     receiver.server.close();
     child.kill("SIGINT");
-    await once(child, "exit");
+    await exited;
     rmSync(folder, { recursive: true });
 }

@@ -49,10 +49,15 @@ export function blobs(root) {
         });
     }
 
+    function find() {
+        results.querySelector("[aria-current]")?.removeAttribute("aria-current");
+        show(hash.value.trim().toLowerCase());
+    }
+
     details.append(note("Select a blob to see how it starts."));
     root.append(
         summary,
-        form(() => show(hash.value.trim().toLowerCase()), "Find", { Hash: hash }),
+        form(find, "Find", { Hash: hash }),
         el("div", { class: "split even" }, results, details),
     );
     list("");

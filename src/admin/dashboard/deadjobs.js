@@ -56,7 +56,7 @@ export async function retryDeadJobs(collection, outcome) {
     outcome.replaceChildren(progress.element);
     const jobs = await findDeadJobs(collection, progress);
     const question = `Retry ${counted(jobs.length, "dead job")} in ${visible(collection) || "all collections"}?`;
-    const consequence = "Each is delivered again now, under the same delivery ID. Stay in this view until it ends.";
+    const consequence = "Each is delivered again now, under the same delivery ID. Leaving this view stops the retry.";
     if (!jobs.length || !(await confirmed(question, consequence, "Retry all"))) return outcome.replaceChildren();
 
     const { retried, skipped, failures, left } = await retryEach(jobs, progress);

@@ -44,11 +44,16 @@ export function code(text) {
     return el("code", {}, text);
 }
 
+/** A message of the node, which puts names in backticks. @param {string} text */
+export function withCode(text) {
+    return text.split(/`([^`]*)`/).map((part, at) => (at % 2 ? code(part) : part));
+}
+
 /** A date and time for a table. A phone shows them on two lines. @param {number} unixMs */
 export function timestamp(unixMs) {
     const date = new Date(unixMs);
     const parts = [date.toLocaleDateString([], { dateStyle: "medium" }), date.toLocaleTimeString()];
-    return el("time", { datetime: date.toISOString() }, el("span", {}, parts[0]), " ", el("span", {}, parts[1]));
+    return el("span", { class: "time" }, el("span", {}, parts[0]), " ", el("span", {}, parts[1]));
 }
 
 /** @param {string} text @param {() => void} action */

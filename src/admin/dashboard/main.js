@@ -26,7 +26,7 @@ const VIEWS = new Map([
     ["#keys", ["Keys", keys]],
     ["#keyspaces", ["Keyspaces", keyspaces]],
     ["#jobs", ["Jobs", jobs]],
-    ["#routes", ["Routes", routes]],
+    ["#routes", ["Routes and hooks", routes]],
     ["#blobs", ["Blobs", blobs]],
     ["#slowlog", ["Slow log", slowLog]],
 ]);

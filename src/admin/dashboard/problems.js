@@ -1,6 +1,6 @@
 // The cluster's problems, grouped by kind, each with its effect and what to do.
 
-import { code, el, note } from "./dom.js";
+import { el, note, withCode } from "./dom.js";
 import { count, visible } from "./format.js";
 
 const MESSAGES_SHOWN_MAX = 4;
@@ -46,12 +46,8 @@ const KINDS = [
 
 /** @param {Problem} problem */
 function item({ message, nodes }) {
-    // Messages put names in backticks.
-    const parts = visible(message)
-        .split(/`([^`]*)`/)
-        .map((part, at) => (at % 2 ? code(part) : part));
     const source = nodes.length ? el("span", { class: "muted" }, ` (reported by ${nodes.join(", ")})`) : "";
-    return el("li", {}, ...parts, source);
+    return el("li", {}, ...withCode(visible(message)), source);
 }
 
 /** @param {string} title @param {string} advice @param {Problem[]} problems */

@@ -1,7 +1,7 @@
 // The view of routes and hooks.
 
 import { pages } from "./api.js";
-import { card, code, el, failure, loader, note, table } from "./dom.js";
+import { card, code, el, failure, loader, note, table, withCode } from "./dom.js";
 import { count, visible } from "./format.js";
 
 /**
@@ -28,7 +28,7 @@ function routeRow({ id, type, url, channel, command, signed, headers, timeout, c
 
 /** @param {Hook} hook */
 function hookRow({ id, route, prefix, events, transient, warning }) {
-    const remark = warning ? el("small", { class: "warn" }, visible(warning)) : "";
+    const remark = warning ? el("small", { class: "warn" }, ...withCode(visible(warning))) : "";
     return [
         code(visible(id)),
         el("div", {}, prefix ? code(visible(prefix)) : "all keys", remark),
