@@ -164,11 +164,13 @@ async fn page(handles: &Handles, budget: &BodyBudget, request: &HttpRequest) -> 
             break;
         }
     }
-    let mut next = cut(&mut keys, params.limit, PAGE_BYTES_MAX, cursor_at).unwrap_or(cursor);
+    // A scan's replies omit the database prefix, but its order depends on it.
+    let at = |key: &[u8]| cursor_at(&stored_key(params.database, key));
+    let mut next = cut(&mut keys, params.limit, PAGE_BYTES_MAX, at).unwrap_or(cursor);
     let mut details = Vec::new().into_iter();
     if params.has_details {
         details = key_details::read(handles, params.database, &keys).await?.into_iter();
-        next = cut(&mut keys, details.len(), usize::MAX, cursor_at).unwrap_or(next);
+        next = cut(&mut keys, details.len(), usize::MAX, at).unwrap_or(next);
     }
     let cursor = (next != 0).then(|| format!("{next:x}"));
     let describe = |key: &Bytes| match params.database {

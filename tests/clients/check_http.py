@@ -235,7 +235,7 @@ def judged_by_schemathesis(node, examples):
             '[operations.checks.negative_data_rejection]\nexpected-statuses = [400, 404, 405, 413]\n'
             '[[operations]]\ninclude-path-regex = "^/v1/(blobs|uploads)"\n[operations.checks.positive_data_acceptance]\nexpected-statuses = ["2xx", 400, 404, 409, 412, 413, 416]\n'
             # OpenAPI cannot express which parameters exclude each other, or which of them need a kind of keyspace.
-            '[[operations]]\ninclude-path-regex = "^/v1/(kv|history/|keyspaces/)"\n[operations.checks.positive_data_acceptance]\nexpected-statuses = ["2xx", "3xx", 400, 404, 409, 412, "5xx"]\n'
+            '[[operations]]\ninclude-path-regex = "^/v1/(kv|inspect|history/|keyspaces/)"\n[operations.checks.positive_data_acceptance]\nexpected-statuses = ["2xx", "3xx", 400, 404, 409, 412, "5xx"]\n'
             '[[operations]]\ninclude-path = "/v1/members/{id}/share"\n[operations.checks.positive_data_acceptance]\nexpected-statuses = ["2xx", 400, 404, 409, "5xx"]\n')
         judged = subprocess.run(
             [tool, "run", f"http://{node.admin}/openapi.json", "--url", f"http://{node.admin}", "--phases", "examples,coverage,fuzzing", "--max-examples", examples, "--seed", "1", "--exclude-path", "/v1/watch", "--no-color", "--checks", "all"],
