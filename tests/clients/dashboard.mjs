@@ -161,6 +161,7 @@ async function check(page, { nodes, url }, receiver) {
     process.kill(nodes[1].pid, "SIGKILL");
     await problem("A member is down").getByText("node2 is down").waitFor();
     await problem("A shard cannot commit").getByText("shard 0 of keyspace ledger").waitFor();
+    await page.getByRole("option", { name: "1 of 3 members" }).waitFor({ state: "attached" });
     await capture("overview-down");
     process.kill(nodes[0].pid, "SIGKILL");
     await page.getByText("This node does not respond.").waitFor();

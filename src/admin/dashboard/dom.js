@@ -167,7 +167,7 @@ export function badge(state) {
 export function table(name, headings, rows) {
     const head = el("tr", {}, ...headings.map((heading) => el("th", { scope: "col" }, heading)));
     const cell = (/** @type {Child} */ content, /** @type {number} */ at) =>
-        el("td", { "data-label": headings[at] }, content);
+        el("td", { "data-label": headings[at], class: content === "–" ? "none" : "" }, content);
     const body = rows.map((row) => el("tr", {}, ...row.map(cell)));
     const kind = headings.length > PHONE_COLUMNS_MAX ? "scroll wide" : "scroll";
     const attributes = { class: kind, tabindex: 0, role: "group", "aria-label": name };

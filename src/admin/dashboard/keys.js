@@ -103,6 +103,7 @@ export function keys(root) {
 
     function showLargest() {
         const [progress, db] = [new Progress(), database.value];
+        loadDetails(async () => [note(HINT)]);
         results.replaceChildren(progress.element);
         return loadResults(async () => {
             const path = listPath(pattern.value, db, SCAN_PAGE_KEYS);
@@ -115,7 +116,11 @@ export function keys(root) {
         });
     }
 
-    const submit = () => search(pattern.value, database.value, "");
+    function submit() {
+        loadDetails(async () => [note(HINT)]);
+        search(pattern.value, database.value, "");
+    }
+
     const filter = form(submit, "Search", { Pattern: pattern, Database: database });
     filter.append(button("Largest keys", showLargest));
     database.addEventListener("change", submit);

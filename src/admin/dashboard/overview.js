@@ -65,7 +65,9 @@ export function overview(root) {
     function draw() {
         if (!cluster) return;
         const options = cluster.members.map(({ id }) => el("option", { value: id }, id));
-        update(scope, el("option", { value: "" }, "the whole cluster"), ...options);
+        const covered = cluster.members.filter(({ error }) => !error).length;
+        const all = covered < options.length ? `${covered} of ${options.length} members` : "the whole cluster";
+        update(scope, el("option", { value: "" }, all), ...options);
         const { history } = cluster.members.find(({ id }) => id === scope.value) ?? cluster;
         update(plots, ...charts(history, cluster.now_ms));
         chooser.hidden = false;

@@ -47,7 +47,7 @@ const KINDS = [
 /** @param {Problem} problem */
 function item({ message, nodes }) {
     const source = nodes.length ? el("span", { class: "muted" }, ` (reported by ${nodes.join(", ")})`) : "";
-    return el("li", {}, ...withCode(visible(message)), source);
+    return el("li", {}, ...withCode(visible(message.replace(/^disk: /, ""))), source);
 }
 
 /** @param {string} title @param {string} advice @param {Problem[]} problems */
