@@ -221,7 +221,7 @@ class Scenario:
         self.check_stops([0], has_data=True)
 
     def check_small_cluster(self):
-        """Without TLS and with another cluster name, scales a cluster with one copy of each key from one node and back."""
+        """Without TLS and under another name, scales from one node to two and back, with one copy of each key."""
         values = "auth.secretName=trellis,config.cluster-name=small,config.replication-factor=1"
         cli = "kubectl exec small-0 -- trellis-cli --password-file /etc/trellis/auth/password --cluster-name small"
         keys = [f"key{number}" for number in range(50)]
