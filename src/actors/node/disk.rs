@@ -16,8 +16,10 @@ use crate::disk::{ColdStore, Directory, Disk, OpenError, WriterConfig, lock_dire
 use crate::protocol::journal::Change;
 use crate::storage::Store;
 
-/// Maximum wait for the final sync. Acknowledged writes are already as durable as `--fsync` requires.
-const CLOSE_MAX: Duration = Duration::from_secs(3);
+/// The final sync may last until this long after the stop began, but gets at least [`CLOSE_MIN`]. Acknowledged writes
+/// are already as durable as `--fsync` requires.
+const CLOSE_BY: Duration = Duration::from_secs(4);
+const CLOSE_MIN: Duration = Duration::from_millis(700);
 
 /// The reason why a data directory is unusable.
 #[derive(Debug, thiserror::Error)]
@@ -178,13 +180,13 @@ impl Recovered {
     }
 }
 
-/// Syncs and closes the log, waiting up to `CLOSE_MAX`.
-pub(super) async fn close(disk: &Disk) {
+/// Syncs and closes the log of a node that has been stopping for `elapsed`.
+pub(super) async fn close(disk: &Disk, elapsed: Duration) {
     let (done, wait) = tokio::sync::oneshot::channel();
     disk.close(Box::new(move |result| {
         let _ = done.send(result);
     }));
-    if !matches!(tokio::time::timeout(CLOSE_MAX, wait).await, Ok(Ok(Ok(())))) {
+    if !matches!(tokio::time::timeout(CLOSE_BY.saturating_sub(elapsed).max(CLOSE_MIN), wait).await, Ok(Ok(Ok(())))) {
         tracing::warn!("final disk sync failed or timed out");
     }
 }

@@ -573,7 +573,7 @@ impl Node {
     /// # Errors
     /// [`Hung`] names what is still running then.
     pub async fn stop(self) -> Result<(), Hung> {
-        let mut parts = Vec::new();
+        let (began, mut parts) = (self.handles.clock.monotonic(), Vec::new());
         let close_listeners = || {
             if let Some(Err(error)) = self.unix.as_ref().map(SocketFile::remove) {
                 tracing::warn!(%error, "cannot remove the unix socket");
@@ -596,7 +596,7 @@ impl Node {
         futures_util::future::join(close, tokio::time::sleep(GRACE)).await;
         parts.extend(join(self.arbiters).await);
         if let Some(disk) = &self.handles.disk {
-            disk::close(disk).await;
+            disk::close(disk, began.elapsed()).await;
         }
         if parts.is_empty() { Ok(()) } else { Err(Hung { parts }) }
     }
