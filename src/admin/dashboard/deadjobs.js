@@ -38,7 +38,7 @@ async function retryEach(jobs, progress) {
                 const status = error instanceof ApiError ? error.status : 0;
                 if (status === 404 || status === 409) skipped++;
                 else failures.push([job, /** @type {Error} */ (error)]);
-                isFutile ||= status === 401 || status === 403;
+                isFutile ||= [0, 401, 403, 429].includes(status);
             }
             progress.report(`Retried ${count(retried)} of ${count(jobs.length)}`, started / jobs.length);
         }

@@ -93,9 +93,10 @@ export function keys(root) {
             const { entries, next } = await collect(listPath(text, db, PAGE_KEYS), "keys", cursor, PAGE_KEYS);
             const order = new Intl.Collator("en", { numeric: true });
             entries.sort((a, b) => order.compare(keyOf(a, db).name, keyOf(b, db).name));
-            if (!entries.length && text && !isGlob(text)) showDeleted(text, db);
+            if (!entries.length && !cursor && text && !isGlob(text)) showDeleted(text, db);
+            const none = cursor ? "No more keys." : "No keys.";
             return [
-                entries.length ? keyTable(entries, db) : note(next ? "No keys so far." : "No keys."),
+                entries.length ? keyTable(entries, db) : note(next ? "No keys so far." : none),
                 next ? actions(button("More keys", () => search(text, db, next))) : "",
             ];
         });

@@ -7,6 +7,9 @@ import { count, duration, size } from "./format.js";
 import { problemList } from "./problems.js";
 
 const COLUMNS = ["Node", "State", "Address", "Zone", "Path", "Round trip", "Partitions", "Keys", "Memory", "Dashboard"];
+/** Each poll repeats the newest points, which a slow member may have been missing from. */
+const OVERLAP_MS = 10_000;
+const POINTS_MAX = 150;
 
 /**
  * @typedef {import("./charts.js").Point} Point
@@ -14,6 +17,22 @@ const COLUMNS = ["Node", "State", "Address", "Zone", "Path", "Round trip", "Part
  * @typedef {{now_ms: number, problems: import("./problems.js").Problem[], history: Point[],
  *   members: Figures[]}} Cluster
  */
+
+/** Fetches only the recent points, and keeps the earlier ones. @param {Cluster} [before] */
+async function fetchCluster(before) {
+    const since = before ? before.now_ms - OVERLAP_MS : 0;
+    const cluster = /** @type {Cluster} */ (await get(`v1/cluster?since=${since}`));
+    /** @param {{history: Point[]}} latest @param {{history: Point[]}} [earlier] */
+    function extend(latest, earlier) {
+        const kept = earlier?.history.filter((point) => point.at_ms <= since) ?? [];
+        latest.history = [...kept, ...latest.history].slice(-POINTS_MAX);
+    }
+    extend(cluster, before);
+    for (const member of cluster.members) {
+        if (!member.error) extend(member, before?.members.find(({ id }) => id === member.id));
+    }
+    return cluster;
+}
 
 /** @param {Figures} [figures] */
 function usage(figures) {
@@ -78,7 +97,7 @@ export function overview(root) {
     return async (status) => {
         let problems;
         try {
-            cluster = /** @type {Cluster} */ (await get("v1/cluster"));
+            cluster = await fetchCluster(cluster);
             problems = problemList(cluster.problems);
         } catch (error) {
             problems = failure(error);

@@ -14,7 +14,7 @@ use crate::cluster::reach;
 
 pub(super) const QUESTION: &str = "cluster";
 /// Younger samples are left out, because some members may not have taken theirs yet.
-const SETTLE_MS: u64 = 500;
+const SAMPLE_AGE_MIN_MS: u64 = 500;
 
 /// What one member reports. New fields need a default.
 #[derive(Default, Serialize, Deserialize)]
@@ -53,7 +53,7 @@ pub(super) async fn own_part(handles: &Handles, since: UnixMs) -> Part {
 pub(crate) async fn cluster(handles: &Handles, since: UnixMs) -> Value {
     let (view, now) = (handles.view.load_full(), handles.clock.unix_ms());
     let parts = ask_members::<Part>(handles, &view, QUESTION, &since.to_string()).await;
-    let until = now.saturating_sub(SETTLE_MS);
+    let until = now.saturating_sub(SAMPLE_AGE_MIN_MS);
     let member = |(id, part): &(&NodeId, Result<Part, Absence>)| {
         let (error, part) = (part.as_ref().err(), part.as_ref().ok());
         json!({

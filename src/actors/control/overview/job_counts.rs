@@ -17,7 +17,7 @@ pub(crate) async fn job_counts(handles: &Handles, collection: Option<&str>) -> V
     for (id, counts) in ask_members::<[u64; 4]>(handles, &view, QUESTION, collection.unwrap_or_default()).await {
         match counts {
             Ok(counts) => total.iter_mut().zip(counts).for_each(|(total, count)| *total += count),
-            Err(Absence::Down) if has_stand_ins(&view, id) => {}
+            Err(Absence::Down) if is_served_by_others(&view, id) => {}
             Err(_) => missing.push(id.as_str()),
         }
     }
@@ -26,7 +26,7 @@ pub(crate) async fn job_counts(handles: &Handles, collection: Option<&str>) -> V
 }
 
 /// Returns true if other members serve all the partitions of a member that is down.
-fn has_stand_ins(view: &View, id: &NodeId) -> bool {
+fn is_served_by_others(view: &View, id: &NodeId) -> bool {
     let mut routes = Partition::all().map(|partition| view.route(partition));
     view.find(id).is_none_or(|(ix, _)| routes.all(|route| !route.owners.contains(&ix) || !route.serving.is_empty()))
 }
