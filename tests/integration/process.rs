@@ -350,11 +350,13 @@ fn every_line_of_the_metrics_page_is_valid() {
     assert!(samples["trellis_commands_refused_total"] >= 1.0);
 }
 
-/// Returns the paths and contents of the files in `deploy/` and the operations guide.
+/// Returns the paths and contents of the files in `deploy/` and the operations guide. The Helm chart's templates have
+/// their own test.
 fn deploy_files() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files = std::fs::read_dir(root.join("deploy")).expect("a folder").map(|file| file.expect("readable").path());
-    let files = files.chain([root.join("docs/guides/OPERATIONS.md")]);
+    let others = ["deploy/helm/trellis/Chart.yaml", "docs/guides/OPERATIONS.md"].map(|path| root.join(path));
+    let files = files.filter(|path| path.is_file()).chain(others);
     files.map(|path| (path.display().to_string(), std::fs::read_to_string(&path).expect("text"))).collect()
 }
 
@@ -375,7 +377,9 @@ fn deploy_files_use_existing_metrics_and_options() {
     stdout_of(&cli(&node.main, "keyspace create q --prefix q: --mode strong"));
     let samples = parse_metrics(&node.http("GET", "/metrics").1);
     let metrics: BTreeSet<&str> = samples.keys().filter_map(|series| series.split('{').next()).collect();
-    let settings = [Settings::NAMES, &["config", "check-config", "help"]].concat();
+    let help = crate::running::program(assert_cmd::cargo::cargo_bin!("trellis")).arg("--help").output();
+    let help = stdout_of(&help.expect("it starts"));
+    let settings: Vec<&str> = words(&help, "--").map(|flag| &flag[2..]).chain(["seeds"]).collect();
     let files = deploy_files();
     for (file, text) in &files {
         let unknown: Vec<&str> = words(text, "trellis_").filter(|name| !metrics.contains(name)).collect();
@@ -390,7 +394,8 @@ fn deploy_files_use_existing_metrics_and_options() {
         assert_eq!(unknown, None, "{file}: no such option");
     }
     let text = |name: &str| files.iter().find(|(file, _)| file.ends_with(name)).map(|(_, text)| text.as_str());
-    for name in ["kubernetes.yaml", "compose.yaml", "Dockerfile"] {
+    assert!(text("Chart.yaml").expect("there").contains(concat!("appVersion: \"", env!("CARGO_PKG_VERSION"))));
+    for name in ["compose.yaml", "Dockerfile"] {
         assert!(text(name).expect("there").contains(concat!(" trellis:", env!("CARGO_PKG_VERSION"))), "{name}");
     }
     let (rules, guide) = (text("prometheus-rules.yaml").expect("there"), text("OPERATIONS.md").expect("there"));
