@@ -74,6 +74,7 @@ fn clients_are_not_sent_to_outbound_only_members() {
         stdout_of(&cli(&nodes[0].main, &format!("put k{key} v")));
         assert_eq!(Client::of(&nodes[1].main).ask(&format!("GET k{key}")), "v");
     }
+    assert!(parse_metrics(&nodes[0].http("GET", "/metrics").1)["trellis_ops_forwarded_total"] > 0.0);
 }
 
 #[test]

@@ -164,7 +164,11 @@ impl RouterHandle {
         let router = &self.context;
         let view = router.view.load_full();
         router.refresh(&view, router.clock.monotonic());
-        let refuses = |partition| !view.serves(partition) || router.defers_coordination(&view, partition);
+        let refuses = |partition| {
+            // A client that cannot reach the coordinator must not turn another replica into a second one.
+            let must_relay = batch.anywhere && router.coordinator(view.route(partition)) != Some(view.me);
+            must_relay || !view.serves(partition) || router.defers_coordination(&view, partition)
+        };
         // Native clients route by the ring alone, so any node relays their requests for strong keys.
         let is_leaderless = view.keyspaces.are_leaderless(&batch.ops) && !router.awaits_join();
         let is_elsewhere = !is_leaderless || batch.ops.iter().any(|op| refuses(Partition::of(&op.key)));
