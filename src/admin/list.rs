@@ -83,14 +83,14 @@ impl ListParams {
             cursor: cursor.unwrap_or(0),
             limit: limit.unwrap_or(LIMIT_DEFAULT),
             level: level(&query)?
-                .or_else(|| handles.view.load().keyspaces.level_of(&stored_key(database, &common_prefix(&query))))
+                .or_else(|| handles.view.load().keyspaces.level_of(&stored_key(database, &listed_prefix(&query))))
                 .unwrap_or(handles.settings.consistency),
         })
     }
 }
 
 /// The text that every listed key starts with.
-fn common_prefix(query: &Query) -> Vec<u8> {
+fn listed_prefix(query: &Query) -> Vec<u8> {
     match query.value("match") {
         Some(pattern) => KeyQuery::matching(pattern).literal_prefix(),
         None => query.value("prefix").unwrap_or_default().to_vec(),
@@ -102,7 +102,7 @@ pub(super) fn authorize(user: &User, query: &str) -> Result<(), Denied> {
     let Ok(query) = Query::parse(query, PARAMETERS) else { return equivalents::listing(user, b"") };
     let has_details = query.value("details") == Some(b"true");
     let check = if has_details { equivalents::detailed_listing } else { equivalents::listing };
-    check(user, &common_prefix(&query))
+    check(user, &listed_prefix(&query))
 }
 
 #[derive(Serialize)]

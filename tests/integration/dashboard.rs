@@ -30,7 +30,10 @@ fn every_type_of_an_rdb_file_can_be_inspected_in_pages() {
     assert_eq!(rows(&node, "key=list:large"), (0..600).map(|n| json!([format!("e{n}")])).collect::<Vec<_>>());
     let texts = rows(&node, "key=list:texts");
     assert_eq!([&texts[1][0], &texts[8][0]["size"]], [&json!({ "base64": "AP8NCg==" }), &json!(17_000)]);
-    let page = json!({ "type": "string", "length": 4, "ttl_ms": null, "rows": [["db15"]], "cursor": null });
+    let page = json!({
+        "type": "string", "length": 4, "ttl_ms": null, "rows": [["db15"]], "cursor": null,
+        "keyspace": null, "has_history": false, "siblings": null,
+    });
     assert_eq!(node.json("/v1/inspect?key=string:0&db=15"), page);
     assert_eq!(
         node.json("/v1/kv?db=15&prefix=st")["keys"],

@@ -224,7 +224,7 @@ fn http_requires_authentication_except_for_public_pages() {
             // A read-only user cannot make changes.
             let reads = ["get", "head"].contains(&method.as_str());
             let (status, answer) = http(&node, "Authorization: Bearer auditor:auditor-pw\r\n", &request);
-            let is_for_admins = path == "/v1/jobs"
+            let is_for_admins = ["/v1/jobs", "/v1/job-counts"].contains(&path.as_str())
                 || ["/v1/routes", "/v1/hooks", "/v1/slowlog"].iter().any(|start| path.starts_with(start));
             let is_for_writers = !reads || path.starts_with("/v1/uploads");
             assert_eq!(status == 403, is_for_writers || is_for_admins, "{request}: {answer}");

@@ -13,7 +13,6 @@ use super::{auth, direct, frame_limits};
 use crate::actors::connection::push::pubsub;
 use crate::actors::connection::redis::{execute, script_members, waiters};
 use crate::actors::connection::{ConnectionContext, ConnectionState, sentinel};
-use crate::actors::control::overview;
 use crate::actors::repair::{AskBacklog, CommitWatermark, ProposeWatermark};
 use crate::actors::ring::Exchange;
 use crate::actors::router::PeerBatch;
@@ -359,10 +358,7 @@ async fn admin(context: &ConnectionContext, entry: &ConnectionState, path: &[u8]
     }
     let (status, body) = match path.strip_prefix(b"GET v1/watch") {
         Some([b'?', query @ ..] | query @ []) => context.handles.watch_batch(user, query).await,
-        _ if entry.is_peer() && path.starts_with(overview::PREFIX.as_bytes()) => {
-            let (status, part) = Box::pin(overview::answer(&context.handles, path)).await;
-            (status, part.to_string())
-        }
+        _ if entry.is_peer() => context.handles.admin_for_member(user.as_deref(), path).await,
         _ => context.handles.admin_as(user.as_deref(), path).await,
     };
     reply(Answer::Admin { status, body: body.as_bytes() });

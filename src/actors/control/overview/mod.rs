@@ -17,6 +17,7 @@ use super::pages::error;
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::task::join_all;
 use crate::base::id::NodeId;
+use crate::base::user::User;
 use crate::cluster::view::{Peer, PeerIx, View};
 
 pub(crate) use cluster::cluster;
@@ -24,7 +25,7 @@ pub(crate) use job_counts::job_counts;
 pub(crate) use sampler::sample_continuously;
 
 /// Precedes a question in `Ask::Admin`. Only members may ask, because the answers are not filtered by user.
-pub(crate) const PREFIX: &str = "overview/";
+const PREFIX: &str = "overview/";
 /// A member may itself wait for a second for another member that hangs.
 const ANSWER_MAX: Duration = Duration::from_millis(1_500);
 
@@ -46,8 +47,19 @@ impl Absence {
     }
 }
 
+impl Handles {
+    /// Like [`Self::admin_as`], but also answers the questions that only members may ask.
+    pub(crate) async fn admin_for_member(&self, user: Option<&User>, request: &[u8]) -> (u16, String) {
+        if !request.starts_with(PREFIX.as_bytes()) {
+            return self.admin_as(user, request).await;
+        }
+        let (status, part) = Box::pin(answer(self, request)).await;
+        (status, part.to_string())
+    }
+}
+
 /// Returns this node's part of a page, with an HTTP status. `request` starts with [`PREFIX`].
-pub(crate) async fn answer(handles: &Handles, request: &[u8]) -> (u16, Value) {
+async fn answer(handles: &Handles, request: &[u8]) -> (u16, Value) {
     let question = str::from_utf8(request).ok().and_then(|text| text.strip_prefix(PREFIX)?.split_once('/'));
     match question {
         Some((cluster::QUESTION, since)) => (200, json!(cluster::own_part(handles, since.parse().unwrap_or(0)).await)),
