@@ -62,18 +62,19 @@ fn blocked_leave_names_the_peer_and_can_be_cancelled() {
     for n in 0..50 {
         expect(&cli(&nodes[n % 3].main, &format!("put key:{n} value:{n}")), 0, "OK\n", "");
     }
-    // Pause one of the two new owners. The failure is not yet detected.
-    nodes[1].signal("STOP");
-    let mut command = program(assert_cmd::cargo::cargo_bin!("trellis-cli"));
-    command.args([&nodes[0].main, "leave", &ids[2]]).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut leave = command.spawn().expect("the process starts");
-    let mut said = BufReader::new(leave.stderr.take().expect("piped"));
-    let mut line = String::new();
-    said.read_line(&mut line).expect("text");
     let of = |node: &Node, id: &str| {
         let members = node.json("/v1/members");
         members["members"].as_array().expect("a list").iter().find(|m| m["id"] == id).cloned().expect("a member")
     };
+    let mut command = program(assert_cmd::cargo::cargo_bin!("trellis-cli"));
+    command.args([&nodes[0].main, "leave", &ids[2]]).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut leave = command.spawn().expect("the process starts");
+    // Pause one of the two new owners only now: a leave is refused while a member is suspect.
+    until("the leave has begun", || (of(&nodes[0], &ids[2])["leaving"] == true).then_some(()));
+    nodes[1].signal("STOP");
+    let mut said = BufReader::new(leave.stderr.take().expect("piped"));
+    let mut line = String::new();
+    said.read_line(&mut line).expect("text");
     let leaver = of(&nodes[0], &ids[2]);
     let waits_for = &leaver["waits_for"][0];
     assert_eq!((&leaver["leaving"], &waits_for["id"]), (&true.into(), &ids[1].clone().into()), "{leaver}");
