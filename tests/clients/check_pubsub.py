@@ -3,6 +3,8 @@ RESP2 and RESP3, channels, patterns, shard channels, events of keys; and clients
 """
 
 import asyncio
+import os
+import signal
 import socket
 import time
 
@@ -104,6 +106,29 @@ def transactions(nodes):
         same(pipe.execute(), [True, 1, b"1"], "a transaction that publishes")
     same(heard(pubsub, 1), [("message", b"in", b"side")], "it is heard")
     pubsub.close()
+
+
+def unconfirmed_subscriptions(nodes):
+    """As in Celery: a transaction publishes a result before its node has heard of the subscription."""
+    # The subscription can still arrive first, so one attempt is not enough.
+    for attempt in range(5):
+        result = f"result-{attempt}"
+        busy, waiting, worker = (Connection(node.host, node.port) for node in (nodes[0], nodes[0], nodes[1]))
+        same(worker.ask("PING"), "PONG", "the worker is connected")
+        os.kill(nodes[1].pid, signal.SIGSTOP)
+        try:
+            # The update for the first subscription stays in flight, and holds back the one for the second.
+            busy.send(command("SUBSCRIBE", f"other-{attempt}"))
+            time.sleep(0.05)
+            waiting.send(command("SUBSCRIBE", result))
+            time.sleep(0.05)
+            worker.send(command("MULTI") + command("PUBLISH", result, "done") + command("EXEC"))
+        finally:
+            os.kill(nodes[1].pid, signal.SIGCONT)
+        same([worker.read() for _ in range(3)][-1], [1], "the subscriber is counted")
+        same([waiting.read()[0] for _ in range(2)], [b"subscribe", b"message"], "the message follows the confirmation")
+        for connection in (busy, waiting, worker):
+            connection.close()
 
 
 def clients_of_a_cluster(nodes):
@@ -306,6 +331,7 @@ def main():
     with cluster(3, "--memcached-port", "0") as nodes:
         for part in (everywhere, cheap, transactions, clients_of_a_cluster, asynchronous, events_of_keys, the_slow):
             part(nodes)
+        unconfirmed_subscriptions(nodes)
         the_greedy(nodes[0])
         listed(nodes[0])
         a_node_dies_and_another_joins(nodes)

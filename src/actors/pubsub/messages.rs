@@ -53,6 +53,11 @@ pub struct Publish {
     pub payload: Bytes,
 }
 
+/// Like [`Publish`], but also reaches subscriptions that other nodes have not advertised yet.
+#[derive(Message)]
+#[rtype(result = "u64")]
+pub(crate) struct Broadcast(pub(crate) Publish);
+
 /// Delivers messages published on a peer. Returns the number of local recipients of each.
 #[derive(Message)]
 #[rtype(result = "Vec<u64>")]

@@ -129,6 +129,31 @@ impl Broker {
             .collect()
     }
 
+    /// Sends a message to local subscribers and to `peers`. Resolves to the number of subscribers.
+    fn publish(&mut self, message: Publish, peers: Vec<PeerIx>, ctx: &mut Context<Self>) -> ResponseFuture<u64> {
+        let Publish { kind, channel, payload } = message;
+        self.counters.inc(Counter::MessagesPublished);
+        // Copy small values, so that a slow subscriber does not keep the whole read buffer in memory.
+        let own = |bytes: Bytes| if bytes.len() < LARGE_VALUE_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
+        let (channel, payload) = (own(channel), own(payload));
+        let here = self.deliver(kind, &channel, &payload);
+        if peers.is_empty() {
+            return Box::pin(async move { here });
+        }
+        let (to, counted) = oneshot::channel();
+        let ticket = Some(self.publications.open(peers.len(), here, to));
+        for peer in peers {
+            self.enqueue(peer, QueuedMessage { kind, channel: channel.clone(), payload: payload.clone(), ticket }, ctx);
+        }
+        Box::pin(async move {
+            match tokio::time::timeout(REQUEST_TIMEOUT, counted).await {
+                Ok(Ok(count)) => count,
+                // The peers did not report in time, so return the local count.
+                Ok(Err(_)) | Err(_) => here,
+            }
+        })
+    }
+
     /// Queues a message for a peer, or counts it as lost if the queue is full.
     fn enqueue(&mut self, peer: PeerIx, message: QueuedMessage, ctx: &mut Context<Self>) {
         match self.queues.entry(peer).or_default().post(message, PUBLISH_BYTES_MAX) {
@@ -152,8 +177,7 @@ impl Broker {
 
     /// Advertises added or removed names to peers. Returns the version that they must acknowledge.
     fn changed(&mut self, names: &[Name], ctx: &mut Context<Self>) -> u64 {
-        // Celery subscribes to a result and then reads its key, without waiting for the confirmation. It would miss a
-        // result published before the peers know the subscription.
+        // With a strong keyspace, a subscription takes effect as soon as this node has it.
         self.advertised.wants_broadcast = self.view.keyspaces.groups().next().is_some();
         let version = self.advertised.changed(names, &self.subscriptions, self.classes);
         self.update_store_classes(ctx);
@@ -285,28 +309,18 @@ impl Handler<ScriptMessage> for Broker {
 impl Handler<Publish> for Broker {
     type Result = ResponseFuture<u64>;
 
-    fn handle(&mut self, Publish { kind, channel, payload }: Publish, ctx: &mut Self::Context) -> Self::Result {
-        self.counters.inc(Counter::MessagesPublished);
-        // Copy small values, so that a slow subscriber does not keep the whole read buffer in memory.
-        let own = |bytes: Bytes| if bytes.len() < LARGE_VALUE_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
-        let (channel, payload) = (own(channel), own(payload));
-        let here = self.deliver(kind, &channel, &payload);
-        let peers = self.interested(kind, &channel);
-        if peers.is_empty() {
-            return Box::pin(async move { here });
-        }
-        let (to, counted) = oneshot::channel();
-        let ticket = Some(self.publications.open(peers.len(), here, to));
-        for peer in peers {
-            self.enqueue(peer, QueuedMessage { kind, channel: channel.clone(), payload: payload.clone(), ticket }, ctx);
-        }
-        Box::pin(async move {
-            match tokio::time::timeout(REQUEST_TIMEOUT, counted).await {
-                Ok(Ok(count)) => count,
-                // The peers did not report in time, so return the local count.
-                Ok(Err(_)) | Err(_) => here,
-            }
-        })
+    fn handle(&mut self, message: Publish, ctx: &mut Self::Context) -> Self::Result {
+        let peers = self.interested(message.kind, &message.channel);
+        self.publish(message, peers, ctx)
+    }
+}
+
+impl Handler<Broadcast> for Broker {
+    type Result = ResponseFuture<u64>;
+
+    fn handle(&mut self, Broadcast(message): Broadcast, ctx: &mut Self::Context) -> Self::Result {
+        let reachable = peers::members(&self.view).filter_map(|(peer, _, alive)| alive.then_some(peer)).collect();
+        self.publish(message, reachable, ctx)
     }
 }
 

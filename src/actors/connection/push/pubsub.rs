@@ -10,7 +10,7 @@ use super::subscriptions::{self, MemberUnreachable};
 use crate::actors::connection::login::MEMBERS_ONLY;
 use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::actors::pubsub as hub;
-use crate::actors::pubsub::{Counts, Deliver, Feed, Names, Publish, Subscribe, Unsubscribe, UpdateInterest};
+use crate::actors::pubsub::{Broadcast, Counts, Deliver, Feed, Names, Publish, Subscribe, Unsubscribe, UpdateInterest};
 use crate::base::channel::Kind;
 use crate::base::counters::Counter;
 use crate::base::limits::PUSH_BYTES_AHEAD;
@@ -260,7 +260,12 @@ async fn publish(context: &Rc<ConnectionContext>, entry: &ConnectionState, publi
     let Some(_permit) = context.admission.admit(1, bytes) else {
         return context.refuse(Counter::Busy, BUSY, 1, out);
     };
-    let Ok(count) = context.handles.hub.send(publish).await else {
+    // Celery stores a result and publishes it in one transaction. Its clients subscribe and then read the key without
+    // waiting for the confirmation, so the message must also reach subscriptions that this node does not know yet.
+    let is_in_transaction = entry.session.borrow().is_in_transaction();
+    let hub = &context.handles.hub;
+    let sent = if is_in_transaction { hub.send(Broadcast(publish)).await } else { hub.send(publish).await };
+    let Ok(count) = sent else {
         return context.refuse(Counter::Shutdown, STOPPING, 1, out);
     };
     // As in Redis, a subscribed publisher receives its message before the reply. With replies off, `out` is discarded,
