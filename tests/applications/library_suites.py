@@ -40,8 +40,13 @@ DEPENDENCIES = (
     "gevent==25.*",
     "eventlet==0.40.*",
 )
-# This test depends on how soon the system's init process reaps an orphan, so it can fail on any server.
-EXCLUDED_TEST = "tests/test_worker.py::WorkerShutdownTestCase::test_work_horse_force_death"
+# These tests can fail on any server.
+EXCLUDED_TESTS = (
+    # Depends on how soon the system's init process reaps an orphan.
+    "tests/test_worker.py::WorkerShutdownTestCase::test_work_horse_force_death",
+    # Kills its own connection, and uses it again if the server has replied but not yet closed it.
+    "tests/test_commands.py::TestCommands::test_pubsub_thread_survives_connection_error",
+)
 # The number of nodes and their options.
 TRELLIS_TARGETS = {"one-node": (1, "--threads", "4"), "three-nodes": (3,)}
 
@@ -132,7 +137,7 @@ def pytest(suite, folder, port, arguments, log):
 
 
 def collect(suite, expression):
-    arguments = ["--collect-only", "-k", expression, "--deselect", EXCLUDED_TEST]
+    arguments = ["--collect-only", "-k", expression, *(f"--deselect={test}" for test in EXCLUDED_TESTS)]
     with (
         tempfile.TemporaryDirectory(prefix="trellis-") as folder,
         tempfile.TemporaryFile("w+") as log,
