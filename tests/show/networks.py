@@ -238,10 +238,13 @@ def distant_sites(network, round_trip, seconds):
             "0",
             not errors and not suspected,
         )
+        # The client takes most of the time of a local read, so PING is the baseline.
+        local_limit = round(percentile(sorted(samples["PING, for comparison"]), 0.99) * 1000 + 1, 1)
+        # Three round trips between nodes, and the work of the nodes and the client.
+        limits = {"local GET": local_limit, "quorum SET": 3 * round_trip, "quorum INCR": 3 * round_trip + 20}
         for kind, times in sorted(samples.items()):
             median, p99 = (percentile(sorted(times), share) * 1000 for share in (0.5, 0.99))
-            # Three round trips between nodes, and the work of the nodes and the client.
-            limit = {"local GET": 2, "quorum SET": 3 * round_trip, "quorum INCR": 3 * round_trip + 20}.get(kind)
+            limit = limits.get(kind)
             got = f"median {median:.1f} ms, p99 {p99:.1f} ms ({p99 / round_trip:.2f} round trips) of {len(times)}"
             say(f"{round_trip} ms: {kind}", got, limit and f"p99 below {limit} ms", not limit or p99 < limit)
         with Load(site, range(3), ("quorum", "strong")) as load:
