@@ -147,6 +147,13 @@ fn a_transient_key_is_deleted_although_a_quorum_has_evicted_it() {
     check_seed(Scenario::Jobs, 53);
 }
 
+/// The cache is paused during repair sessions, and evicts hot keys to make room for the writes that it missed.
+#[test]
+fn a_resumed_cache_does_not_discard_hot_keys_on_other_replicas() {
+    check_seed(Scenario::Outage, 9);
+    check_seed(Scenario::Outage, 14);
+}
+
 /// The node's previous incarnation started with a fast clock, and its disk is gone.
 #[test]
 fn a_node_with_a_fast_clock_rejoins_after_losing_its_disk() {

@@ -101,7 +101,8 @@ impl Session {
         if stale.is_empty() {
             return Ok(true);
         }
-        if !agreed {
+        // A session that spans a pause has skipped `SyncActor::repair_delay`, and would discard hot keys.
+        if !agreed || self.view.standby.latest() != self.standby {
             return Ok(false);
         }
         for deleted in [true, false] {

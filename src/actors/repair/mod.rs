@@ -247,6 +247,7 @@ impl SyncActor {
                     route_fingerprint: self.view.marks(&partitions),
                     pace: self.pace.clone(),
                     view: self.view.clone(),
+                    standby: self.view.standby.latest(),
                     copied: self.copied.clone(),
                     streams: self.streams.clone(),
                     awaited: self.awaited(),

@@ -63,6 +63,8 @@ pub(super) struct Session {
     pub(super) window: Option<Window>,
     /// The cluster view when the session began.
     pub(super) view: Arc<View>,
+    /// The number of the latest standby when the session began.
+    pub(super) standby: u64,
     /// Partitions that this node does not hold yet and has copied from one holder. Shared by all sessions.
     pub(super) copied: Rc<RefCell<PartitionSet>>,
     pub(super) streams: Rc<Streams>,
