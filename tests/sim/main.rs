@@ -154,6 +154,12 @@ fn a_resumed_cache_does_not_discard_hot_keys_on_other_replicas() {
     check_seed(Scenario::Outage, 14);
 }
 
+/// The isolated node has marked all others down. If they accepted its reports, they would send their reads to it.
+#[test]
+fn a_node_that_was_cut_off_gets_no_reads_on_its_return() {
+    check_seed(Scenario::Outage, 77);
+}
+
 /// The node's previous incarnation started with a fast clock, and its disk is gone.
 #[test]
 fn a_node_with_a_fast_clock_rejoins_after_losing_its_disk() {

@@ -101,7 +101,7 @@ impl Session {
         if stale.is_empty() {
             return Ok(true);
         }
-        // A session that spans a pause has skipped `SyncActor::repair_delay`, and would discard hot keys.
+        // A session that began before the latest standby has skipped `repair_delay`, and could discard hot keys.
         if !agreed || self.view.standby.latest() != self.standby {
             return Ok(false);
         }

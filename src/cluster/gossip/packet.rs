@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
-use bytes::Buf;
+use bytes::{Buf, BufMut};
 use foca::{Codec, Header, Member, Message, State};
 
 use super::config::{DIGEST_NOTICE_MS, REFUSAL_LOG_MS};
-use super::effect::{Effect, Refusal};
+use super::effect::{Effect, MemberState, Refusal};
 use super::identity::{Identity, Wire};
 use super::{Gossip, MEMBERS_MAX};
 use crate::protocol::datagram::{self, Kind, Stamp};
@@ -34,6 +34,24 @@ fn due(last: &mut Option<u64>, now_ms: u64) -> bool {
         *last = Some(now_ms);
     }
     due
+}
+
+/// Decodes the updates after a header: a count, then the members.
+fn decode_updates(header: &Header<Identity>, rest: &mut &[u8]) -> Result<Vec<Member<Identity>>, Refusal> {
+    let count = if rest.len() >= 2 && header.message != Message::Broadcast { rest.get_u16() } else { 0 };
+    (0..count).map(|_| Wire.decode_member(&mut *rest).map_err(|_| Refusal::Garbage)).collect()
+}
+
+fn encode_packet(header: &Header<Identity>, updates: &[Member<Identity>]) -> Vec<u8> {
+    let mut packet = Vec::new();
+    Wire.encode_header(header, &mut packet).expect("encoding to a Vec cannot fail");
+    if !updates.is_empty() {
+        packet.put_u16(updates.len() as u16);
+    }
+    for update in updates {
+        Wire.encode_member(update, &mut packet).expect("encoding to a Vec cannot fail");
+    }
+    packet
 }
 
 impl Gossip {
@@ -81,38 +99,49 @@ impl Gossip {
                 }
                 // Replace the placeholder destination.
                 header.dst = self.foca.identity().clone();
-                let mut packet = Vec::new();
-                Wire.encode_header(&header, &mut packet).expect("encoding a header into a Vec cannot fail");
-                self.packet(&header, &[], &packet, stamp)
+                self.packet(&header, &[], &encode_packet(&header, &[]), stamp)
             }
             Kind::Challenge => self.challenged(payload, stamp),
         }
     }
 
-    /// Handles a SWIM packet. `whole` is the encoded `header` followed by `updates`.
+    /// Handles a SWIM packet. `whole` is the encoded `header` followed by `rest`.
     fn packet(
         &mut self,
         header: &Header<Identity>,
-        updates: &[u8],
+        mut rest: &[u8],
         whole: &[u8],
         stamp: Stamp,
     ) -> Result<Sender, Refusal> {
         if let Some(own) = self.own_name(&header.src) {
             return Ok(own);
         }
-        if !self.has_room_for(header, updates)? {
+        let updates = decode_updates(header, &mut rest)?;
+        if !self.has_room_for(header, &updates) {
             return Err(Refusal::Full);
         }
-        match self.foca.handle_data(whole, &mut self.buffer) {
+        let (doubted, accepted): (Vec<_>, Vec<_>) =
+            updates.into_iter().partition(|update| update.id().node != header.src.node && self.doubts(update));
+        let filtered = (!doubted.is_empty()).then(|| encode_packet(header, &accepted));
+        match self.foca.handle_data(filtered.as_deref().unwrap_or(whole), &mut self.buffer) {
             Ok(()) | Err(foca::Error::DataFromOurselves) => {}
             Err(foca::Error::Encode(_)) => self.faults += 1,
             Err(_) => return Err(Refusal::Garbage),
         }
         self.heard(&header.src, stamp);
+        doubted.iter().for_each(|update| self.probe(&update.id().node, State::Down));
         Ok(Sender::Heard)
     }
 
-    /// Answers a challenge, refuting any suspicion in it.
+    /// Returns true if the update reports a member as down that is alive here. A node that was cut off returns with
+    /// such reports about all the others.
+    fn doubts(&self, update: &Member<Identity>) -> bool {
+        let known = self.view.known.get(&update.id().node);
+        update.state() == State::Down
+            && known.is_some_and(|known| known.state == MemberState::Alive && known.identity == *update.id())
+    }
+
+    /// Answers a challenge, refuting any suspicion or failure report in it.
     fn challenged(&mut self, payload: &[u8], stamp: Stamp) -> Result<Sender, Refusal> {
         let mut rest = payload;
         let mut next = || Wire.decode_member(&mut rest).map_err(|_| Refusal::Garbage);
@@ -126,7 +155,7 @@ impl Gossip {
         if subject.id().node != self.foca.identity().node {
             return Ok(Sender::Heard);
         }
-        if subject.state() == State::Suspect && subject.id() == self.foca.identity() {
+        if subject.state() != State::Alive && subject.id() == self.foca.identity() {
             let refuted = self.foca.apply_many(std::iter::once(subject), false, &mut self.buffer);
             self.count_error(refuted);
         }
@@ -153,20 +182,11 @@ impl Gossip {
         Some(Sender::Twin)
     }
 
-    /// Makes room for the members in a packet, or returns false. Decodes them only if the table is nearly full.
-    fn has_room_for(&mut self, header: &Header<Identity>, mut updates: &[u8]) -> Result<bool, Refusal> {
-        let unknown = |gossip: &Self, id: &Identity| usize::from(!gossip.view.known.contains_key(&id.node));
-        let mut new_members = unknown(self, &header.src);
-        if updates.len() >= 2 && header.message != Message::Broadcast {
-            let named = usize::from(updates.get_u16());
-            if self.view.known.len() + named.min(updates.len()) + 1 > MEMBERS_MAX {
-                for _ in 0..named {
-                    let member: Member<Identity> = Wire.decode_member(&mut updates).map_err(|_| Refusal::Garbage)?;
-                    new_members += unknown(self, member.id());
-                }
-            }
-        }
-        Ok(new_members == 0 || self.make_room(new_members))
+    /// Makes room for the members in a packet, or returns false.
+    fn has_room_for(&mut self, header: &Header<Identity>, updates: &[Member<Identity>]) -> bool {
+        let named = updates.iter().map(Member::id).chain([&header.src]);
+        let new_members = named.filter(|id| !self.view.known.contains_key(&id.node)).count();
+        new_members == 0 || self.make_room(new_members)
     }
 
     /// Records a message from a member and reports a differing membership digest.

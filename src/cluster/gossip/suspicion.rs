@@ -31,18 +31,18 @@ impl Gossip {
         if self.has_left {
             return;
         }
-        self.probe(node);
+        self.probe(node, State::Alive);
     }
 
-    /// Probes a live member, unless a probe is in flight.
-    fn probe(&mut self, node: &NodeId) {
+    /// Probes a live member and tells it its `reported` state, unless a probe is in flight.
+    pub(super) fn probe(&mut self, node: &NodeId, reported: State) {
         let Some(known) = self.view.known.get(node).filter(|k| k.state == MemberState::Alive) else { return };
         let (target, heard) = (known.identity.clone(), known.heard);
         let pending = |alarm: &Alarm| matches!(alarm, Alarm::Probe(probe) if probe.target == target);
         if self.alarms.values().any(pending) {
             return;
         }
-        self.challenge(&target, known.refuted, State::Alive);
+        self.challenge(&target, known.refuted, reported);
         let again_at = self.clock.awake_ms() + self.timing.rtt_ms;
         self.set_alarm(again_at, Alarm::Probe(Probe { target, heard, last: false }));
     }
@@ -55,7 +55,7 @@ impl Gossip {
         let mut silent: Vec<_> = silent.map(|k| (k.heard_ms, k.identity.node.clone())).collect();
         silent.sort_unstable();
         for (_, node) in silent.iter().take(CHALLENGES_PER_TURN_MAX) {
-            self.probe(node);
+            self.probe(node, State::Alive);
         }
     }
 

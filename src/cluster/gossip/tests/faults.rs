@@ -167,6 +167,53 @@ fn long_partition_heals() {
 }
 
 #[test]
+fn healing_a_partition_marks_no_member_down() {
+    for seed in 0..seeds(50) {
+        let mut network = Network::formed(seed, 5);
+        let (minority, majority) = [0, 1, 2, 3, 4].split_at(1 + seed as usize % 2);
+        network.cut_between(minority, majority);
+        let cut_ms = network.rng.random_range(5_000..20_000);
+        network.run(cut_ms);
+        network.reports.clear();
+        network.heal();
+        network.run_until_agreed(&[0, 1, 2, 3, 4], AGREED_MS_MAX);
+        network.run(5_000);
+        for n in 0..5 {
+            assert_eq!(network.reported(MemberState::Down, &name(n)), 0, "seed {seed}, node {n}");
+        }
+    }
+}
+
+fn mark_down(network: &mut Network, by: N, member: N) {
+    network.with(&name(by), |gossip, _| {
+        gossip.mark_down(gossip.view.known[&name(member)].identity.clone());
+        gossip.drain_foca();
+    });
+}
+
+#[test]
+fn a_false_failure_report_is_refuted_across_a_broken_link() {
+    for_seeds("marked down by one, without a link", 50, |seed| {
+        let mut network = Network::formed(seed, 5);
+        network.cut_between(&[0], &[1]);
+        mark_down(&mut network, 0, 1);
+        network.run_until_agreed(&[0, 1, 2, 3, 4], 2_000)
+    });
+}
+
+/// Regular probes reach a given member of twenty only every four seconds.
+#[test]
+fn a_true_failure_report_is_verified_at_once() {
+    for seed in 0..seeds(10) {
+        let mut network = Network::formed(seed, 20);
+        network.crash(&name(19));
+        (1..19).for_each(|n| mark_down(&mut network, n, 19));
+        network.run(1_000);
+        assert_ne!(network.gossip(0).member(&name(19)).unwrap().state, MemberState::Alive, "seed {seed}");
+    }
+}
+
+#[test]
 fn isolated_nodes_reconnect() {
     for_seeds("everyone apart", 50, |seed| {
         let mut network = Network::formed(seed, 5);
