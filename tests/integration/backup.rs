@@ -77,9 +77,9 @@ fn a_cluster_under_load_is_copied_into_a_larger_one() {
         let client = connect(&from[0].main).await;
         retry(|| client.set_many(pairs())).await;
         retry(|| client.set("timed", "t").ttl(HOUR)).await;
-        retry(|| client.set("brief", "b").ttl(Duration::from_secs(3))).await;
         retry(|| client.set("large", large.clone())).await;
         retry(|| client.set("../../name\n", "n")).await;
+        retry(|| client.set("brief", "b").ttl(Duration::from_secs(3))).await;
     });
     let items = "set flagged 7 3600 1\r\nf\r\nset stale 8 0 1\r\ns\r\nmd stale I\r\n";
     until("stored", || (send_inline(&from[1].memcached, items, 3) == "STORED\r\nSTORED\r\nHD\r\n").then_some(()));
@@ -94,11 +94,15 @@ fn a_cluster_under_load_is_copied_into_a_larger_one() {
         summary(&saved)
     });
     assert!(saved["saved"].as_u64() >= Some(KEYS as u64 + 6), "{saved}");
+    // On a slow machine, the key may expire before the backup reads it.
+    let expired_min = u64::from(cli(&from[0].main, "get brief").status.success());
     until("expired", || cli(&from[0].main, "get brief").status.code().filter(|code| *code == 1));
 
     let to = larger.join().expect("five nodes");
     let restored = summary(&run(&to[4], "restore", &dir));
-    assert_eq!((&restored["failed"], &restored["kept"], &restored["expired"]), (&0.into(), &0.into(), &1.into()));
+    assert_eq!((&restored["failed"], &restored["kept"]), (&0.into(), &0.into()));
+    assert!((expired_min..=1).contains(&restored["expired"].as_u64().unwrap()), "{restored}");
+    assert_eq!(cli(&to[0].main, "get brief").status.code(), Some(1));
     runtime.block_on(async {
         let client = connect(&to[0].main).await;
         let found = retry(|| client.get_many(pairs().map(|(key, _)| key))).await;
