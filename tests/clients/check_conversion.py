@@ -75,8 +75,8 @@ def check_conversion_under_writes():
             stop.set()
         watcher.send(command("MULTI") + command("SET", "app:absent", 2) + command("EXEC"))
         same([watcher.file.readline() for _ in range(3)][-1], b"*-1\r\n", "a transaction whose watched key has changed")
-        for name, writer in enumerate(writers):
-            same(send(node, [["LLEN", f"app:list:{name}"]]), [writer.result()], "the elements")
+        for name, rounds in enumerate([writer.result() for writer in writers]):
+            same(send(node, [["LLEN", f"app:list:{name}"]]), [rounds], "the elements")
         same(send(node, READS), before, "the converted keys")
         size = send(node, [["DBSIZE"]])
         same(size, [KEYS + 15], "the number of keys")
