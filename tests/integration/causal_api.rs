@@ -105,6 +105,21 @@ fn ring_shows_the_copy_of_each_replica() {
 }
 
 #[test]
+fn memory_usage_counts_every_sibling() {
+    let node = Node::start(&["0", "--threads", "1"]);
+    run(&node, CREATE);
+    let usage = || send_inline(&node.main, "MEMORY USAGE c:1\r\n", 1);
+    for value in ["a".repeat(10_000), "b".repeat(10_000), "c".into()] {
+        http(&node, "PUT", "c:1", "", &value);
+    }
+    let bytes: usize = usage()[1..].trim().parse().unwrap();
+    assert!((20_000..25_000).contains(&bytes), "{bytes}");
+    assert_eq!(siblings(&node, "c:1").len(), 3);
+    run(&node, "delete c:1");
+    assert_eq!(usage(), "$-1\r\n");
+}
+
+#[test]
 fn commands_that_keep_the_value_drop_no_sibling() {
     let node = Node::start(&["0", "--threads", "1", "--memcached-port", "0"]);
     run(&node, CREATE);

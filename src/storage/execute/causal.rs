@@ -12,7 +12,7 @@ use crate::base::item::ItemOpKind;
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
-use crate::base::op::{Op, OpKind, RenameStep};
+use crate::base::op::{Aspect, Op, OpKind, RenameStep};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::commands::{causal, generic};
 use crate::protocol::causal::set::{Context, Item, SiblingSet};
@@ -148,11 +148,14 @@ impl Store {
         if would_drop_siblings && matches!(op.act, OpKind::Renaming(_)) {
             return Err(UNRESOLVED);
         }
+        // `MEMORY USAGE` counts the whole set, but a set without live siblings must read as missing.
+        let keeps_set = matches!(op.act, OpKind::Describe { aspect: Aspect::MemoryBytes })
+            && !self.sibling_set(&op.key, now).siblings.is_empty();
         let was_running = std::mem::replace(&mut self.scripts.is_running, true);
         let mut undo = UndoLog::new(self);
         for stored in generic::stored_keys(op) {
             undo.save(self, Target { table, key, now }, stored.clone());
-            if self.peek(&stored).is_some_and(|entry| entry.encoding() == Some(Encoding::Siblings)) {
+            if !keeps_set && self.peek(&stored).is_some_and(|entry| entry.encoding() == Some(Encoding::Siblings)) {
                 self.replace_entry(&stored, &self.newest_sibling(&stored, now));
             }
         }
