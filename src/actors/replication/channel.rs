@@ -77,7 +77,8 @@ struct PendingCall {
 /// The send queue and pending calls of one peer.
 pub(super) struct PeerChannel {
     link: Link,
-    /// Frames for the link task. `CALLS_MAX`, `LINK_BYTES_MAX` and the outbox bound this channel.
+    /// Frames for the link task. `CALLS_MAX`, `LINK_BYTES_MAX` and the outbox bound this channel. The parts of a
+    /// frame must be queued together.
     frames: Option<mpsc::UnboundedSender<Bytes>>,
     activity: Rc<LinkActivity>,
     /// Bytes of frames given to the task, or to be given to it once the link opens.
@@ -242,7 +243,7 @@ impl PeerChannel {
     /// Sends a call and returns the deadline for the peer to start it.
     fn send_call(&mut self, id: u64, call: &Call, now: Moment) -> Moment {
         let begins_until = call.begins_until(self.link.begins_until(now, self.unwritten_bytes() + call.bytes() as u64));
-        self.send(call.frame(id, self.link.their_ms(begins_until)));
+        call.frame_parts(id, self.link.their_ms(begins_until)).for_each(|part| self.send(part));
         begins_until
     }
 
@@ -421,7 +422,7 @@ impl PeerChannel {
     /// Sends a call with ID 0, or drops it if the link is congested.
     pub(super) fn send_unanswered(&mut self, call: &Call) {
         if self.unwritten_bytes() <= LINK_BYTES_MAX {
-            self.send(call.frame(0, 0));
+            call.frame_parts(0, 0).for_each(|part| self.send(part));
         }
     }
 

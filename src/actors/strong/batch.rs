@@ -13,6 +13,7 @@ use crate::base::limits::{LINK_BYTES_PER_SEC_MIN, VALUE_BYTES_MAX};
 use crate::cluster::raft::{Barrier, Reset};
 use crate::protocol::strong::call::{Call, GroupRequest, GroupResponse};
 use crate::storage::strong::StateMachine;
+use crate::storage::strong::events::BatchEvents;
 
 /// Uncommitted batches. Calls that arrive meanwhile form the next one.
 const BATCHES_MAX: usize = 2;
@@ -24,6 +25,23 @@ const LARGE_ENTRY_BYTES: usize = 4 << 20;
 
 /// A call and its caller.
 struct Queued(Arc<GroupRequest>, Respond);
+
+/// The events and log entry of an executed batch.
+struct Output {
+    events: BatchEvents,
+    effects: Option<Vec<u8>>,
+}
+
+impl Output {
+    /// `None` if the last call has aborted. This copies all changes, so a slow call runs it off the data thread.
+    fn collect(machine: &mut StateMachine, last: Option<&Call>, now: UnixMs) -> Option<Self> {
+        if last.is_some_and(|call| machine.has_aborted(call)) {
+            return None;
+        }
+        let events = machine.take_events(now);
+        Some(Self { events, effects: machine.encode_effects() })
+    }
+}
 
 /// Executed calls that wait for their commit. Dropping a batch answers them with [`GroupResponse::Unknown`].
 struct Proposed {
@@ -101,31 +119,31 @@ impl Group {
                 break;
             }
         }
-        self.propose_batch(now)
+        let output = Output::collect(&mut self.machine, self.calls.last_executed(), now);
+        self.propose_batch(output, now)
     }
 
     fn finish_on_other_thread(&mut self, queued: Queued, term: u64, now: UnixMs) {
         let request = queued.0.clone();
         self.calls.executing.push((queued, GroupResponse::Unknown));
         self.replica.is_executing = true;
-        let work = move |machine: &mut _| as_call(&request).map(|call| StateMachine::finish(machine, call, now));
-        self.lend(work, move |group, response| {
+        let work = move |machine: &mut StateMachine| {
+            let response = as_call(&request).map(|call| machine.finish(call, now));
+            (response, Output::collect(machine, as_call(&request), now))
+        };
+        self.lend(work, move |group, (response, output)| {
             group.replica.is_executing = false;
             let still_leads = group.replica.is_serving() && group.replica.term() == term && !group.replica.is_rewound();
             match (group.calls.executing.last_mut(), response) {
                 (Some((_, last)), Some(response)) if still_leads => *last = response,
                 _ => return group.discard_batch(now),
             }
-            group.propose_batch(now)
+            group.propose_batch(output, now)
         });
     }
 
-    fn propose_batch(&mut self, now: UnixMs) -> Result<(), Exit> {
-        if self.calls.last_executed().is_some_and(|call| self.machine.has_aborted(call)) {
-            return self.discard_batch(now);
-        }
-        let events = self.machine.take_events(now);
-        let effects = self.machine.encode_effects();
+    fn propose_batch(&mut self, output: Option<Output>, now: UnixMs) -> Result<(), Exit> {
+        let Some(Output { events, effects }) = output else { return self.discard_batch(now) };
         let bytes = effects.as_ref().map_or(0, Vec::len);
         if bytes > VALUE_BYTES_MAX {
             if let Some(call) = self.calls.last_executed() {

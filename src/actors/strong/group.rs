@@ -28,8 +28,6 @@ use crate::cluster::view::PeerIx;
 use crate::config::Fsync;
 use crate::disk::raft::ReplicaFiles;
 use crate::protocol::keyspace::GroupId;
-use crate::protocol::native::frame::Call;
-use crate::protocol::native::{Ask, encode_payload};
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::protocol::strong::log::{Checkpoint, Members};
 use crate::protocol::strong::message::{Body, Envelope};
@@ -303,7 +301,7 @@ impl Group {
                 Body::Raft(message) => !message.is_append(),
                 _ => true,
             };
-            let call = Call::ask(&Ask::Raft(&encode_payload(&(self.id, envelope))));
+            let call = envelope.to_call(self.id);
             links[self.id.spread(links.len())].do_send(SendToPeer { peer, call, checks_link });
         }
     }

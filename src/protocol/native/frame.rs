@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use serde::Serialize;
 
-use super::{Answer, Ask, Forward, Holding, Message, RecordRef, encode_payload};
+use super::{Answer, Ask, Forward, Holding, Message, RecordRef, encode_payload, parts};
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::limits::{
     CHANNEL_BYTES_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, LARGE_VALUE_BYTES, MEMBERSHIP_BYTES_MAX, VALUE_BYTES_MAX,
@@ -44,7 +45,7 @@ pub fn encode(message: &Message<'_>, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; LENGTH_BYTES]);
     *out = postcard::to_extend(message, std::mem::take(out)).expect("writing to a Vec cannot fail");
-    close(out, start);
+    close(&mut out[start..], 0);
 }
 
 /// An encoded request. The link assigns its ID and frames it.
@@ -52,6 +53,8 @@ pub fn encode(message: &Message<'_>, out: &mut Vec<u8>) {
 pub struct Call {
     kind: u8,
     body: Vec<u8>,
+    /// The rest of the body, which is sent without a copy. Only [`Self::raft`] sets it.
+    tail: Box<[Bytes]>,
     begun_before: Option<Duration>,
 }
 
@@ -64,15 +67,31 @@ const ANSWER: u8 = 8;
 const RELAY: u8 = 9;
 /// The query number of a [`LockRequest`]. It is no variant of [`Ask`], because that released type cannot gain any.
 const LOCK: u8 = 64;
+/// The query number of [`Ask::Raft`].
+const RAFT: u8 = 34;
 
 impl Call {
+    fn new(kind: u8, body: Vec<u8>) -> Self {
+        Self { kind, body, tail: Box::default(), begun_before: None }
+    }
+
     /// Encodes a query.
     pub fn ask(ask: &Ask<'_>) -> Self {
-        Self { kind: ASK, body: encode_payload(ask), begun_before: None }
+        Self::new(ASK, encode_payload(ask))
+    }
+
+    /// Encodes an [`Ask::Raft`] without copying the `shared` fields of `message`. Send it with [`Self::frame_parts`].
+    pub(crate) fn raft(message: &impl Serialize, shared: &[&Bytes]) -> Self {
+        if shared.is_empty() {
+            return Self::ask(&Ask::Raft(&encode_payload(message)));
+        }
+        let tail = parts::encode(message, shared);
+        let head = encode_payload(&(RAFT, total_len(&tail)));
+        Self { tail: tail.into(), ..Self::new(ASK, head) }
     }
 
     pub(crate) fn lock(request: &LockRequest) -> Self {
-        Self { kind: ASK, body: encode_payload(&(LOCK, request)), begun_before: None }
+        Self::new(ASK, encode_payload(&(LOCK, request)))
     }
 
     /// Operations to coordinate.
@@ -80,7 +99,7 @@ impl Call {
         let room = |(_, op): &(u64, OpRef<'_>)| op.key.len() + op.value.len() + OP_OVERHEAD_BYTES;
         let body = Vec::with_capacity(FRAME_BYTES_USUAL + forward.ops.iter().map(room).sum::<usize>());
         let body = postcard::to_extend(forward, body).expect("writing to a Vec cannot fail");
-        Self { kind: FORWARD, body, begun_before: None }
+        Self::new(FORWARD, body)
     }
 
     /// Encodes operations for the receiver to route to their coordinator.
@@ -101,22 +120,36 @@ impl Call {
 
     /// Returns the encoded size without the frame header.
     pub fn bytes(&self) -> usize {
-        self.body.len()
+        self.body.len() + total_len(&self.tail)
     }
 
     /// The frame that carries it as number `id`; operations must not begin after `start_by` on the receiver's clock.
     pub fn frame(&self, id: u64, start_by: u64) -> Bytes {
-        let numbers = [id, start_by];
-        framed(self.kind, if self.kind == ASK { &numbers[..1] } else { &numbers }, &self.body)
+        assert!(self.tail.is_empty(), "a call with shared fields is sent in parts");
+        self.head(id, start_by)
     }
+
+    /// Like [`Self::frame`], as buffers to send one after another.
+    pub(crate) fn frame_parts(&self, id: u64, start_by: u64) -> impl Iterator<Item = Bytes> {
+        std::iter::once(self.head(id, start_by)).chain(self.tail.iter().cloned())
+    }
+
+    fn head(&self, id: u64, start_by: u64) -> Bytes {
+        let numbers = [id, start_by];
+        framed(self.kind, if self.kind == ASK { &numbers[..1] } else { &numbers }, &self.body, total_len(&self.tail))
+    }
+}
+
+fn total_len(parts: &[Bytes]) -> usize {
+    parts.iter().map(Bytes::len).sum()
 }
 
 /// The `Replicate` frame of `count` records that [`encode_record`] encoded one after another.
 pub fn replicate(sequence: u64, count: usize, records: &[u8]) -> Bytes {
-    framed(REPLICATE, &[sequence, count as u64], records)
+    framed(REPLICATE, &[sequence, count as u64], records, 0)
 }
 
-fn framed(kind: u8, numbers: &[u64], body: &[u8]) -> Bytes {
+fn framed(kind: u8, numbers: &[u64], body: &[u8], tail_bytes: usize) -> Bytes {
     let mut out = Vec::with_capacity(LENGTH_BYTES + 1 + 10 * numbers.len() + body.len());
     out.extend_from_slice(&[0; LENGTH_BYTES]);
     out.push(kind);
@@ -124,13 +157,14 @@ fn framed(kind: u8, numbers: &[u64], body: &[u8]) -> Bytes {
         out = postcard::to_extend(number, out).expect("writing to a Vec cannot fail");
     }
     out.extend_from_slice(body);
-    close(&mut out, 0);
+    close(&mut out, tail_bytes);
     out.into()
 }
 
-fn close(out: &mut [u8], start: usize) {
-    let length = u32::try_from(out.len() - start - LENGTH_BYTES).expect("frames are bounded far below 4 GiB");
-    out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+/// Fills in the length of a frame whose last `tail_bytes` are sent separately.
+fn close(frame: &mut [u8], tail_bytes: usize) {
+    let length = u32::try_from(frame.len() - LENGTH_BYTES + tail_bytes).expect("frames are bounded far below 4 GiB");
+    frame[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
 }
 
 /// Appends one record in its `Replicate` encoding.

@@ -10,6 +10,7 @@ pub mod frame;
 mod golden;
 mod handshake;
 mod partition;
+mod parts;
 mod pubsub;
 
 pub use handshake::{AuthMessage, Hello, Nonce, PeerHello, Proof, Welcome};

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::log::{Checkpoint, LogEntry};
 use crate::base::id::NodeId;
-use crate::protocol::keyspace::{Epoch, ReplicaId};
+use crate::base::limits::LARGE_VALUE_BYTES;
+use crate::protocol::keyspace::{Epoch, GroupId, ReplicaId};
+use crate::protocol::native::frame::Call;
 use crate::protocol::native::{decode_payload, encode_payload};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -18,6 +20,15 @@ pub(crate) struct Envelope {
     /// False if the sender is stopping or its disk is slow.
     pub(crate) may_lead: bool,
     pub(crate) body: Body,
+}
+
+impl Envelope {
+    /// Large entries share their memory with the log, because a copy for each follower would block the data thread.
+    pub(crate) fn to_call(&self, group: GroupId) -> Call {
+        let entries = if let Body::Raft(message) = &self.body { &message.entries[..] } else { &[] };
+        let large = entries.iter().map(|entry| &entry.data).filter(|data| data.len() >= LARGE_VALUE_BYTES);
+        Call::raft(&(group, self), &Vec::from_iter(large))
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -116,5 +127,36 @@ impl RaftMessage {
             context,
             ..Message::default()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use raft::eraftpb::Entry;
+
+    use super::*;
+    use crate::protocol::native::Ask;
+
+    proptest! {
+        #[test]
+        fn large_entries_are_sent_without_a_copy_in_the_same_encoding(
+            lengths in prop::collection::vec(prop_oneof![0usize..200, LARGE_VALUE_BYTES..100_000], 0..5),
+            id: u64,
+        ) {
+            let data = Vec::from_iter(lengths.into_iter().map(|length| Bytes::from(vec![length as u8; length])));
+            let entries = data.iter().map(|data| Entry { data: data.clone(), ..Entry::default() }).collect();
+            let body = Body::Raft(Box::new(RaftMessage::new(Message { entries, ..Message::default() }, 7)));
+            let envelope = Envelope { node: "a".parse()?, from: 1, epoch: Epoch::default(), may_lead: true, body };
+            let group = GroupId { keyspace: 300, shard: 2 };
+
+            let (call, copied) = (envelope.to_call(group), Call::ask(&Ask::Raft(&encode_payload(&(group, envelope)))));
+            let parts = Vec::from_iter(call.frame_parts(id, 0));
+            prop_assert_eq!(parts.concat(), copied.frame(id, 0));
+            prop_assert_eq!(call.bytes(), copied.bytes());
+            for data in data.iter().filter(|data| data.len() >= LARGE_VALUE_BYTES) {
+                prop_assert!(parts.iter().any(|part| part.as_ptr() == data.as_ptr()));
+            }
+        }
     }
 }
