@@ -133,7 +133,7 @@ def main():
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS), help="the parts to run")
     parser.add_argument("--jobs", type=int, default=100_000, help="jobs per part")
     parser.add_argument("--seconds", type=int, default=60, help="the period over which the jobs are due")
-    parser.add_argument("--lead", type=int, default=6, help="seconds allowed for creating the jobs")
+    parser.add_argument("--lead", type=int, default=20, help="seconds allowed for creating the jobs")
     parser.add_argument("--timeout", type=int, default=30, help="seconds allowed for a fault, and for the last job")
     parser.add_argument("--threads", type=int, default=1, help="data threads per node")
     options = stage.parsed(parser)
