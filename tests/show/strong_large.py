@@ -97,6 +97,8 @@ def slow_commands():
             stage.say(f"ZUNIONSTORE of {KEYS:,} members", f"{seconds:.2f} s")
             client.pipelined(copies)
             stage.say("5,000 copies of 12 kB in a transaction", f"{timed(client.ask, 'EXEC'):.2f} s")
+        stored = client.ask("ZCARD", "s:union"), client.ask("EXISTS", *(f"s:copy:{n}" for n in range(5000)))
+        stage.say("slow commands: members and copies", stored, (KEYS, 5000), stored == (KEYS, 5000))
         elections = idle_terms(cluster)[0] - terms[0]
         stage.say("slow commands: elections", elections, 0, not elections)
 
