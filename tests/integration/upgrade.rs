@@ -112,6 +112,28 @@ fn files_of_0_3_0_open_with_their_users_functions_and_converted_keyspace() {
     }
 }
 
+#[test]
+fn files_of_0_4_0_open_in_strong_mode_with_arrays_json_and_bloom_filters() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = |name| format!("{}/{name}", directory.path().display());
+    let start = |name| Node::start(&["0", "--mode", "strong", "--data-dir", &path(name)]);
+    assert!(Command::new("cp").args(["-R", "tests/data/0.4.0", &path("copy")]).status().expect("cp").success());
+    let nodes = ["copy/format-5", "copy/format-6", "empty"].map(start);
+    let output = cli(&nodes[2].main, "restore tests/data/0.4.0/backup");
+    assert!(output.status.success(), "{output:?}");
+    for node in &nodes {
+        let replies =
+            resp::Client::of(&node.main).pipeline(&["LLEN jobs", "PEXPIRETIME lock", "SELECT 3", "HLEN session"]);
+        assert_eq!(replies, [":2", &format!(":{YEAR_2100_MS}"), "+OK", ":1"]);
+        assert_eq!(node.json("/v1/status")["mode"], "strong");
+    }
+    for node in &nodes[1..] {
+        let commands = ["ARLEN slots", "JSON.STRLEN user .name", "BF.EXISTS seen a", "BF.EXISTS seen c"];
+        assert_eq!(resp::Client::of(&node.main).pipeline(&commands), [":3", ":3", ":1", ":1"]);
+        assert_eq!(cli(&node.main, "json.get user .visits").stdout.trim_ascii(), b"2");
+    }
+}
+
 /// Accepts a connection and answers the request for the feature table.
 fn answer_features(listener: &TcpListener, (status, body): (u16, &str)) {
     let mut wire = accept_handshake(listener);
