@@ -1,4 +1,4 @@
-# A tag such as v0.4.0 drafts a release with an archive and an image file for each architecture. Nothing is pushed to a
+# A tag such as v0.5.0 drafts a release with an archive and an image file for each architecture. Nothing is pushed to a
 # registry: load an image with `docker load`.
 name: Release
 
