@@ -139,9 +139,8 @@ impl Directory {
         let place = fs.place();
         let io = |error| OpenError::Io { place: place.clone(), error };
         let mut names = fs.names().map_err(io)?;
-        names.retain(|name| {
-            name != LOST_AND_FOUND && name != super::raft::DIRECTORY && name != super::chunks::DIRECTORY
-        });
+        let others = [LOST_AND_FOUND, super::raft::DIRECTORY, super::chunks::DIRECTORY, super::set_aside::DIRECTORY];
+        names.retain(|name| !others.contains(&name.as_str()));
         let unfinished = |name: &&String| name.ends_with(UNFINISHED) && is_ours(name.trim_end_matches(UNFINISHED));
         // Other files are the operator's, but without any of a node they suggest a wrong path.
         let is_in_use = names.iter().any(|name| name != LOCK && is_ours(name));

@@ -63,6 +63,7 @@ const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 /// Bytes freed per step of [`FileSystem::remove_gradually`], which occupies the disk for a few milliseconds.
 pub(super) const REMOVAL_STEP_BYTES: u64 = 4 * 1024 * 1024;
+const COPY_STEP_BYTES: usize = 256 * 1024;
 
 /// Creates a directory and its missing parents, and syncs their directory entries.
 fn create_dir_synced(directory: &Path) -> io::Result<()> {
@@ -89,6 +90,50 @@ pub(crate) fn subdirectory(directory: PathBuf) -> Arc<dyn FileSystem> {
         return files;
     }
     Arc::new(OsFileSystem { directory, lock: None })
+}
+
+/// The directories in `directory`, in order. It need not exist.
+pub(super) fn subdirectories(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    #[cfg(any(test, feature = "sim"))]
+    if let Some(found) = super::simulated::subdirectories(directory) {
+        return Ok(found);
+    }
+    let names = subdirectory(directory.to_owned()).names()?;
+    let mut found = Vec::from_iter(names.iter().map(|name| directory.join(name)).filter(|path| path.is_dir()));
+    found.sort();
+    Ok(found)
+}
+
+/// Makes a file available under a second name, and syncs it. It is copied if the file system has no hard links.
+pub(super) fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
+    let split = |path: &Path| {
+        let (directory, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+        io::Result::Ok((subdirectory(directory.to_owned()), name.to_string_lossy().into_owned()))
+    };
+    let ((source, source_name), (target, name)) = (split(from)?, split(to)?);
+    let mut file = source.open(&source_name)?;
+    // This creates the directory. An existing target may be a link to the source, so it must not be truncated.
+    let unfinished = format!("{name}.new");
+    let copy = target.create(&unfinished)?;
+    if is_simulated() || std::fs::hard_link(from, to).is_err() {
+        let mut buffer = vec![0; COPY_STEP_BYTES];
+        while let length @ 1.. = file.read(&mut buffer)? {
+            copy.append(&buffer[..length])?;
+        }
+        copy.sync()?;
+        target.rename(&unfinished, &name)?;
+    } else {
+        target.remove(&unfinished)?;
+        File::open(to)?.sync_data()?;
+    }
+    target.sync_names()
+}
+
+fn is_simulated() -> bool {
+    #[cfg(any(test, feature = "sim"))]
+    return super::simulated::is_mounted();
+    #[cfg(not(any(test, feature = "sim")))]
+    false
 }
 
 impl OsFileSystem {

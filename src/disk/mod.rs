@@ -9,6 +9,7 @@ pub(crate) mod faulty_fs;
 mod file_system;
 pub(crate) mod missing_chunks;
 pub(crate) mod raft;
+pub(crate) mod set_aside;
 #[cfg(any(test, feature = "sim"))]
 mod simulated;
 pub(crate) mod small_files;

@@ -77,3 +77,11 @@ pub(super) fn directory(path: &Path) -> Option<Arc<dyn FileSystem>> {
     let files = DIRECTORIES.with_borrow_mut(|all| Some(all.as_mut()?.entry(path.to_owned()).or_default().clone()))?;
     Some(Arc::new(files))
 }
+
+/// The directories in `path` that have files.
+pub(super) fn subdirectories(path: &Path) -> Option<Vec<PathBuf>> {
+    DIRECTORIES.with_borrow(|all| {
+        let used = all.as_ref()?.iter().filter(|(_, files)| files.names().is_ok_and(|names| !names.is_empty()));
+        Some(used.map(|(found, _)| found).filter(|found| found.parent() == Some(path)).cloned().collect())
+    })
+}
