@@ -55,6 +55,7 @@ pub(super) fn render(
     page.add_memory(handles);
     page.add_health(health_report);
     page.add_groups(&health_report.groups, &handles.identity.node);
+    page.add_replicas(health_report, handles);
     page.add_disk(report, handles);
     page.add_deadlines(handles);
     page.add_jobs(&live.jobs, jobs);
@@ -192,6 +193,15 @@ impl Page {
         add("group_disk_failed", "1 if a disk error has stopped this replica", &|survey| {
             Some(survey.errors.get(me).is_some_and(|error| error.starts_with(DISK_ERROR)).into())
         });
+    }
+
+    fn add_replicas(&mut self, health: &HealthReport, handles: &Handles) {
+        let folders = handles.groups().map_or(0, |groups| groups.set_aside_folders().len());
+        self.gauge("set_aside_folders", "Folders in set-aside/ of the data directory", folders);
+        self.gauge("replicas_differing", "This node's Raft groups whose replicas differ", health.replicas.differing);
+        if let Some(shard) = health.main_shard(&handles.view.load()) {
+            self.gauge("failures_tolerated", "Further voters that may fail in strong mode", shard.failures_tolerated());
+        }
     }
 
     fn add_disk(&mut self, report: &Report, handles: &Handles) {

@@ -37,6 +37,8 @@ pub(crate) enum Feature {
     ExtendedCommands = 18,
     /// The replica port in Sentinel statuses.
     ReplicaPort = 19,
+    /// The reports and digests that Raft replicas exchange, and the log that follows a copied snapshot.
+    ReplicaChecks = 20,
 }
 
 impl Feature {
@@ -55,6 +57,7 @@ impl Feature {
         (Self::Settings, "settings"),
         (Self::ExtendedCommands, "extended-commands"),
         (Self::ReplicaPort, "replica-port"),
+        (Self::ReplicaChecks, "replica-checks"),
     ];
 }
 

@@ -104,8 +104,15 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
     let full = is_full.then(|| format!("relay limit of {RELAYED_MAX} connections reached; new ones are refused"));
     let fragile = view.roles().map(|roles| roles.voters.len()).filter(|voters| *voters < 3);
     let fragile = fragile.map(|voters| format!("the cluster tolerates no failure: it has {voters} of 3 voters"));
+    let unused = view.unused_voters().map(|(voters, possible)| {
+        format!(
+            "only {voters} members vote, so {} may fail; with --replication-factor {possible} on every node, {} could",
+            voters.saturating_sub(1) / 2,
+            possible / 2
+        )
+    });
     let others = view.others().filter(|(ix, _)| view.may_answer(*ix));
-    others.flat_map(describe).flatten().chain(full).chain(fragile).collect()
+    others.flat_map(describe).flatten().chain(full).chain(fragile).chain(unused).collect()
 }
 
 pub(crate) fn slow_warning(rtt: Duration, round_trip: RoundTrip) -> String {

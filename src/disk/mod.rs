@@ -30,8 +30,10 @@ pub(crate) use file_system::{lock_directory, subdirectory};
 #[doc(hidden)]
 pub use simulated::SimulatedDisks;
 pub(crate) use space::{Counted, Room, Space};
+pub(crate) use state::HUNG;
 pub use state::{Disk, PersistCallback, PersistError, Status};
-pub(crate) use watchdog::Watchdog;
+pub(crate) use watchdog::{HUNG_AFTER, Watchdog};
+pub(crate) use writer::SYNC_LAG_MS_MAX;
 pub use writer::WriterConfig;
 
 #[doc(hidden)]

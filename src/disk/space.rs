@@ -164,6 +164,11 @@ impl Space {
         self.free_bytes() >= bytes + self.allocation_bytes() / 4
     }
 
+    /// Returns true if `bytes` fit without the margin, which the node's other files need. Blocks.
+    pub(crate) fn has_room_beside_margin(&self, bytes: u64) -> bool {
+        self.measure() >= bytes + self.margin
+    }
+
     /// Releases the allocated part of the reserve if a write of `bytes` to a log or snapshot needs it. Blocks.
     pub(crate) fn prepare_write(&self, bytes: u64) {
         if self.measure() < bytes + self.allocation_bytes() / 4 && lock(&self.allocation).take().is_some() {

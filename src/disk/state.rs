@@ -14,7 +14,7 @@ use crate::protocol::change_batch::ChangeBatch;
 /// The status error when the log works but the cold store has failed.
 const COLD_FAILED: &str = "cannot offload values: see the server log";
 const FULL: &str = "the disk is full: only writes that remove data are accepted";
-const HUNG: &str = "the disk is not responding";
+pub(crate) const HUNG: &str = "the disk is not responding";
 
 /// Persisting failed. The changes may or may not survive a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 //! Time is counted in ticks of 100 ms, so that a pause of the whole process is not mistaken for a stall.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::Disk;
 
@@ -10,6 +11,7 @@ use super::Disk;
 const STALLED_TICKS: u32 = 5;
 /// Ticks without a heartbeat until the disk counts as failed: just under the request timeout.
 const HUNG_TICKS: u32 = 45;
+pub(crate) const HUNG_AFTER: Duration = Duration::from_millis(100 * HUNG_TICKS as u64);
 /// Ticks without a stall until the disk is trusted again, so that a very slow disk does not cause constant failovers.
 const RECOVERY_TICKS: u32 = 10;
 

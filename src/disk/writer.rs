@@ -34,7 +34,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(200);
 /// Sync interval with `everysec`.
 const SYNC_EVERY_MS: u64 = 1_000;
 /// With `everysec`, a sync that takes longer than this blocks further writes, as in Redis.
-const SYNC_LAG_MS_MAX: u64 = 2_000;
+pub(crate) const SYNC_LAG_MS_MAX: u64 = 2_000;
 /// Interval between timestamps in the log. They stop expired keys from reappearing if the clock is set back while the
 /// node is down.
 const TIME_EVERY_MS: u64 = 1_000;

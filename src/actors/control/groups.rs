@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::task::join_all;
-use crate::actors::strong::{Groups, LocalGroup};
+use crate::actors::strong::{Groups, LocalGroup, LocalReport};
 use crate::base::id::NodeId;
 use crate::cluster::raft::survey::Survey;
 use crate::protocol::keyspace::{GroupId, Keyspace};
@@ -13,6 +13,11 @@ impl Handles {
     pub(crate) async fn local_groups(&self) -> Vec<LocalGroup> {
         let Some(groups) = self.groups() else { return Vec::new() };
         groups.local_groups().await
+    }
+
+    pub(crate) async fn local_report(&self) -> LocalReport {
+        let Some(groups) = self.groups() else { return LocalReport::default() };
+        groups.local_report().await
     }
 }
 

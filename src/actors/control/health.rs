@@ -4,17 +4,21 @@
 
 use std::sync::atomic::Ordering;
 
+use futures_util::future::OptionFuture;
+
 use super::keyspaces::mode_problem;
 use super::report::Report;
 use crate::actors::blobs::ClusterChunks;
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::overrides::Setting;
-use crate::actors::strong::{DISK_ERROR, LocalGroup};
+use crate::actors::strong::{DISK_ERROR, LocalGroup, LocalReport};
 use crate::base::feature::Feature;
 use crate::base::mutex::lock;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::partition_set::PartitionSet;
+use crate::cluster::raft::survey::Survey;
 use crate::cluster::reach;
+use crate::cluster::view::View;
 use crate::disk::Room;
 use crate::jobs::backup::LastBackup;
 use crate::protocol::catalog::Section;
@@ -58,30 +62,50 @@ pub(crate) struct HealthReport {
     pub(crate) health: Health,
     pub(crate) groups: Vec<LocalGroup>,
     pub(crate) chunks: ClusterChunks,
+    pub(crate) replicas: LocalReport,
+    /// The main shard, if this node has no replica of it.
+    remote_main_shard: Option<Survey>,
+}
+
+impl HealthReport {
+    /// `None` in `lww` mode.
+    pub(crate) fn main_shard(&self, view: &View) -> Option<&Survey> {
+        let local = self.groups.iter().find(|group| Some(group.id) == view.keyspaces.main_shard());
+        local.map(|group| &group.survey).or(self.remote_main_shard.as_ref())
+    }
 }
 
 impl Handles {
     /// Asks the other members about the strong shards and blobs that this node shares with them.
     pub(crate) async fn check_health(&self, report: &Report) -> HealthReport {
         let blobs = self.blobs();
-        let (groups, chunks) = tokio::join!(self.local_groups(), blobs.cluster_chunks());
-        HealthReport { health: self.evaluate(report, &groups, &chunks).await, groups, chunks }
+        let (groups, chunks, replicas) = tokio::join!(self.local_groups(), blobs.cluster_chunks(), self.local_report());
+        let remote = report.view.keyspaces.main_shard().filter(|id| groups.iter().all(|group| group.id != *id));
+        let remote_main_shard = OptionFuture::from(remote.zip(self.groups()).map(|(id, all)| all.survey(id))).await;
+        let health = self.evaluate(report, &groups, &replicas, &chunks).await;
+        HealthReport { health, groups, chunks, replicas, remote_main_shard }
     }
 
     /// The reason why the node is not ready, and its own problems. A node that has been ready asks no other member.
     pub(crate) async fn check_readiness(&self, report: &Report) -> (Option<String>, Vec<String>) {
         let has_caught_up = self.groups().is_none_or(|groups| groups.has_caught_up());
         let groups = if has_caught_up { Vec::new() } else { self.local_groups().await };
-        let health = self.evaluate(report, &groups, &self.blobs().own_chunks()).await;
+        let health = self.evaluate(report, &groups, &self.local_report().await, &self.blobs().own_chunks()).await;
         (health.not_ready, health.problems)
     }
 
-    async fn evaluate(&self, report: &Report, groups: &[LocalGroup], chunks: &ClusterChunks) -> Health {
+    async fn evaluate(
+        &self,
+        report: &Report,
+        groups: &[LocalGroup],
+        replicas: &LocalReport,
+        chunks: &ClusterChunks,
+    ) -> Health {
         // Shards and chunks are known only once the node has its partitions.
         let has_joined = report.not_ready().is_none();
         let mut health = self
             .key_health(report)
-            .merge(self.shard_health(groups, has_joined))
+            .merge(self.shard_health(groups, replicas, has_joined))
             .merge(self.blob_health(chunks, has_joined))
             .merge(self.catalog_health(has_joined))
             .merge(self.path_health(report));
@@ -92,9 +116,10 @@ impl Handles {
         health
     }
 
-    /// The faults of settings, the certificate and scheduled backups, none of which keeps the node from serving.
+    /// The faults that do not keep the node from serving: of settings, files set aside, the certificate and backups.
     fn operator_problems(&self) -> Vec<String> {
         let mut problems = Vec::from_iter(lock(&self.live.overrides).iter().filter_map(Setting::problem));
+        problems.extend(self.groups().into_iter().flat_map(|groups| groups.set_aside_folders().to_vec()));
         problems.extend(self.identity.tls.as_ref().and_then(|tls| tls.expiry_warning()));
         if let Some(backups) = &self.live.backups {
             let (last, now) = (LastBackup::of(&self.catalog().load()), self.clock.wall_ms());
@@ -158,23 +183,25 @@ impl Handles {
         }
     }
 
-    fn shard_health(&self, groups: &[LocalGroup], has_joined: bool) -> Health {
+    fn shard_health(&self, groups: &[LocalGroup], replicas: &LocalReport, has_joined: bool) -> Health {
         let problem = |group: &LocalGroup| {
             let error = group.survey.errors.get(&self.identity.node).filter(|error| error.starts_with(DISK_ERROR));
-            Some(group.problem(error.map(String::as_str).or(group.outage())?))
+            Some(group.problem(&error.cloned().or_else(|| group.outage())?))
         };
         let forming = self.view.load().rules.is_forming().then(|| "the strong cluster is still forming".to_owned());
         let declared = self.live.keyspaces.lock();
         Health {
             not_ready: forming
                 .or(declared.missing.clone())
+                .or_else(|| replicas.disk_error.as_ref().map(|error| format!("disk: {error}")))
                 .or_else(|| self.groups().filter(|_| has_joined)?.not_ready(groups)),
-            not_safe_to_stop: groups.iter().find_map(LocalGroup::not_safe_to_stop),
+            not_safe_to_stop: groups.iter().find_map(|group| group.not_safe_to_stop(&self.identity.node)),
             lacking: PartitionSet::EMPTY,
             lacking_shards: groups.iter().filter(|group| group.behind().is_some()).count(),
             problems: groups
                 .iter()
                 .filter_map(problem)
+                .chain(replicas.problems.iter().cloned())
                 .chain(declared.differences.iter().cloned())
                 .chain(mode_problem(self))
                 .collect(),

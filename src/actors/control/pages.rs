@@ -17,6 +17,7 @@ use crate::base::user::User;
 use crate::cluster::leave::waits_for;
 use crate::cluster::membership::MemberState;
 use crate::cluster::paths::Path;
+use crate::cluster::raft::survey::Survey;
 use crate::cluster::reach;
 use crate::cluster::view::{Liveness, Peer, PeerIx, View};
 use crate::commands::equivalents;
@@ -63,7 +64,13 @@ fn live(report: &Report) -> (u16, Value) {
 /// `/v1/status`.
 async fn status(handles: &Handles, report: &Report) -> Value {
     let last_round = report.sync.last_round_age_ms;
-    let HealthReport { health, groups: local, chunks } = handles.check_health(report).await;
+    let checked = handles.check_health(report).await;
+    let (HealthReport { health, groups: local, chunks, .. }, main_shard) = (&checked, checked.main_shard(&report.view));
+    let mut members = members(&report.view);
+    for member in &mut members {
+        let replicas = main_shard.and_then(Survey::leader).into_iter().flat_map(|leader| &leader.members);
+        member["lag"] = json!(replicas.filter(|it| member["id"] == it.node.as_str()).filter_map(|it| it.lag).min());
+    }
     let rebalance = report.sync.moving.map(|moving| {
         json!({
             "partitions_left": moving.left,
@@ -79,6 +86,7 @@ async fn status(handles: &Handles, report: &Report) -> Value {
         "version": env!("CARGO_PKG_VERSION"),
         "mode": report.view.keyspaces.mode(),
         "leader": report.view.roles().map(|roles| roles.leader.as_str()),
+        "failures_tolerated": main_shard.map(Survey::failures_tolerated),
         "features": features(&report.view),
         "catching_up": report.view.standby.current().is_some(),
         "uptime_ms": report.uptime_ms,
@@ -87,7 +95,7 @@ async fn status(handles: &Handles, report: &Report) -> Value {
         "problems": health.problems,
         "warnings": reach::warnings(&report.view),
         "ring_epoch": report.view.epoch,
-        "members": members(&report.view),
+        "members": members,
         "keys": report.store.keys,
         "memory_bytes": report.store.memory_bytes,
         "memory_max_bytes": handles.live.memory_bytes_max(),
@@ -155,6 +163,7 @@ fn member(view: &View, ix: PeerIx, peer: &Peer) -> Value {
         "relay": relay.map(NodeId::as_str),
         "rtt_ms": rtt.map(|rtt| rtt.as_micros() as f64 / 1_000.0),
         "state": state(peer),
+        "role": view.role_of(&peer.member),
         "leaving": peer.member.state == MemberState::Leaving,
         "zone": peer.member.zone,
         "weight": peer.member.weight,

@@ -55,9 +55,10 @@ pub struct Report {
 impl Report {
     async fn gather(handles: &Handles) -> Self {
         let local = &handles.local;
-        let (stores, strong, replications, routers, connection_shards, ring, gossip, sync, broker) = tokio::join!(
+        let (stores, strong, replicas, replications, routers, connection_shards, ring, gossip, sync, broker) = tokio::join!(
             ask(&local.stores, || store::AskStats),
             OptionFuture::from(handles.groups().map(|groups| groups.store_stats())),
+            handles.local_report(),
             ask(&local.replications, || replication::AskStats),
             ask(&handles.routers, || router::AskStats),
             ask(handles.connection_actors(), || connection::AskStats),
@@ -94,6 +95,10 @@ impl Report {
         counters.add(Counter::AcceptsFailed, handles.census.accepts_failed.load(Ordering::Relaxed));
         counters
             .add(Counter::LogLinesDropped, crate::actors::runtime::process::LOG_LINES_DROPPED.load(Ordering::Relaxed));
+        let mut disk = handles.disk.as_ref().map(|disk| disk.status(handles.clock.unix_ms()));
+        if let Some((status, groups)) = disk.as_mut().zip(handles.groups()) {
+            groups.add_to_disk_status(status, replicas);
+        }
         Self {
             view: handles.view.load_full(),
             counters,
@@ -102,7 +107,7 @@ impl Report {
             connections,
             sync,
             hub: broker,
-            disk: handles.disk.as_ref().map(|disk| disk.status(handles.clock.unix_ms())),
+            disk,
             uptime_ms: u64::try_from(handles.clock.uptime().as_millis()).unwrap_or(u64::MAX),
             alone,
             refused,

@@ -46,6 +46,7 @@ impl RaftDirectory {
             local,
             bulk_links,
             files: self.files,
+            data_dir: config.data_dir.clone(),
             settings: live.clone(),
             space: disk.map(|disk| disk.space().clone()),
             fsync: config.fsync,

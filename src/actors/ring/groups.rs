@@ -12,8 +12,8 @@ use crate::cluster::membership::{Member, MemberState};
 /// What the ring needs to know about the groups.
 pub(crate) trait GroupChecks: Send + Sync {
     fn hosts_replicas(&self) -> bool;
-    /// Whether a majority of the voters answers in every group of the cluster.
-    fn all_have_majority(self: Arc<Self>) -> LocalBoxFuture<'static, bool>;
+    /// Whether every group of the cluster has a majority, and as many voters without this member.
+    fn can_forget(self: Arc<Self>, node: NodeId) -> LocalBoxFuture<'static, bool>;
 }
 
 #[derive(Message)]
@@ -40,21 +40,21 @@ impl RingActor {
         Ok(())
     }
 
-    /// Forgets a member that has been down too long, unless a group may need it to regain its majority.
+    /// Forgets a member that has been down too long, unless a group may need its vote.
     pub(super) fn forget_unless_needed(&mut self, member: &Member, ctx: &mut Context<Self>) {
         let has_groups = self.view.load().keyspaces.groups().next().is_some();
         let Some(groups) = self.groups.clone().filter(|_| has_groups && member.durable) else {
             return self.forget_absent(&member.id);
         };
         let (id, incarnation) = (member.id.clone(), member.incarnation);
-        ctx.spawn(groups.all_have_majority().into_actor(self).map(move |is_safe, ring, _| {
+        ctx.spawn(groups.can_forget(id.clone()).into_actor(self).map(move |is_safe, ring, _| {
             let view = ring.view.load_full();
             let is_down =
                 view.find(&id).is_some_and(|(ix, peer)| !view.is_alive(ix) && peer.member.incarnation == incarnation);
             if is_down && is_safe {
                 ring.forget_absent(&id);
             } else if is_down && ring.held_back.insert((id.clone(), incarnation)) {
-                tracing::warn!(node = %id, "not forgotten: a strong keyspace has no majority");
+                tracing::warn!(node = %id, "not forgotten: a Raft group has no majority, or no node to replace this voter");
             }
         }));
     }

@@ -75,6 +75,25 @@ impl Groups {
         (leader == [true], followers.iter().filter(|has_synced| **has_synced).count())
     }
 
+    /// Syncs the logs of this node's replicas, once they have the writes so far. Returns false if a sync fails.
+    pub(crate) async fn sync_local_logs(&self) -> bool {
+        let until = self.clock.monotonic() + self.clock.round_trip.link_stall();
+        let status = async |group, request| match self.ask_local(group, Arc::new(request)).await {
+            GroupResponse::Status(status) => Some(status),
+            _ => None,
+        };
+        let sync = async |group| {
+            let committed = self.newest_leader_status(group).await.map_or(0, |leader| leader.commit_index);
+            while status(group, GroupRequest::Status).await.is_some_and(|own| own.last_index < committed)
+                && self.clock.monotonic() < until
+            {
+                sleep(TICK / 10).await;
+            }
+            status(group, GroupRequest::Sync).await.is_some()
+        };
+        !join_all(self.hosted().into_iter().map(&sync)).await.contains(&false)
+    }
+
     /// Returns the leader and the followers whose logs have all writes so far.
     async fn await_members(&self, group: GroupId, wanted: usize, until: Instant) -> (Option<NodeId>, Vec<NodeId>) {
         let (mut target, mut delay) = (None, Duration::from_millis(1));

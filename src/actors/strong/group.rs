@@ -16,15 +16,15 @@ use super::Groups;
 use super::batch::Calls;
 use super::lifecycle::Exit;
 use super::machine::{KeyCounts, Machine};
+use super::report::LocalReport;
 use super::sending::Sending;
 use super::snapshots::Snapshots;
-use crate::actors::runtime::task::spawn;
+use super::writing::Writing;
 use crate::actors::store::WakeWaits;
 use crate::base::hlc::UnixMs;
 use crate::base::memory::Account;
 use crate::cluster::raft::placement::Placement;
 use crate::cluster::raft::{Replica, Reset, TICK};
-use crate::config::Fsync;
 use crate::disk::raft::ReplicaFiles;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
@@ -48,6 +48,7 @@ pub(super) enum Input {
     Visit(Visit),
     /// Unlike a visit, this does not wait for a slow call.
     CountKeys(oneshot::Sender<KeyCounts>),
+    Report(oneshot::Sender<LocalReport>),
     ViewChanged,
     Close,
 }
@@ -63,13 +64,10 @@ pub(super) struct Group {
     pub(super) memory: Account,
     pub(super) blocked_waker: Option<actix::Recipient<WakeWaits>>,
     pub(super) calls: Calls,
-    /// The log write in flight. Only it changes `files`.
-    write: Option<LocalBoxFuture<'static, io::Result<ReplicaFiles>>>,
+    pub(super) writing: Writing,
     background: FuturesUnordered<LocalBoxFuture<'static, Continuation>>,
     ticked_at: Instant,
     swept_at: Instant,
-    /// The background sync in flight.
-    sync: Option<LocalBoxFuture<'static, io::Result<()>>>,
     pub(super) listeners: Arc<ArcSwap<Listeners>>,
     /// The last term in which this replica announced its hook jobs.
     pub(super) announced_term: u64,
@@ -101,11 +99,10 @@ impl Group {
             snapshots: Snapshots::default(),
             blocked_waker: None,
             calls: Calls::default(),
-            write: None,
+            writing: Writing::default(),
             background: FuturesUnordered::new(),
             ticked_at: clock.monotonic(),
             swept_at: clock.monotonic(),
-            sync: None,
             listeners: Arc::default(),
             announced_term: 0,
             announced_roles: (0, 0),
@@ -131,16 +128,8 @@ impl Group {
             let (has_work, is_lent) = (self.has_work(), self.machine.is_lent());
             tokio::select! {
                 biased;
-                Some(files) = OptionFuture::from(self.write.as_mut()) => {
-                    self.write = None;
-                    self.files = files?;
-                    self.replica.finish_write();
-                    self.finish_snapshot();
-                }
-                Some(result) = OptionFuture::from(self.sync.as_mut()) => {
-                    self.sync = None;
-                    result?;
-                }
+                Some(files) = OptionFuture::from(self.writing.write.as_mut()) => self.finish_write(files)?,
+                Some(result) = OptionFuture::from(self.writing.sync.as_mut()) => self.finish_sync(result)?,
                 () = &mut timer => {
                     self.send_delayed();
                     if wake_at == tick_at {
@@ -162,7 +151,7 @@ impl Group {
     pub(super) async fn finish(&mut self) -> io::Result<()> {
         self.release_memory();
         self.abandon_calls();
-        if let Some(write) = self.write.take() {
+        if let Some(write) = self.writing.write.take() {
             self.files = write.await?;
         }
         Ok(())
@@ -207,11 +196,12 @@ impl Group {
                 self.report_counters();
                 let _ = respond.send(self.machine.key_counts());
             }
+            Input::Report(respond) => drop(respond.send(self.local_report())),
             Input::ViewChanged => {
                 let view = self.groups.view.load();
                 if view.keyspaces.is_dropped(self.id.keyspace) {
                     self.report_dropped();
-                    return Err(Reset::Removed.into());
+                    return Err(Reset::Removed(None).into());
                 }
                 self.is_main_shard = view.keyspaces.is_main_shard(self.id);
                 self.refresh_keyspaces();
@@ -246,9 +236,10 @@ impl Group {
             if !self.machine.is_lent() {
                 self.machine.sweep(now);
                 self.sweep_blocked(now);
+                self.replica.compare_if_due(|| self.machine.digest());
             }
             self.calls.drop_abandoned();
-            self.sync_in_background();
+            self.sync_periodically();
         }
         Ok(())
     }
@@ -305,40 +296,6 @@ impl Group {
                 Some(leader) => tracing::info!(keyspace, group = %self.id, %leader, term, "Raft leader elected"),
                 None => tracing::info!(keyspace, group = %self.id, "Raft group has no leader"),
             }
-        }
-    }
-
-    fn start_write(&mut self) {
-        if self.write.is_some() {
-            return;
-        }
-        let snapshot = self.snapshot_to_install();
-        let Some(write) = self.replica.take_write() else { return };
-        let (mut files, sync) = (self.files.clone(), write.must_sync || self.groups.fsync == Fsync::Always);
-        let (space, bytes) =
-            (self.groups.space.clone(), write.block.entries.iter().map(|entry| entry.data.len() as u64).sum());
-        self.write = Some(self.groups.blocking(move || {
-            space.iter().for_each(|space| space.prepare_write(bytes));
-            if write.starts_file { files.start_log(&write.block) } else { files.append(&write.block, sync) }?;
-            snapshot.map_or(Ok(()), |snapshot| files.install_snapshot(&snapshot))?;
-            Ok(files)
-        }));
-    }
-
-    /// Responds once everything that the replica has acknowledged is on disk.
-    fn sync_for(&self, respond: Respond) {
-        let (log, status) = (self.files.log.clone(), Box::new(self.replica.status()));
-        let synced = self.groups.blocking(move || log.map_or(Ok(()), |log| log.sync()));
-        spawn(async move {
-            let _ = respond.send(synced.await.map_or(GroupResponse::Unknown, |()| GroupResponse::Status(status)));
-        });
-    }
-
-    fn sync_in_background(&mut self) {
-        if let Some(log) = self.files.log.clone().filter(|log| !log.is_synced() && self.groups.fsync == Fsync::EverySec)
-            && self.sync.is_none()
-        {
-            self.sync = Some(self.groups.blocking(move || log.sync()));
         }
     }
 }

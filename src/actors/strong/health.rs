@@ -12,12 +12,14 @@ use super::Groups;
 use crate::actors::ring::GroupChecks;
 use crate::actors::runtime::task::join_all;
 use crate::base::id::NodeId;
-use crate::cluster::raft::placement::wanted_nodes;
+use crate::cluster::raft::placement::{keeps_voters_without, wanted_nodes};
 use crate::cluster::raft::survey::Survey;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+const TWO_VOTERS: &str = "there are only two voters, and both are needed; add a third, or restart one node at a time \
+    and accept that requests wait or fail until it is back";
 
 /// A group that has, or should have, a replica on this node.
 pub(crate) struct LocalGroup {
@@ -33,19 +35,33 @@ impl LocalGroup {
     }
 
     /// Why the group serves no requests.
-    pub(crate) fn outage(&self) -> Option<&'static str> {
-        match self.survey.leader() {
-            None => Some("there is no leader"),
-            Some(_) => (!self.survey.can_commit()).then_some("the leader cannot commit: too few voters are up to date"),
+    pub(crate) fn outage(&self) -> Option<String> {
+        if self.survey.leader().is_some() {
+            return (!self.survey.can_commit())
+                .then(|| "the leader cannot commit: too few voters are up to date".into());
         }
+        let lost = Vec::from_iter(self.survey.lost_voters().into_iter().map(|node| format!("`{node}`")));
+        let Some((best, _)) = self.survey.best().filter(|_| !lost.is_empty()) else {
+            return Some("there is no leader".into());
+        };
+        Some(format!(
+            "there is no leader, and the disks of {} are empty, older or repaired; bring back the latest disks or, if a \
+             majority of them is lost for good, run `trellis-cli keyspace recover {}` to continue with the data of `{best}`",
+            lost.join(", "),
+            self.keyspace,
+        ))
     }
 
-    pub(crate) fn not_safe_to_stop(&self) -> Option<String> {
-        match self.survey.leader() {
-            None => Some(self.problem("there is no leader")),
-            Some(leader) if leader.voters.len() == 1 => Some(self.problem("there is only one voter")),
-            Some(_) => Some(self.problem(&format!("`{}` has not caught up", self.behind()?))),
-        }
+    pub(crate) fn not_safe_to_stop(&self, me: &NodeId) -> Option<String> {
+        let Some(leader) = self.survey.leader() else { return Some(self.problem("there is no leader")) };
+        let reason = match (leader.voters.len(), self.behind()) {
+            (1, _) => "there is only one voter".to_owned(),
+            (_, Some(node)) => format!("`{node}` has not caught up"),
+            _ if self.survey.keeps_majority_without(me) => return None,
+            (2, None) => TWO_VOTERS.to_owned(),
+            (_, None) => "the other voters are no majority".to_owned(),
+        };
+        Some(self.problem(&reason))
     }
 
     /// A node that should have a current replica and does not.
@@ -126,11 +142,13 @@ impl GroupChecks for Groups {
         !self.hosted().is_empty()
     }
 
-    fn all_have_majority(self: Arc<Self>) -> LocalBoxFuture<'static, bool> {
+    fn can_forget(self: Arc<Self>, node: NodeId) -> LocalBoxFuture<'static, bool> {
         Box::pin(async move {
-            let keyspaces = self.view.load().keyspaces.clone();
-            let groups = keyspaces.iter().filter(|rule| rule.is_active).flat_map(|rule| rule.groups());
-            join_all(groups.map(|group| self.survey(group))).await.iter().all(Survey::has_majority)
+            let view = self.view.load_full();
+            let groups = view.keyspaces.iter().filter(|rule| rule.is_active).flat_map(|rule| rule.groups());
+            let is_unaffected =
+                async |group| keeps_voters_without(&view, group, &node) && self.survey(group).await.has_majority();
+            !join_all(groups.map(&is_unaffected)).await.contains(&false)
         })
     }
 }

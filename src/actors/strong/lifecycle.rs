@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
@@ -11,12 +12,13 @@ use tokio::time::sleep;
 
 use super::Groups;
 use super::group::{Group, Input};
+use super::loading::{load, replace_files};
+use super::report::LocalReport;
 use crate::cluster::raft::placement::Placement;
-use crate::cluster::raft::{Log, Replica, Reset, SnapshotOffer};
+use crate::cluster::raft::{Log, Replica, Reset, SetAsideCause, SnapshotOffer, Start};
 use crate::disk::FileSystem;
-use crate::disk::raft::{BlockWriter, ReplicaFiles, damaged};
+use crate::disk::raft::{Marker, ReplicaFiles};
 use crate::protocol::keyspace::GroupId;
-use crate::protocol::native::{decode_payload, encode_payload};
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::protocol::strong::log::{Checkpoint, HardState, LogBlock};
 use crate::storage::strong::StateMachine;
@@ -49,7 +51,10 @@ impl From<io::Error> for Exit {
 struct Lifecycle {
     groups: Arc<Groups>,
     id: GroupId,
-    files: Arc<dyn FileSystem>,
+    /// The files before they are loaded.
+    files: ReplicaFiles,
+    /// The replica has not run since the process started.
+    is_first_load: bool,
     rng: SmallRng,
     inbox: UnboundedReceiver<Input>,
     /// A snapshot that was installed and has yet to be acknowledged.
@@ -65,14 +70,19 @@ pub(super) async fn run(
     seed: u64,
     inbox: UnboundedReceiver<Input>,
 ) {
+    let (files, rng) = (ReplicaFiles::new(files, id), SmallRng::seed_from_u64(seed));
     let mut lifecycle =
-        Lifecycle { groups, id, files, rng: SmallRng::seed_from_u64(seed), inbox, installed: None, disk_error: None };
+        Lifecycle { groups, id, files, is_first_load: true, rng, inbox, installed: None, disk_error: None };
     loop {
         let mut result = lifecycle.run_once().await;
-        if let Err(Exit::Disk(error)) = result {
+        if let Err(Exit::Disk(error)) = &result {
             tracing::error!(group = %id, %error, "Raft replica stopped by a disk error; retrying");
-            lifecycle.disk_error = Some(format!("{DISK_ERROR}: {error}"));
-            result = lifecycle.refuse_during(sleep(RETRY_AFTER)).await;
+            lifecycle.groups.running.disk_errors.fetch_add(1, Ordering::Relaxed);
+            let is_repeated = lifecycle.disk_error.replace(error.to_string()).is_some();
+            // The pages of a failed sync must be read before the system drops them.
+            if is_repeated || !lifecycle.files.has_failed_sync() {
+                result = lifecycle.refuse_during(sleep(RETRY_AFTER)).await;
+            }
         }
         if let Err(Exit::Closed) = result {
             return;
@@ -83,9 +93,10 @@ pub(super) async fn run(
 impl Lifecycle {
     fn refusal(&self, request: &GroupRequest) -> GroupResponse {
         match request {
-            GroupRequest::Status => {
-                GroupResponse::Failed(self.disk_error.as_deref().unwrap_or("the replica is loading").into())
-            }
+            GroupRequest::Status => GroupResponse::Failed(match &self.disk_error {
+                Some(error) => format!("{DISK_ERROR}: {error}"),
+                None => "the replica is loading".into(),
+            }),
             _ => GroupResponse::Refused(None),
         }
     }
@@ -98,6 +109,9 @@ impl Lifecycle {
                 result = &mut work => return Ok(result),
                 input = self.inbox.recv() => match input {
                     Some(Input::Request(request, respond)) => drop(respond.send(self.refusal(&request))),
+                    Some(Input::Report(respond)) => {
+                        let _ = respond.send(LocalReport::of_stopped_replica(self.disk_error.clone()));
+                    }
                     Some(Input::Close) | None => return Err(Exit::Closed),
                     Some(_) => {}
                 },
@@ -114,25 +128,27 @@ impl Lifecycle {
 
     async fn run_once(&mut self) -> Result<(), Exit> {
         let (groups, id) = (self.groups.clone(), self.id);
-        let mut files = ReplicaFiles::new(self.files.clone(), id);
+        let mut files = self.files.clone();
         if groups.view.load().keyspaces.is_dropped(id.keyspace) {
             return self.blocking(move || files.remove_all()).await.and(Err(Exit::Closed));
         }
         let mut machine = StateMachine::new(id, groups.value_bytes_max, self.rng.random(), self.rng.random());
         let evicts = groups.policy_of(id).eviction.evicts();
         let load = move || {
-            let log = load(&mut files, &mut machine)?;
+            let loaded = load(&mut files, &mut machine)?;
             if evicts {
                 machine.store.stamp_by_version();
             }
-            Ok((log, files, machine))
+            Ok((loaded, files, machine))
         };
-        let (mut log, files, machine) = self.blocking(load).await?;
+        let ((mut log, was_repaired), files, machine) = self.blocking(load).await?;
+        let has_restarted = std::mem::take(&mut self.is_first_load) && log.state.replica != 0;
+        let start = Start { restart_draw: has_restarted.then(|| self.rng.random()), was_repaired };
         if log.state.replica == 0 {
             log.state.replica = self.rng.random_range(1..=u64::MAX);
         }
         let placement = Placement::new(&groups.view.load(), id);
-        let mut replica = Replica::new(groups.node.clone(), log, placement).map_err(io::Error::other)?;
+        let mut replica = Replica::new(groups.node.clone(), log, placement, start).map_err(io::Error::other)?;
         self.installed.take().map(|offer| replica.accept_snapshot(offer)).transpose()?;
         self.disk_error = None;
         let mut group = Group::new(groups, id, replica, machine, files);
@@ -142,62 +158,46 @@ impl Lifecycle {
     }
 
     async fn clean_up(&mut self, group: Group, exit: Exit) -> Result<(), Exit> {
+        let cause = match exit {
+            Exit::Reset(Reset::Install(_, cause) | Reset::Removed(cause)) => cause,
+            Exit::Reset(Reset::Superseded) => (!group.replica.is_empty()).then_some(SetAsideCause::Superseded),
+            _ => None,
+        };
+        let set_aside = cause.map(|cause| group.describe_files(cause)).zip(self.groups.data_dir.clone());
         let Group { mut files, machine, snapshots, replica, .. } = group;
-        let machine = machine.into_inner();
-        let (id, replica, is_final) =
-            (self.id, replica.id(), matches!(exit, Exit::Closed | Exit::Reset(Reset::Removed)));
+        let (machine, is_final) = (machine.into_inner(), matches!(exit, Exit::Closed | Exit::Reset(Reset::Removed(_))));
+        let (replica, last_block) = (replica.id(), replica.closing_block());
         let download;
         (self.installed, download) = snapshots.transfers.downloaded.unzip();
         // The closure also frees the data, which can take long.
-        let work = move || match exit {
-            Exit::Disk(error) => Err(error),
-            Exit::Closed | Exit::Reset(Reset::Reload) => files.log.map_or(Ok(()), |log| log.sync()),
-            Exit::Reset(Reset::Removed) => files.remove_all(),
-            Exit::Reset(Reset::Superseded) => {
-                tracing::warn!(group = %id, "the Raft group was recovered from another replica; deleting this one");
-                files.remove_all()
+        let work = move || {
+            if let Some((reason, data_dir)) = set_aside {
+                let folder = files.set_aside(&data_dir, &reason)?;
+                tracing::error!(folder = %folder.display(), "set aside {reason}");
             }
-            Exit::Reset(Reset::Diverged) => {
-                tracing::error!(group = %id, "other voters lost committed writes; copying the leader's data");
-                files.remove_all()
+            match exit {
+                Exit::Disk(error) => return Err(error),
+                Exit::Closed | Exit::Reset(Reset::Reload) => {
+                    return last_block.map_or(Ok(()), |block| files.append(&block, false)).and(files.sync());
+                }
+                Exit::Reset(Reset::Removed(_) | Reset::Superseded) => return files.remove_all(),
+                Exit::Reset(Reset::Install(state, _)) => {
+                    let new = download.expect("a replica installs only what it has downloaded");
+                    files.install(new, &LogBlock { state, entries: Vec::new() })?;
+                }
+                Exit::Bootstrap(at) => {
+                    let mut log = Log::new(at);
+                    log.state = HardState { replica, term: log.applied.term, vote: 0, commit: 0 };
+                    replace_files(
+                        &mut files,
+                        &log,
+                        &mut machine.expect("a replica starts a group only with its data"),
+                    )?;
+                }
             }
-            Exit::Reset(Reset::Install(state)) => download.map_or(Ok(()), |file| install(&mut files, state, &file)),
-            Exit::Bootstrap(at) => {
-                let file = files.create_snapshot()?;
-                write_snapshot(&file, &at, &mut machine.expect("a replica starts a group only with its data"))?;
-                install(&mut files, HardState { replica, term: at.term, vote: 0, commit: 0 }, &file)
-            }
+            files.remove_marker(Marker::Repaired)
         };
         self.blocking(work).await.inspect_err(|_| self.installed = None)?;
         if is_final { Err(Exit::Closed) } else { Ok(()) }
     }
-}
-
-fn load(files: &mut ReplicaFiles, machine: &mut StateMachine) -> io::Result<Log> {
-    let Some(mut snapshot) = files.recover()? else { return Ok(Log::default()) };
-    let name = snapshot.name.clone();
-    let mut log = Log::new(decode_payload(&snapshot.expect_block()?).map_err(|_| damaged(&name))?);
-    machine.restore(&snapshot.expect_block()?).ok_or_else(|| damaged(&name))?;
-    while let page @ [_, ..] = &snapshot.expect_block()?[..] {
-        machine.store.replay_committed(page).ok_or_else(|| damaged(&name))?;
-    }
-    files.replay(&snapshot, |block| log.recover(block, |effects| machine.apply(effects)))?;
-    files.remove_obsolete()?;
-    Ok(log)
-}
-
-fn write_snapshot(file: &BlockWriter, at: &Checkpoint, machine: &mut StateMachine) -> io::Result<()> {
-    file.append(&encode_payload(at))?;
-    let (mut block, mut cursor) = machine.begin_snapshot();
-    while !block.is_empty() {
-        file.append(&block)?;
-        block.clear();
-        machine.store.continue_snapshot(&mut cursor, &mut block);
-    }
-    file.append(&[])
-}
-
-fn install(files: &mut ReplicaFiles, state: HardState, snapshot: &BlockWriter) -> io::Result<()> {
-    files.start_log(&LogBlock { state, entries: Vec::new() })?;
-    files.install_snapshot(snapshot)
 }

@@ -167,17 +167,26 @@ impl Group {
         let is_slow = |update: &Update| matches!(update, Update::Apply(entry) if self.machine.is_slow_to_apply(entry));
         let is_slow = bytes >= self.groups.compaction_bytes / SLOW_ENTRY_SHARE || updates.iter().any(is_slow);
         let work = move |machine: &mut StateMachine| {
-            let updated = updates.into_iter().try_for_each(|update| match update {
-                Update::Apply(effects) => machine.apply(&effects),
-                Update::UndoAfter(index) => machine.undo_after(index),
-            });
+            let mut digest = None;
+            for update in updates {
+                match update {
+                    Update::Apply(effects) => machine.apply(&effects).ok_or(Reset::Reload)?,
+                    Update::UndoAfter(index) => machine.undo_after(index).ok_or(Reset::Reload)?,
+                    Update::Digest(index) => digest = Some((index, machine.digest())),
+                }
+            }
             machine.confirm(applied);
-            updated.ok_or(Reset::Reload)
+            Ok(digest)
+        };
+        let finish = |group: &mut Self, result: Result<Option<(u64, u64)>, Reset>| {
+            result
+                .map(|digest| digest.into_iter().for_each(|(index, digest)| group.replica.report_digest(index, digest)))
         };
         if !is_slow {
-            return work(&mut self.machine);
+            let result = work(&mut self.machine);
+            return finish(self, result);
         }
-        self.lend(work, |_, result| Ok(result?));
+        self.lend(work, move |group, result| Ok(finish(group, result)?));
         Ok(())
     }
 }

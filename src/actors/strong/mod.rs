@@ -9,17 +9,21 @@ mod events;
 mod group;
 mod health;
 mod lifecycle;
+mod loading;
 mod machine;
 mod memory;
+mod report;
 mod roles;
 mod sending;
 mod snapshots;
 mod transfer;
+mod writing;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, ArbiterHandle, AsyncContext, Context};
@@ -31,6 +35,7 @@ pub(crate) use self::client::{CallError, GroupClient};
 use self::group::{Group, Input};
 pub(crate) use self::health::LocalGroup;
 pub(crate) use self::lifecycle::DISK_ERROR;
+pub(crate) use self::report::LocalReport;
 use crate::actors::replication::Replication;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::settings::RuntimeSettings;
@@ -65,6 +70,7 @@ pub(crate) struct Groups {
     pub(crate) bulk_links: actix::Addr<Replication>,
     /// `None` without a data directory.
     pub(crate) files: Option<Arc<dyn FileSystem>>,
+    pub(crate) data_dir: Option<PathBuf>,
     pub(crate) space: Option<Arc<Space>>,
     pub(crate) settings: Arc<RuntimeSettings>,
     pub(crate) fsync: Fsync,
@@ -88,6 +94,9 @@ pub(crate) struct Running {
     /// Every replica found on disk has a mailbox.
     has_started: AtomicBool,
     has_caught_up: AtomicBool,
+    syncs: AtomicU64,
+    disk_errors: AtomicU64,
+    set_aside: ArcSwap<Vec<String>>,
 }
 
 impl std::fmt::Debug for Groups {
@@ -166,6 +175,13 @@ impl Groups {
         timeout(HAND_OVER_MAX, transfer).await.is_ok()
     }
 
+    /// Makes every replica on this node replace its log with a snapshot.
+    pub(crate) fn request_snapshots(&self) {
+        for group in self.hosted() {
+            self.post(group, Input::Visit(Box::new(|group| group.replica.request_snapshot())));
+        }
+    }
+
     /// Stops the replicas and syncs their logs.
     pub(crate) async fn close(&self) {
         // A script on another thread would keep its arbiter from stopping.
@@ -236,6 +252,7 @@ impl Actor for Supervisor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.start_missing();
+        spawn(self.groups.clone().follow_set_aside_folders());
         ctx.run_interval(SUPERVISE_EVERY, |supervisor, _| supervisor.start_missing());
     }
 }

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::group::Group;
 use crate::actors::replication::SendToPeer;
+use crate::base::feature::Feature;
 use crate::base::id::NodeId;
 use crate::cluster::view::PeerIx;
 use crate::protocol::strong::message::{Body, Envelope};
@@ -58,7 +59,11 @@ impl Group {
     }
 
     fn send(&mut self, node: &NodeId, envelope: &Envelope) {
-        let Some(peer) = self.groups.view.load().find(node).map(|(peer, _)| peer) else { return };
+        let view = self.groups.view.load();
+        let Some((peer, _)) = view.find(node) else { return };
+        if envelope.body.needs_replica_checks() && !view.peer_supports(peer, Feature::ReplicaChecks) {
+            return;
+        }
         // A reply checks the link, but doubles the frames. Reads cause many heartbeats, so only one per tick asks.
         let checks_link =
             if confirms_reads(envelope) { self.sending.checked_links.insert(peer) } else { !is_append(envelope) };

@@ -1,6 +1,5 @@
 //! Writes a replica's snapshots page by page, which compacts its log.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use super::transfer::Transfers;
 use crate::disk::Counted;
 use crate::disk::raft::BlockWriter;
 use crate::protocol::native::encode_payload;
-use crate::protocol::strong::log::Checkpoint;
+use crate::protocol::strong::log::{Checkpoint, Lineage, Trailer};
 use crate::storage::SnapshotCursor;
 
 /// The least time between two compactions for lack of disk space.
@@ -65,14 +64,14 @@ impl Group {
             self.snapshots.peak_bytes = Some(0);
             self.snapshots.begun_at = Some(self.groups.clock.monotonic());
             self.snapshots.written = self.groups.space.as_ref().map(|space| space.begin_snapshot());
-            let (at, (head, cursor)) = (self.replica.begin_snapshot(), self.machine.begin_snapshot());
+            let ((at, lineage), (head, cursor)) = (self.replica.begin_snapshot(), self.machine.begin_snapshot());
             let (files, position) = (self.files.clone(), encode_payload(&at));
             let create = move || {
                 let file = files.create_snapshot()?;
-                file.append(&position).and_then(|()| file.append(&head)).map(|()| file)
+                file.append(&position).and_then(|()| file.append(&head)).map(|()| Arc::new(file))
             };
             self.spawn(self.groups.blocking(create), |group, file| {
-                group.write_page(at, file?, cursor);
+                group.write_page(at, lineage, file?, cursor);
                 Ok(())
             });
         }
@@ -97,7 +96,7 @@ impl Group {
             && space.fits(live.min(snapshot + logs))
     }
 
-    fn write_page(&mut self, at: Checkpoint, file: Arc<BlockWriter>, mut cursor: SnapshotCursor) {
+    fn write_page(&mut self, at: Checkpoint, lineage: Lineage, file: Arc<BlockWriter>, mut cursor: SnapshotCursor) {
         let mut page = Vec::new();
         if !self.snapshots.is_invalid {
             self.machine.store.continue_snapshot(&mut cursor, &mut page);
@@ -105,15 +104,21 @@ impl Group {
         let (is_last, executed) = (page.is_empty(), self.replica.executed());
         self.snapshots.written.iter_mut().for_each(|written| written.add(page.len() as u64));
         let space = self.groups.space.clone();
+        let trailer = is_last.then(|| encode_payload(&Trailer { lineage: lineage.clone(), complete_at: executed }));
         let write = move || {
             space.iter().for_each(|space| space.prepare_write(page.len() as u64));
-            append(&file, &page).map(|()| file)
+            file.append(&page)?;
+            if let Some(trailer) = trailer {
+                file.append(&trailer)?;
+                file.sync()?;
+            }
+            Ok(file)
         };
         self.spawn(self.groups.blocking(write), move |group, file| {
             if is_last {
                 group.snapshots.stage = Stage::Written { at, file: file?, executed };
             } else {
-                group.write_page(at, file?, cursor);
+                group.write_page(at, lineage, file?, cursor);
             }
             Ok(())
         });
@@ -142,14 +147,8 @@ impl Group {
         }
     }
 
-    pub(super) fn discard_snapshot(&mut self, file: Arc<BlockWriter>) {
+    fn discard_snapshot(&mut self, file: Arc<BlockWriter>) {
         let files = self.files.clone();
         self.spawn(self.groups.blocking(move || files.discard_snapshot(&file)), |_, result| Ok(result?));
     }
-}
-
-/// Appends a block, and syncs the file after the empty block that ends it.
-pub(super) fn append(file: &BlockWriter, block: &[u8]) -> io::Result<()> {
-    file.append(block)?;
-    if block.is_empty() { file.sync() } else { Ok(()) }
 }

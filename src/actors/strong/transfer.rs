@@ -9,22 +9,23 @@ use tokio::sync::mpsc;
 
 use super::Groups;
 use super::group::{Group, Respond};
-use super::snapshots::append;
 use crate::actors::runtime::task::spawn_with_result;
 use crate::base::feature::Feature;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::vec_map::VecMap;
 use crate::cluster::raft::SnapshotOffer;
-use crate::disk::Room;
-use crate::disk::raft::{BlockWriter, ReplicaFiles};
+use crate::disk::raft::{CopyReader, CopyWriter, NewFiles, ReplicaFiles};
+use crate::disk::{Room, Space};
 use crate::protocol::keyspace::{GroupId, ReplicaId};
 use crate::protocol::native::decode_payload;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
-use crate::protocol::strong::log::Checkpoint;
+use crate::protocol::strong::log::{Checkpoint, HardState};
 
 /// The blocks in flight, and their size if they are all as large as the last one.
 const WINDOW_BLOCKS_MAX: usize = 128;
 const WINDOW_BYTES: usize = 16 << 20;
+/// A copy that did not fit is repeated once the disk has this much more room.
+const MORE_ROOM_BYTES: u64 = 1 << 20;
 
 /// The number of a block, and where to send it.
 type BlockRequest = (u64, Respond);
@@ -34,7 +35,26 @@ pub(super) struct Transfers {
     /// The requests of each replica that is downloading from this one.
     uploads: VecMap<ReplicaId, mpsc::Sender<BlockRequest>>,
     is_downloading: bool,
-    pub(super) downloaded: Option<(SnapshotOffer, Arc<BlockWriter>)>,
+    pub(super) downloaded: Option<(SnapshotOffer, NewFiles)>,
+    /// The free space that was too little for a copy beside the files that must be kept.
+    pub(super) lacked_room_at: Option<u64>,
+}
+
+/// A copy of the leader's files that is being received.
+struct Download {
+    groups: Arc<Groups>,
+    id: GroupId,
+    offer: SnapshotOffer,
+    state: HardState,
+    /// The old files will be set aside, so the copy frees no space.
+    keeps_old_files: bool,
+}
+
+enum DownloadEnd {
+    Complete,
+    /// The sender stopped answering, or no longer leads.
+    Interrupted,
+    NoRoom,
 }
 
 impl Group {
@@ -44,7 +64,8 @@ impl Group {
             let (sender, requests) = mpsc::channel(WINDOW_BLOCKS_MAX);
             self.snapshots.transfers.uploads.retain(|_, sender| !sender.is_closed());
             self.snapshots.transfers.uploads.insert(reader, sender);
-            let task = spawn_with_result(send_blocks(self.groups.clone(), self.files.clone(), index, requests));
+            let (groups, last_index) = (self.groups.clone(), self.replica.status().last_index);
+            let task = spawn_with_result(send_blocks(groups, self.files.clone(), index, last_index, requests));
             self.spawn(task, |group, result| {
                 if let Ok(Err(error)) = result {
                     tracing::warn!(group = %group.id, %error, "cannot read the Raft snapshot; writing a new one");
@@ -59,79 +80,100 @@ impl Group {
     }
 
     pub(super) fn download(&mut self, offer: SnapshotOffer) {
-        let lacks_space = self.groups.space.as_ref().is_some_and(|space| space.room() == Room::Critical);
-        if lacks_space || std::mem::replace(&mut self.snapshots.transfers.is_downloading, true) {
+        let (transfers, space) = (&mut self.snapshots.transfers, self.groups.space.as_deref());
+        let (free, keeps_old_files) =
+            (space.map_or(u64::MAX, Space::free_bytes), self.replica.set_aside_cause().is_some());
+        if transfers.is_downloading {
+            return;
+        } else if space.is_some_and(|space| space.room() == Room::Critical) {
+            transfers.lacked_room_at = transfers.lacked_room_at.or(Some(free)).filter(|_| keeps_old_files);
+            return;
+        } else if keeps_old_files && transfers.lacked_room_at.is_some_and(|lacked| free <= lacked + MORE_ROOM_BYTES) {
             return;
         }
-        let (groups, id, reader, files) = (self.groups.clone(), self.id, self.replica.id(), self.files.clone());
-        let work = async move {
-            let file = groups.blocking(move || files.create_snapshot()).await?;
-            io::Result::Ok((receive_blocks(&groups, id, reader, &offer, &file).await?.then_some(offer), file))
-        };
-        self.spawn(work, |group, result| {
-            let (offer, file) = result?;
-            if let Some(offer) = offer
-                && let Err(install) = group.replica.accept_snapshot(offer.clone())
-            {
-                group.snapshots.transfers.downloaded = Some((offer, file));
-                return Err(install.into());
+        (transfers.is_downloading, transfers.lacked_room_at) = (true, None);
+        let state = HardState { term: offer.term(), ..self.replica.hard_state() };
+        let download =
+            Download { groups: self.groups.clone(), id: self.id, offer: offer.clone(), state, keeps_old_files };
+        self.spawn(download.run(self.files.clone()), move |group, result| {
+            let (end, new) = result?;
+            match end {
+                DownloadEnd::Complete => {
+                    if let Err(install) = group.replica.accept_snapshot(offer.clone()) {
+                        group.snapshots.transfers.downloaded = Some((offer, new));
+                        return Err(install.into());
+                    }
+                }
+                DownloadEnd::Interrupted => {}
+                DownloadEnd::NoRoom => group.snapshots.transfers.lacked_room_at = Some(free),
             }
-            group.snapshots.transfers.is_downloading = false;
-            group.discard_snapshot(file);
+            let files = group.files.clone();
+            group.spawn(group.groups.blocking(move || files.discard_files(&new)), |group, result| {
+                group.snapshots.transfers.is_downloading = false;
+                Ok(result?)
+            });
             Ok(())
         });
     }
 }
 
-/// Answers consecutive requests for the snapshot at `index`. The file stays readable when a newer one replaces it.
+/// Answers consecutive requests for the snapshot at `index`, and for the log up to `last_index`.
 async fn send_blocks(
     groups: Arc<Groups>,
     files: ReplicaFiles,
     index: u64,
+    last_index: u64,
     mut requests: mpsc::Receiver<BlockRequest>,
 ) -> io::Result<()> {
-    let mut file = groups.blocking(move || files.open_snapshot()).await?;
+    let mut copy = groups.blocking(move || CopyReader::open(&files, last_index)).await?;
     for number in 0.. {
         let request = groups.clock.timeout_at(groups.clock.monotonic() + 2 * REQUEST_TIMEOUT, requests.recv()).await;
         let Some((_, respond)) = request.ok().flatten().filter(|(requested, _)| *requested == number) else { break };
         let block;
-        (block, file) = groups.blocking(move || Ok((file.expect_block()?, file))).await?;
-        if number == 0 && !decode_payload(&block).is_ok_and(|at: Checkpoint| at.index == index) {
-            break;
-        }
-        let is_last = block.is_empty();
-        if respond.send(GroupResponse::Block(block.into())).is_err() || is_last {
+        (block, copy) = groups.blocking(move || Ok((copy.next_block()?, copy))).await?;
+        let is_other = number == 0 && !decode_payload(&block).is_ok_and(|at: Checkpoint| at.index == index);
+        if is_other || respond.send(GroupResponse::Block(block.into())).is_err() || copy.is_complete() {
             break;
         }
     }
     Ok(())
 }
 
-/// Returns false if the sender stopped answering.
-async fn receive_blocks(
-    groups: &Groups,
-    id: GroupId,
-    reader: ReplicaId,
-    offer: &SnapshotOffer,
-    file: &Arc<BlockWriter>,
-) -> io::Result<bool> {
-    let view = groups.view.load_full();
-    let may_pipeline = view.find(&offer.node).is_some_and(|(peer, _)| view.peer_supports(peer, Feature::LongRequests));
-    let window_max = if may_pipeline { WINDOW_BLOCKS_MAX } else { 1 };
-    let request = async |block| {
-        let request = Arc::new(GroupRequest::ReadSnapshot { reader, index: offer.index, block });
-        groups.ask_through(&groups.bulk_links, &offer.node, id, &request).await
-    };
-    let (mut numbers, mut responses, mut window) = (0.., FuturesOrdered::new(), 1_usize);
-    loop {
-        responses.extend(numbers.by_ref().take(window.saturating_sub(responses.len())).map(&request));
-        let response = groups.clock.timeout_at(groups.clock.monotonic() + REQUEST_TIMEOUT, responses.next()).await;
-        let Ok(Some(GroupResponse::Block(bytes))) = response else { return Ok(false) };
-        window = (window + 1).min(WINDOW_BYTES / bytes.len().max(1)).clamp(1, window_max);
-        let (file, is_last) = (file.clone(), bytes.is_empty());
-        groups.blocking(move || append(&file, &bytes)).await?;
-        if is_last {
-            return Ok(true);
+impl Download {
+    async fn run(self, files: ReplicaFiles) -> io::Result<(DownloadEnd, NewFiles)> {
+        let Self { groups, id, offer, state, keeps_old_files } = &self;
+        let view = groups.view.load_full();
+        let supports = |feature| view.find(&offer.node).is_some_and(|(peer, _)| view.peer_supports(peer, feature));
+        let window_max = if supports(Feature::LongRequests) { WINDOW_BLOCKS_MAX } else { 1 };
+        let new = groups.blocking(move || files.create_files()).await?;
+        let mut copy = CopyWriter::new(new, *state, supports(Feature::ReplicaChecks));
+        let request = async |block| {
+            let request = Arc::new(GroupRequest::ReadSnapshot { reader: state.replica, index: offer.index, block });
+            groups.ask_through(&groups.bulk_links, &offer.node, *id, &request).await
+        };
+        let (mut numbers, mut responses, mut window) = (0.., FuturesOrdered::new(), 1_usize);
+        while !copy.is_complete() {
+            responses.extend(numbers.by_ref().take(window.saturating_sub(responses.len())).map(&request));
+            let response = groups.clock.timeout_at(groups.clock.monotonic() + REQUEST_TIMEOUT, responses.next()).await;
+            let Ok(Some(GroupResponse::Block(bytes))) = response else {
+                return Ok((DownloadEnd::Interrupted, copy.files));
+            };
+            window = (window + 1).min(WINDOW_BYTES / bytes.len().max(1)).clamp(1, window_max);
+            let space = groups.space.clone().filter(|_| *keeps_old_files);
+            let append = move || {
+                let end = if space.is_some_and(|space| !space.has_room_beside_margin(bytes.len() as u64)) {
+                    Some(DownloadEnd::NoRoom)
+                } else {
+                    (!copy.append(&bytes)?).then_some(DownloadEnd::Interrupted)
+                };
+                Ok((end, copy))
+            };
+            let end;
+            (end, copy) = groups.blocking(append).await?;
+            if let Some(end) = end {
+                return Ok((end, copy.files));
+            }
         }
+        Ok((DownloadEnd::Complete, copy.files))
     }
 }

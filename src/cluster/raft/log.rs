@@ -7,7 +7,7 @@ use raft::eraftpb::{self, Entry, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use crate::protocol::native::decode_payload;
-use crate::protocol::strong::log::{Checkpoint, HardState, LogBlock, LogEntry, MemberChange};
+use crate::protocol::strong::log::{Checkpoint, HardState, Lineage, LogBlock, LogEntry, MemberChange};
 
 /// Applied entries kept after a restart, so that a follower that is slightly behind needs no snapshot.
 const RECOVERED_BYTES_MAX: usize = 8 << 20;
@@ -17,10 +17,12 @@ pub(crate) struct Log {
     /// The state that was last written.
     pub(crate) state: HardState,
     /// The snapshot on disk. Its index is 0 if the replica has no data yet.
-    pub(super) snapshot: Checkpoint,
+    pub(crate) snapshot: Checkpoint,
     /// A follower needs a newer snapshot.
     pub(super) wants_snapshot: Cell<bool>,
-    pub(super) applied: Checkpoint,
+    pub(crate) applied: Checkpoint,
+    /// The history up to `applied`.
+    pub(crate) lineage: Lineage,
     /// The index and term of the entry before `entries`.
     base: (u64, u64),
     entries: VecDeque<LogEntry>,
@@ -33,7 +35,13 @@ fn size(entry: &LogEntry) -> usize {
 
 impl Log {
     pub(crate) fn new(snapshot: Checkpoint) -> Self {
-        Self { base: (snapshot.index, snapshot.term), applied: snapshot.clone(), snapshot, ..Self::default() }
+        let (base, lineage) = ((snapshot.index, snapshot.term), Lineage::starting_at(&snapshot));
+        Self { base, lineage, applied: snapshot.clone(), snapshot, ..Self::default() }
+    }
+
+    /// The first block of a log file that follows a snapshot at the applied position.
+    pub(crate) fn unapplied(&self) -> LogBlock {
+        LogBlock { state: self.state, entries: self.after(self.applied.index).cloned().collect() }
     }
 
     /// Adds a block read from disk, and passes the effects that it commits to `apply`. Fails if entries are missing.
@@ -56,7 +64,9 @@ impl Log {
     /// Advances the applied position. Returns the entry's membership changes, if it is of that type.
     pub(super) fn mark_applied(&mut self, entry: &LogEntry) -> Option<Vec<MemberChange>> {
         (self.applied.index, self.applied.term) = (entry.index, entry.term);
+        self.lineage.add(entry.index, entry.term);
         let changes: Vec<MemberChange> = entry.changes_members.then(|| decode_payload(&entry.data).ok())??;
+        self.lineage.count_voter_changes(&self.applied.members, &changes);
         super::members::apply(&mut self.applied.members, &changes);
         Some(changes)
     }

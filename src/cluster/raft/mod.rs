@@ -1,6 +1,9 @@
 //! One replica of a Raft group. The `raft` crate provides the consensus algorithm; this module connects it to the ring,
 //! the disk and the peer links, without doing I/O itself. See ADR 0030.
 
+mod comparison;
+mod election;
+mod lineage;
 mod log;
 mod members;
 pub(crate) mod placement;
@@ -11,6 +14,7 @@ pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
 mod timer;
+mod trust;
 mod writes;
 
 use std::collections::VecDeque;
@@ -20,9 +24,13 @@ use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use raft::{Config, RawNode, StateRole};
 
+use self::comparison::Comparisons;
+use self::election::Election;
 pub(crate) use self::log::Log;
 use self::placement::Placement;
 pub(crate) use self::receive::SnapshotOffer;
+use self::trust::Trust;
+pub(crate) use self::trust::{Doubt, SetAsideCause};
 use self::writes::Writes;
 use crate::base::id::NodeId;
 use crate::base::vec_map::VecMap;
@@ -44,12 +52,10 @@ const INFLIGHT_MESSAGES_MAX: usize = 32;
 pub(crate) enum Reset {
     /// Its data has changes that it cannot undo, and must be reloaded from disk.
     Reload,
-    /// It must replace its files with the downloaded snapshot.
-    Install(HardState),
-    /// It is no member any more.
-    Removed,
-    /// Its data contradicts the leader's log, because other voters lost unsynced writes in a power failure.
-    Diverged,
+    /// It must replace its files with the downloaded snapshot. With a cause, it keeps the old ones.
+    Install(HardState, Option<SetAsideCause>),
+    /// It is no member any more. With a cause, it keeps its files.
+    Removed(Option<SetAsideCause>),
     /// The group was recovered from another replica.
     Superseded,
 }
@@ -61,6 +67,8 @@ pub(crate) enum Update {
     Apply(Bytes),
     /// Undo the executed entries after this index.
     UndoAfter(u64),
+    /// Pass the digest of the data, which is now at this index, to [`Replica::report_digest`].
+    Digest(u64),
 }
 
 impl Update {
@@ -80,6 +88,14 @@ pub(crate) struct Limits {
     pub(crate) is_disk_full: bool,
     /// A follower takes no entries.
     pub(crate) is_disk_exhausted: bool,
+}
+
+/// What a replica must allow for when it has been loaded from disk.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Start {
+    /// A random number if the process has just started, so that the disk may have been replaced with an older copy.
+    pub(crate) restart_draw: Option<u64>,
+    pub(crate) was_repaired: bool,
 }
 
 /// The latest message from a node.
@@ -108,6 +124,9 @@ pub(crate) struct Replica {
     placement: Placement,
     contacts: VecMap<NodeId, Contact>,
     writes: Writes,
+    election: Election,
+    trust: Trust,
+    comparisons: Comparisons,
     limits: Limits,
     /// The messages to send, with their receivers.
     pub(crate) outbox: Vec<(NodeId, Envelope)>,
@@ -140,7 +159,7 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    pub(crate) fn new(me: NodeId, log: Log, placement: Placement) -> raft::Result<Self> {
+    pub(crate) fn new(me: NodeId, log: Log, placement: Placement, start: Start) -> raft::Result<Self> {
         let config = Config {
             id: log.state.replica,
             applied: log.applied.index,
@@ -161,7 +180,10 @@ impl Replica {
             me,
             placement,
             contacts: VecMap::new(),
-            writes: Writes::default(),
+            writes: Writes::new(config.applied),
+            election: Election::new(start.restart_draw),
+            trust: Trust::new(start.was_repaired),
+            comparisons: Comparisons::default(),
             limits: Limits {
                 log_bytes_max: usize::MAX,
                 catch_up_bytes_max: usize::MAX,
@@ -188,9 +210,7 @@ impl Replica {
             is_idle: false,
             is_stopping: false,
         };
-        if replica.members().voters == [config.id] {
-            replica.node.campaign()?;
-        }
+        replica.lead_if_only_voter();
         replica.broadcast(&Body::Hello);
         Ok(replica)
     }
@@ -234,7 +254,9 @@ impl Replica {
             self.contacts.retain(|node, _| placement.alive.contains_key(node));
             self.latest_epoch = self.latest_epoch.max(placement.epoch);
             self.placement = placement;
-            self.wake();
+            (self.is_idle, self.active_at) = (false, self.ticks);
+            // A member that has returned may not know this replica.
+            self.broadcast(&Body::Hello);
         }
     }
 
@@ -297,6 +319,7 @@ impl Replica {
     /// Collects the library's output.
     pub(crate) fn advance(&mut self) -> Result<(), Reset> {
         self.undo_replaced_entries();
+        self.report_if_elected();
         while self.node.has_ready() {
             let mut ready = self.node.ready();
             self.queue_write(&mut ready);
@@ -320,6 +343,7 @@ impl Replica {
                     self.update_bytes += entry.data.len();
                     self.updates.push_back(Update::Apply(entry.data));
                 }
+                self.digest_if_requested();
             }
             self.node.advance_apply();
             self.finish_empty_write();
@@ -337,12 +361,13 @@ impl Replica {
         ReplicaStatus {
             replica: self.id(),
             epoch: self.epoch,
-            is_fenced: self.is_fenced(),
+            is_fenced: self.is_fenced() || self.abstains(),
             voters: members.voters.clone(),
             outgoing: members.outgoing.clone(),
             leader: self.leader().cloned(),
             term: self.term(),
-            last_term: log.last_term(),
+            // A recovery prefers every other log.
+            last_term: if self.has_wrong_data() { 0 } else { log.last_term() },
             last_index: log.last_index(),
             commit_index: log.committed,
             applied_index: log.applied,

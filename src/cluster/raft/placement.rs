@@ -1,8 +1,10 @@
 //! Chooses the nodes of a Raft group from the ring.
 
+use crate::base::feature::Feature;
 use crate::base::id::NodeId;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::base::vec_map::VecMap;
+use crate::cluster::membership::Member;
 use crate::cluster::view::{Peer, PeerIx, View};
 use crate::protocol::keyspace::{Epoch, GroupId, Roles};
 
@@ -18,6 +20,8 @@ pub(crate) struct Placement {
     pub(crate) wanted: Vec<NodeId>,
     /// Whether each member of the cluster is alive.
     pub(crate) alive: VecMap<NodeId, bool>,
+    /// The members that run release 0.4.0 or an earlier one, and so send no reports or digests.
+    pub(crate) unchecked: Vec<NodeId>,
 }
 
 impl Placement {
@@ -29,7 +33,10 @@ impl Placement {
             // Every voter prefers itself, so a leader stays. Moving it would move every client.
             wanted.sort_by_key(|node| view.find(node).is_none_or(|(ix, _)| ix != view.me));
         }
-        Self { epoch: epoch.copied().unwrap_or_default(), wanted, alive }
+        let members = view.peers().map(|(_, peer)| &peer.member.id);
+        let unchecked =
+            members.filter(|id| view.features.lacks(id.as_str(), Feature::ReplicaChecks)).cloned().collect();
+        Self { epoch: epoch.copied().unwrap_or_default(), wanted, alive, unchecked }
     }
 
     pub(super) fn is_alive(&self, node: &NodeId) -> bool {
@@ -59,11 +66,21 @@ pub(crate) fn wanted_nodes(view: &View, group: GroupId) -> Vec<NodeId> {
     nodes
 }
 
+/// The members that could vote in a group.
+fn possible_voters(view: &View) -> impl Iterator<Item = (PeerIx, &Peer)> {
+    view.current_members().filter(|(_, peer)| peer.member.durable && peer.partitions > 0)
+}
+
+/// Returns true if the node is no voter of the group, or a running member can replace it.
+pub(crate) fn keeps_voters_without(view: &View, group: GroupId, node: &NodeId) -> bool {
+    let wanted = wanted_nodes(view, group);
+    !wanted.contains(node) || possible_voters(view).any(|(ix, it)| view.is_alive(ix) && !wanted.contains(&it.member.id))
+}
+
 /// Keeps the current voters, except those that own no partitions or crowd a zone. The leader comes first.
 fn main_shard_nodes(view: &View, group: GroupId, count: usize) -> Vec<NodeId> {
     let roles = view.rules.roles(group.keyspace);
-    let mut candidates =
-        Vec::from_iter(view.current_members().filter(|(_, it)| it.member.durable && it.partitions > 0));
+    let mut candidates = Vec::from_iter(possible_voters(view));
     let mut chosen: Vec<(PeerIx, &Peer)> = Vec::new();
     while chosen.len() < count {
         let rank = |n: &usize| {
@@ -84,6 +101,30 @@ impl View {
     /// The latest roles in the main shard that this node has heard of.
     pub(crate) fn roles(&self) -> Option<&Roles> {
         self.rules.roles(self.keyspaces.main_shard()?.keyspace)
+    }
+
+    /// What a member does for the main shard. `None` unless that has had a leader.
+    pub(crate) fn role_of(&self, member: &Member) -> Option<&'static str> {
+        let (roles, group) = (self.roles()?, self.keyspaces.main_shard()?);
+        Some(if roles.leader == member.id {
+            "leader"
+        } else if roles.voters.contains(&member.id) {
+            "voter"
+        } else if member.weight == 0 || !member.durable {
+            "gateway"
+        } else if wanted_nodes(self, group).contains(&member.id) {
+            "learner"
+        } else {
+            "spare"
+        })
+    }
+
+    /// The voters that the main shard should have, and a larger number that the members allow, if that tolerates more
+    /// failures.
+    pub(crate) fn unused_voters(&self) -> Option<(usize, usize)> {
+        let voters = wanted_nodes(self, self.keyspaces.main_shard()?).len();
+        let possible = (possible_voters(self).count().min(VOTERS_MAX).checked_sub(1)? / 2) * 2 + 1;
+        (possible > voters).then_some((voters, possible))
     }
 
     /// The leader of the main shard, unless clients cannot connect to it. It may have failed since.

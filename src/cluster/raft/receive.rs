@@ -1,11 +1,12 @@
 //! Handles the messages of other replicas.
 //!
-//! Raft assumes that an acknowledged entry is never lost. Unless `--fsync` is `always`, a power failure can break that
-//! assumption, so messages are checked for it before the library sees them.
+//! Raft assumes that an acknowledged entry is never lost. A power failure or a restored disk can break that assumption,
+//! so messages are checked for it before the library sees them.
 
 use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
 
+use super::trust::Verdict;
 use super::{Contact, ELECTION_TICKS, Replica, Reset};
 use crate::base::id::NodeId;
 use crate::protocol::strong::log::HardState;
@@ -19,6 +20,12 @@ pub(crate) struct SnapshotOffer {
     message: Box<Message>,
 }
 
+impl SnapshotOffer {
+    pub(crate) fn term(&self) -> u64 {
+        self.message.term
+    }
+}
+
 impl Replica {
     pub(crate) fn receive(&mut self, envelope: Envelope) -> Result<Option<SnapshotOffer>, Reset> {
         if !self.check_epoch(&envelope)? {
@@ -28,11 +35,15 @@ impl Replica {
         let recent = self.contacts.get(&node).filter(|old| old.may_lead && self.ticks < old.last + ELECTION_TICKS);
         let since = recent.map_or(self.ticks, |old| old.since);
         self.contacts.insert(node.clone(), Contact { id: from, may_lead, last: self.ticks, since });
+        if !matches!(body, Body::Report(_)) {
+            self.question_unknown_replica(&node, from);
+        }
         let log = &self.node.raft.raft_log;
         match body {
             Body::Identify => self.send(node, Body::Hello),
             Body::Hello => {
                 (self.is_idle, self.active_at) = (false, self.ticks);
+                self.compare_soon();
                 self.release(node, from);
             }
             Body::Idle { term, commit } => {
@@ -41,15 +52,20 @@ impl Replica {
             }
             Body::Removed { replica, term, index } => {
                 if replica == self.id() && (term, index) >= (log.last_term(), log.last_index()) && !self.is_wanted() {
-                    return Err(Reset::Removed);
+                    self.check_removal(node, from, term)?;
                 }
             }
+            Body::Report(report) => self.receive_report(node, from, *report),
+            Body::VoteSyncing { term } => self.await_vote(term),
+            Body::Compare { term, index } => self.request_digest(from, term, index),
+            Body::Digest { index, digest } => self.receive_digest(from, index, digest),
+            Body::Compared(result) => self.receive_comparison(from, result),
             Body::Raft(message) => {
                 if from == self.node.raft.leader_id {
                     self.replicated = message.replicated;
                 }
                 match message.into_message(from) {
-                    Some(message) if message.to == self.id() => return self.step(node, message),
+                    Some(message) if message.to == self.id() => return Ok(self.step(node, message)),
                     _ => self.send(node, Body::Hello),
                 }
             }
@@ -57,26 +73,37 @@ impl Replica {
         Ok(None)
     }
 
-    fn step(&mut self, node: NodeId, mut message: Message) -> Result<Option<SnapshotOffer>, Reset> {
+    fn step(&mut self, node: NodeId, mut message: Message) -> Option<SnapshotOffer> {
         use MessageType::*;
         if message.msg_type != MsgHeartbeatResponse && std::mem::take(&mut self.is_idle) {
             self.active_at = self.ticks;
         }
+        let index = message.get_snapshot().get_metadata().index;
+        if matches!(message.msg_type, MsgAppend | MsgHeartbeat | MsgSnapshot) && message.term >= self.term() {
+            match self.judge_leader(&node, &message) {
+                Verdict::Follow => self.election.forget_restart(),
+                Verdict::Ignore => return None,
+                Verdict::Copy => {
+                    self.follow_without_log(&message);
+                    let is_offer = message.msg_type == MsgSnapshot;
+                    return is_offer.then(|| SnapshotOffer { node, index, message: Box::new(message) });
+                }
+            }
+        }
         let log = &self.node.raft.raft_log;
         match message.msg_type {
             _ if message.term < self.term() => {}
-            MsgTimeoutNow if !self.may_lead() => return Ok(None),
-            MsgAppend if self.is_backlogged() || self.limits.is_disk_exhausted => return Ok(None),
-            MsgAppend => {
-                self.check_entry(message.index, message.log_term)?;
-                message.entries.iter().try_for_each(|entry| self.check_entry(entry.index, entry.term))?;
+            MsgTimeoutNow if !self.may_lead() => return None,
+            MsgRequestPreVote | MsgRequestVote if self.abstains() => return None,
+            MsgRequestVoteResponse if message.term == self.term() => {
+                self.receive_vote(message);
+                return None;
             }
-            MsgSnapshot => {
-                let metadata = message.get_snapshot().get_metadata();
-                self.check_entry(metadata.index, metadata.term)?;
-                if metadata.index > log.committed && !log.match_term(metadata.index, metadata.term) {
-                    return Ok(Some(SnapshotOffer { node, index: metadata.index, message: Box::new(message) }));
-                }
+            MsgAppend if self.is_backlogged() || self.limits.is_disk_exhausted => return None,
+            MsgSnapshot
+                if index > log.committed && !log.match_term(index, message.get_snapshot().get_metadata().term) =>
+            {
+                return Some(SnapshotOffer { node, index, message: Box::new(message) });
             }
             // This replica has lost entries. Rejecting an append tells the leader.
             MsgHeartbeat if message.commit > log.last_index() => {
@@ -94,9 +121,13 @@ impl Replica {
             _ => {}
         }
         self.note_response(&message);
+        let term = self.term();
         // The library refuses responses from former members.
         let _ = self.node.step(message);
-        Ok(None)
+        if term != self.term() {
+            self.skip_terms_if_restarted();
+        }
+        None
     }
 
     /// Remembers the first voters that respond to a write or read of this tick.
@@ -124,20 +155,18 @@ impl Replica {
             && self.fastest.iter().all(|id| members.nodes.get(id).is_some_and(|fast| fast != node))
     }
 
-    /// Fails if an entry of the leader's log contradicts a committed one.
-    fn check_entry(&self, index: u64, term: u64) -> Result<(), Reset> {
-        let log = &self.node.raft.raft_log;
-        let contradicts = || match index + 1 < log.first_index() {
-            true => log.term(log.first_index() - 1).is_ok_and(|later| later < term),
-            false => !log.match_term(index, term),
-        };
-        // Term 0 stands for an entry that the leader has compacted.
-        if index <= log.committed && term != 0 && contradicts() { Err(Reset::Diverged) } else { Ok(()) }
-    }
-
     /// Fails with [`Reset::Install`] if the downloaded snapshot is still needed. Otherwise acknowledges it.
     pub(crate) fn accept_snapshot(&mut self, offer: SnapshotOffer) -> Result<(), Reset> {
-        let _ = self.node.step(*offer.message);
-        self.node.snap().map_or(Ok(()), |_| Err(Reset::Install(HardState { commit: 0, ..self.hard_state() })))
+        if !self.must_copy() {
+            let _ = self.node.step(*offer.message);
+            let state = HardState { commit: 0, ..self.hard_state() };
+            return self.node.snap().map_or(Ok(()), |_| Err(Reset::Install(state, None)));
+        } else if offer.term() != self.term() {
+            return Ok(());
+        }
+        let state = HardState { commit: 0, ..self.hard_state() };
+        // The replica may have lost its vote in this term.
+        let vote = if state.vote == raft::INVALID_ID { offer.message.from } else { state.vote };
+        Err(Reset::Install(HardState { vote, ..state }, self.set_aside_cause()))
     }
 }

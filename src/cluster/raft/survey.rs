@@ -3,7 +3,7 @@
 use crate::base::id::NodeId;
 use crate::base::vec_map::VecMap;
 use crate::protocol::keyspace::ReplicaId;
-use crate::protocol::strong::call::ReplicaStatus;
+use crate::protocol::strong::call::{MemberStatus, ReplicaStatus};
 
 /// A member that lacks at most this many log entries has caught up.
 const CURRENT_LAG_MAX: u64 = 16;
@@ -43,6 +43,34 @@ impl Survey {
         })
     }
 
+    /// The nodes that answer, but no longer have the voter that the best replica knows on them.
+    pub(crate) fn lost_voters(&self) -> Vec<&NodeId> {
+        let voters = self
+            .best()
+            .into_iter()
+            .flat_map(|(_, best)| best.members.iter().filter(move |member| member.is_voter && best.last_index > 0));
+        let is_lost = |voter: &&MemberStatus| {
+            self.replicas.get(&voter.node).is_some_and(|status| status.replica != voter.replica || status.is_fenced)
+        };
+        voters.filter(is_lost).map(|voter| &voter.node).collect()
+    }
+
+    /// How many more voters may fail before too few are left.
+    pub(crate) fn failures_tolerated(&self) -> usize {
+        let Some(status) = self.status() else { return 0 };
+        let spare = |voters: &[ReplicaId]| {
+            let can_vote = |it: &&ReplicaStatus| voters.contains(&it.replica) && !it.is_fenced;
+            self.replicas.values().filter(can_vote).count().saturating_sub(voters.len() / 2 + 1)
+        };
+        let outgoing = if status.outgoing.is_empty() { usize::MAX } else { spare(&status.outgoing) };
+        spare(&status.voters).min(outgoing)
+    }
+
+    pub(crate) fn keeps_majority_without(&self, node: &NodeId) -> bool {
+        let is_voter = |status: &ReplicaStatus| status.members.iter().any(|it| it.is_voter && it.node == *node);
+        self.failures_tolerated() > 0 || !self.status().is_some_and(is_voter)
+    }
+
     /// Returns true if there is a leader, and a majority of voters that answer and have all committed entries.
     pub(crate) fn can_commit(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
@@ -60,6 +88,7 @@ impl Survey {
         self.leader().zip(self.replicas.get(node)).is_some_and(|(leader, status)| {
             let member = leader.members.iter().find(|member| member.replica == status.replica);
             status.term == leader.term
+                && !status.is_fenced
                 && member.is_some_and(|member| member.is_voter && member.lag.is_some_and(|lag| lag <= CURRENT_LAG_MAX))
         })
     }
@@ -68,7 +97,6 @@ impl Survey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::strong::call::MemberStatus;
 
     /// Each replica is given by its ID and the term and index of its last entry. The voters are 1, 2 and 3.
     fn survey(replicas: &[(ReplicaId, u64, u64)], outgoing: &[ReplicaId]) -> Survey {
@@ -97,6 +125,15 @@ mod tests {
             survey.can_commit()
         };
         assert!(can_commit(1) && !can_commit(8));
+    }
+
+    #[test]
+    fn only_voters_that_answer_and_may_vote_tolerate_a_failure() {
+        let mut all = survey(&[(1, 1, 5), (2, 1, 5), (3, 1, 5), (9, 1, 5)], &[]);
+        assert_eq!(all.failures_tolerated(), 1);
+        all.replicas.values_mut().for_each(|status| status.is_fenced = status.replica == 2);
+        assert_eq!(all.failures_tolerated(), 0);
+        assert_eq!(survey(&[(1, 1, 5), (2, 1, 5), (3, 1, 5)], &[1, 2, 4]).failures_tolerated(), 0);
     }
 
     #[test]

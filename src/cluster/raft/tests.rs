@@ -15,7 +15,7 @@ fn run(voters: &[ReplicaId], outgoing: &[ReplicaId], write_ticks: u64) -> Vec<Re
     let start = |replica| {
         let mut log = Log::new(Checkpoint { index: 1, term: 1, members: members.clone() });
         log.state = HardState { replica, term: 1, vote: 0, commit: 1 };
-        Replica::new(node(replica), log, placement.clone()).unwrap()
+        Replica::new(node(replica), log, placement.clone(), Start::default()).unwrap()
     };
     let mut replicas: Vec<_> = (1..=3).map(start).collect();
     for tick in 0..400u64 {

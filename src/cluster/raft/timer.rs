@@ -8,8 +8,6 @@ use super::{ELECTION_TICKS, Replica, Reset};
 use crate::base::id::NodeId;
 use crate::protocol::strong::message::Body;
 
-/// The largest multiple of the election timeout.
-const BACKOFF_MAX: u64 = 8;
 const IDLE_AFTER_TICKS: u64 = 20;
 /// Applied entries kept for a member that is down, and by the leader for one that is catching up. The memory
 /// limit can lower both.
@@ -34,15 +32,10 @@ impl Replica {
         if self.is_idle {
             return Ok(());
         } else if self.is_empty() && !self.is_wanted() {
-            return Err(Reset::Removed);
+            return Err(Reset::Removed(None));
         }
         self.ticks += 1;
-        // Distinct timeouts avoid split votes, and keep the library's own randomness out of the simulator.
-        let rank = self.members().nodes.range(..self.id()).count()
-            + usize::from(self.is_stopping) * self.members().nodes.len();
-        // Repeated elections wait longer, because slow disks can delay every vote beyond the timeout.
-        let backoff = self.term().saturating_sub(self.node.raft.raft_log.last_term() + 1).clamp(1, BACKOFF_MAX);
-        self.node.raft.set_randomized_election_timeout(backoff as usize * (ELECTION_TICKS as usize + 2 * (rank + 1)));
+        self.tick_election();
         self.mark_blocked_peers_active(is_blocked);
         // A candidate's log must be on disk.
         if self.is_leader() || self.writes.is_empty() && !self.is_fenced() {

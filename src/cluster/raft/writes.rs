@@ -4,7 +4,7 @@ use raft::Ready;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Replica;
-use crate::protocol::strong::log::{Checkpoint, HardState, LogBlock, LogEntry};
+use crate::protocol::strong::log::{Checkpoint, HardState, Lineage, LogBlock, LogEntry};
 
 /// A leader whose write takes longer hands its leadership over. A large write gets a further tick per this many bytes.
 const SLOW_WRITE_TICKS: u64 = 40;
@@ -37,15 +37,26 @@ pub(super) struct Writes {
     next: Option<LogWrite>,
     waiting: Waiting,
     in_flight: Option<Waiting>,
+    /// The commit index in the last write.
+    stored_commit: u64,
 }
 
 impl Writes {
+    pub(super) fn new(stored_commit: u64) -> Self {
+        Self { stored_commit, ..Self::default() }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.next.is_none() && self.in_flight.is_none()
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {
         self.waiting.bytes
+    }
+
+    /// The messages that wait for the disk.
+    pub(super) fn messages(&self) -> impl Iterator<Item = &Message> {
+        self.in_flight.iter().chain([&self.waiting]).flat_map(|write| &write.messages)
     }
 
     pub(super) fn awaits_sync(&self) -> bool {
@@ -58,7 +69,8 @@ impl Replica {
         let is_slow = |write: &Waiting| {
             self.ticks >= write.started_at + SLOW_WRITE_TICKS + (write.bytes / SLOW_BYTES_PER_TICK) as u64
         };
-        !self.is_stopping && !self.limits.is_disk_full && !self.writes.in_flight.as_ref().is_some_and(is_slow)
+        !(self.is_stopping || self.limits.is_disk_full || self.writes.in_flight.as_ref().is_some_and(is_slow))
+            && self.doubt().is_none()
     }
 
     pub(crate) fn is_backlogged(&self) -> bool {
@@ -71,7 +83,7 @@ impl Replica {
         self.applied().index == 0
     }
 
-    pub(super) fn hard_state(&self) -> HardState {
+    pub(crate) fn hard_state(&self) -> HardState {
         let raft = &self.node.raft;
         HardState { replica: raft.id, term: raft.term, vote: raft.vote, commit: raft.raft_log.committed }
     }
@@ -83,7 +95,30 @@ impl Replica {
         }
     }
 
+    /// Writes the commit index if no entry has carried it. After a restart, it shows which entries were acknowledged.
+    pub(crate) fn store_commit(&mut self) {
+        if self.has_commit_to_store() {
+            self.writes.next.get_or_insert_default();
+        }
+    }
+
+    /// Like [`Self::store_commit`], for a replica that stops after its write in flight.
+    pub(crate) fn closing_block(&self) -> Option<LogBlock> {
+        let state = self.node.store().state;
+        (self.writes.next.is_none() && self.has_commit_to_store()).then_some(LogBlock { state, entries: Vec::new() })
+    }
+
+    fn has_commit_to_store(&self) -> bool {
+        self.writes.stored_commit < self.node.store().state.commit && !self.limits.is_disk_exhausted
+    }
+
+    /// The writes that must finish before the log file has everything that the replica has now.
+    pub(crate) fn unfinished_writes(&self) -> u64 {
+        u64::from(self.writes.in_flight.is_some()) + u64::from(self.writes.next.is_some())
+    }
+
     pub(super) fn queue_write(&mut self, ready: &mut Ready) {
+        let is_log_stored = self.writes.is_empty() && ready.entries().is_empty();
         let (new, log) = (self.hard_state(), self.node.mut_store());
         let old = std::mem::replace(&mut log.state, new);
         // With truncations synced, a power failure can only shorten the log.
@@ -94,6 +129,7 @@ impl Replica {
             self.writes.waiting.must_sync |= entry.changes_members;
             self.writes.next.get_or_insert_default().block.entries.push(entry);
         }
+        self.election.terms_without_entry += u64::from(old.term != new.term);
         if truncates || (old.term, old.vote) != (new.term, new.vote) {
             self.request_sync();
         }
@@ -107,6 +143,8 @@ impl Replica {
             match message.msg_type {
                 // This promises nothing about the disk, and a delay would depose the leader.
                 MessageType::MsgHeartbeatResponse => self.send_raft(message),
+                // The voters sync while the candidate does. It counts their votes only afterwards.
+                MessageType::MsgRequestVote if is_log_stored => self.send_raft(message),
                 _ => self.writes.waiting.messages.push(message),
             }
         }
@@ -116,6 +154,7 @@ impl Replica {
     pub(crate) fn take_write(&mut self) -> Option<LogWrite> {
         let mut write = self.writes.next.take_if(|_| self.writes.in_flight.is_none())?;
         (write.block.state, write.must_sync) = (self.node.store().state, self.writes.waiting.must_sync);
+        self.writes.stored_commit = write.block.state.commit;
         self.writes.in_flight = Some(Waiting { started_at: self.ticks, ..std::mem::take(&mut self.writes.waiting) });
         Some(write)
     }
@@ -125,6 +164,7 @@ impl Replica {
             self.resume(waiting);
         }
         self.finish_empty_write();
+        self.count_early_votes();
     }
 
     pub(super) fn finish_empty_write(&mut self) {
@@ -149,11 +189,10 @@ impl Replica {
     }
 
     /// Returns the position of a new snapshot, and starts a log file with the entries after it.
-    pub(crate) fn begin_snapshot(&mut self) -> Checkpoint {
+    pub(crate) fn begin_snapshot(&mut self) -> (Checkpoint, Lineage) {
         let (log, write) = (self.node.store(), self.writes.next.get_or_insert_default());
-        write.block.entries = log.after(log.applied.index).cloned().collect();
-        write.starts_file = true;
-        log.applied.clone()
+        (write.block, write.starts_file) = (log.unapplied(), true);
+        (log.applied.clone(), log.lineage.clone())
     }
 
     pub(crate) fn finish_snapshot(&mut self, snapshot: Checkpoint) {

@@ -1,18 +1,25 @@
 //! The files of one Raft replica. Every function blocks.
 //!
-//! `GROUP.N.snapshot` is followed by `GROUP.N.log` and the logs with higher numbers. A snapshot ends with an empty
-//! block. Each file gets its name only after it has been synced, so only the end of the last log can be torn.
+//! `GROUP.N.snapshot` is followed by `GROUP.N.log` and the logs with higher numbers. A snapshot's pages end with an
+//! empty block. Each file gets its name only after it has been synced, so only the end of the last log can be torn.
+//! An empty file with the number 0 is a [`Marker`].
 
-mod blocks;
+mod copy;
+mod reader;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-pub(crate) use self::blocks::{BlockReader, BlockWriter, damaged};
-use super::FileSystem;
-use crate::protocol::journal::Kind;
+pub(crate) use self::copy::{CopyReader, CopyWriter, NewFiles};
+pub(crate) use self::reader::{BlockReader, damaged};
+pub(crate) use self::writer::BlockWriter;
+use super::{FileSystem, set_aside};
+use crate::protocol::journal::{FileHead, Kind};
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::native::{decode_payload, encode_payload};
 use crate::protocol::strong::log::LogBlock;
@@ -27,6 +34,26 @@ pub(crate) fn stored_groups(files: &dyn FileSystem) -> io::Result<Vec<GroupId>> 
     Ok(files.names()?.iter().filter_map(|name| GroupId::parse(name.split_once('.')?.0)).collect())
 }
 
+/// A reason not to trust a replica's log until it has been replaced.
+#[derive(Clone, Copy)]
+pub(crate) enum Marker {
+    /// `trellis-cli disk repair` has removed entries that the replica may have acknowledged.
+    Repaired,
+    /// A sync has failed. Linux keeps such pages readable, but never writes them, even after a sync that succeeds.
+    Unsynced,
+}
+
+impl Marker {
+    const ALL: [Self; 2] = [Self::Repaired, Self::Unsynced];
+
+    fn extension(self) -> &'static str {
+        match self {
+            Self::Repaired => "repaired",
+            Self::Unsynced => "unsynced",
+        }
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct ReplicaFiles {
     files: Arc<dyn FileSystem>,
@@ -35,14 +62,17 @@ pub(crate) struct ReplicaFiles {
     first: u64,
     last: u64,
     /// The last log, if this process has created it.
-    pub(crate) log: Option<Arc<BlockWriter>>,
+    log: Option<Arc<BlockWriter>>,
     earlier_log_bytes: u64,
     snapshot_bytes: u64,
+    /// Stands in for [`Marker::Unsynced`] if that cannot be created. Shared by all clones.
+    has_failed_sync: Arc<AtomicBool>,
 }
 
 impl ReplicaFiles {
     pub(crate) fn new(files: Arc<dyn FileSystem>, group: GroupId) -> Self {
-        Self { files, group: group.to_string(), first: 0, last: 0, log: None, earlier_log_bytes: 0, snapshot_bytes: 0 }
+        let (group, has_failed_sync) = (group.to_string(), Arc::default());
+        Self { files, group, first: 0, last: 0, log: None, earlier_log_bytes: 0, snapshot_bytes: 0, has_failed_sync }
     }
 
     fn name(&self, number: u64, extension: &str) -> String {
@@ -62,12 +92,64 @@ impl ReplicaFiles {
         old.try_for_each(|number| self.files.remove(&self.name(number, extension)))
     }
 
+    fn open(&self, number: u64, extension: &str) -> io::Result<BlockReader> {
+        BlockReader::open(&*self.files, self.name(number, extension))
+    }
+
+    fn create(&self, head: FileHead) -> io::Result<BlockWriter> {
+        BlockWriter::create(&*self.files, &self.group, head)
+    }
+
     /// Finds the current files, and opens the snapshot if there is one.
     pub(crate) fn recover(&mut self) -> io::Result<Option<BlockReader>> {
         self.remove_below(u64::MAX, "tmp")?;
         self.first = self.numbers("snapshot")?.pop().unwrap_or(0);
         self.last = self.numbers("log")?.pop().unwrap_or(0).max(self.first);
-        (self.first > 0).then(|| self.open_snapshot()).transpose()
+        if self.last > self.first && self.open(self.last, "log").is_ok_and(|log| log.head.before == FileHead::GAP) {
+            // `install` was interrupted, so the earlier files are still current.
+            self.files.remove(&self.name(self.last, "log"))?;
+            self.last -= 1;
+        }
+        (self.first > 0).then(|| self.open(self.first, "snapshot")).transpose()
+    }
+
+    pub(crate) fn has_marker(&self, marker: Marker) -> io::Result<bool> {
+        let is_remembered = matches!(marker, Marker::Unsynced) && self.has_failed_sync();
+        Ok(is_remembered || !self.numbers(marker.extension())?.is_empty())
+    }
+
+    /// Creates a marker, but does not sync the directory.
+    pub(crate) fn add_marker(&self, marker: Marker) -> io::Result<()> {
+        self.files.create(&self.name(0, marker.extension())).map(drop)
+    }
+
+    pub(crate) fn remove_marker(&self, marker: Marker) -> io::Result<()> {
+        self.remove_below(u64::MAX, marker.extension())
+    }
+
+    pub(crate) fn has_failed_sync(&self) -> bool {
+        self.has_failed_sync.load(Ordering::Acquire)
+    }
+
+    /// Remembers a failed sync of a log. The marker needs no sync: it is in the page cache for as long as those pages.
+    fn check_sync(&self, result: io::Result<()>) -> io::Result<()> {
+        result.inspect_err(|_| {
+            self.has_failed_sync.store(true, Ordering::Release);
+            let _ = self.add_marker(Marker::Unsynced);
+        })
+    }
+
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.check_sync(self.log.as_ref().map_or(Ok(()), |log| log.sync()))
+    }
+
+    /// Waits for a [`Self::sync`] on another thread, if there is one.
+    pub(crate) fn await_sync(&self) -> io::Result<()> {
+        self.log.as_ref().map_or(Ok(()), |log| log.await_sync())
+    }
+
+    pub(crate) fn unsynced_bytes(&self) -> u64 {
+        self.log.as_ref().map_or(0, |log| log.unsynced_bytes())
     }
 
     /// Reads the logs that follow a completely read snapshot, and cuts off a torn write.
@@ -78,14 +160,14 @@ impl ReplicaFiles {
     ) -> io::Result<()> {
         self.snapshot_bytes = snapshot.offset;
         for number in self.first..=self.last {
-            let mut log = BlockReader::open(&*self.files, self.name(number, "log"))?;
+            let mut log = self.open(number, "log")?;
             let mut next = Some(log.expect_block()?);
             while let Some(block) = next {
                 decode_payload(&block).ok().and_then(&mut apply).ok_or_else(|| damaged(&log.name))?;
                 next = log.next_block()?;
             }
             if number == self.last {
-                self.files.cut(&log.name, log.offset)?;
+                self.check_sync(self.files.cut(&log.name, log.offset))?;
             } else if log.is_torn {
                 return Err(damaged(&log.name));
             }
@@ -97,15 +179,13 @@ impl ReplicaFiles {
     pub(crate) fn append(&mut self, block: &LogBlock, sync: bool) -> io::Result<()> {
         let Some(log) = &self.log else { return self.start_log(block) };
         log.append(&encode_payload(block))?;
-        if sync { log.sync() } else { Ok(()) }
+        if sync { self.sync() } else { Ok(()) }
     }
 
     pub(crate) fn start_log(&mut self, block: &LogBlock) -> io::Result<()> {
-        if let Some(previous) = &self.log {
-            previous.sync()?;
-            self.earlier_log_bytes += previous.len();
-        }
-        let log = BlockWriter::create(&*self.files, &self.group, Kind::Log)?;
+        self.sync()?;
+        self.earlier_log_bytes += self.log.as_ref().map_or(0, |previous| previous.len());
+        let log = self.create(FileHead::of(Kind::Log, 0))?;
         log.append(&encode_payload(block))?;
         self.last += 1;
         self.publish(&log, "log")?;
@@ -130,12 +210,39 @@ impl ReplicaFiles {
         self.first > 0 && (logs > snapshot.max(bytes_min) || self.last - self.first >= LOG_FILES_MAX)
     }
 
-    pub(crate) fn open_snapshot(&self) -> io::Result<BlockReader> {
-        BlockReader::open(&*self.files, self.name(self.first, "snapshot"))
+    pub(crate) fn create_snapshot(&self) -> io::Result<BlockWriter> {
+        self.create(FileHead::of(Kind::Data, 0))
     }
 
-    pub(crate) fn create_snapshot(&self) -> io::Result<Arc<BlockWriter>> {
-        BlockWriter::create(&*self.files, &self.group, Kind::Data).map(Arc::new)
+    pub(crate) fn create_files(&self) -> io::Result<NewFiles> {
+        let log = self.create(FileHead { before: FileHead::GAP, ..FileHead::of(Kind::Log, 0) })?;
+        Ok(NewFiles { snapshot: self.create_snapshot()?, log })
+    }
+
+    pub(crate) fn discard_files(&self, new: &NewFiles) -> io::Result<()> {
+        self.files.remove(&new.snapshot.name).and_then(|()| self.files.remove(&new.log.name))
+    }
+
+    /// Ends the new log with `block`, and makes both new files current, or neither.
+    pub(crate) fn install(&mut self, new: NewFiles, block: &LogBlock) -> io::Result<()> {
+        new.log.append(&encode_payload(block))?;
+        new.snapshot.sync()?;
+        self.last += 1;
+        self.publish(&new.log, "log")?;
+        self.install_snapshot(&new.snapshot)?;
+        self.log = Some(Arc::new(new.log));
+        self.has_failed_sync.store(false, Ordering::Release);
+        self.remove_marker(Marker::Unsynced)
+    }
+
+    /// Keeps the current files in a folder of `set-aside/`, and returns its path. They also stay in place.
+    pub(crate) fn set_aside(&self, data_dir: &Path, reason: &str) -> io::Result<PathBuf> {
+        self.sync()?;
+        // A repeated attempt uses the same folder.
+        let folder = format!("{}-{:08x}", self.group, self.open(self.last, "log")?.head.nonce as u32);
+        let logs = (self.first..=self.last).map(|number| self.name(number, "log"));
+        let names = logs.chain([self.name(self.first, "snapshot")]);
+        set_aside::keep(data_dir, &folder, &Vec::from_iter(names.map(|name| Path::new(DIRECTORY).join(name))), reason)
     }
 
     pub(crate) fn discard_snapshot(&self, snapshot: &BlockWriter) -> io::Result<()> {
@@ -156,7 +263,7 @@ impl ReplicaFiles {
 
     pub(crate) fn remove_all(&self) -> io::Result<()> {
         // Logs without a snapshot are ignored.
-        ["snapshot", "log", "tmp"].into_iter().try_for_each(|extension| {
+        ["snapshot", "log", "tmp"].into_iter().chain(Marker::ALL.map(Marker::extension)).try_for_each(|extension| {
             self.remove_below(u64::MAX, extension)?;
             self.files.sync_names()
         })

@@ -121,7 +121,7 @@ pub(crate) struct ShardStatistics {
 pub(crate) struct ReplicaStatus {
     pub(crate) replica: ReplicaId,
     pub(crate) epoch: Epoch,
-    /// The replica knows of a later epoch.
+    /// The replica does not vote: it knows of a later epoch, or that it has lost entries.
     pub(crate) is_fenced: bool,
     pub(crate) voters: Vec<ReplicaId>,
     /// The previous voters, in a joint configuration.

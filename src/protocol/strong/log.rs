@@ -113,3 +113,20 @@ pub(crate) struct LogBlock {
     pub(crate) state: HardState,
     pub(crate) entries: Vec<LogEntry>,
 }
+
+/// The history of a log, which outlasts its entries. It shows whether another replica's log belongs to that history.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lineage {
+    /// The first known index of each recent term, and that term, in order.
+    pub(crate) terms: Vec<(u64, u64)>,
+    /// How many voters have been added or removed.
+    pub(crate) voter_changes: u64,
+}
+
+/// The block after a snapshot's pages.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Trailer {
+    pub(crate) lineage: Lineage,
+    /// The pages may hold effects up to this entry, so the data is consistent only once it has been applied.
+    pub(crate) complete_at: u64,
+}

@@ -5,7 +5,7 @@ use protobuf::ProtobufEnum;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 use serde::{Deserialize, Serialize};
 
-use super::log::{Checkpoint, LogEntry};
+use super::log::{Checkpoint, Lineage, LogEntry};
 use crate::base::id::NodeId;
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::protocol::keyspace::{Epoch, GroupId, ReplicaId};
@@ -34,7 +34,7 @@ impl Envelope {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Body {
     Raft(Box<RaftMessage>),
-    /// The leader asks for a `Hello`. A replica of an earlier epoch deletes its data.
+    /// The leader asks for a `Hello`. A replica of an earlier epoch sets its data aside.
     Identify,
     /// Tells the receiver the sender's replica ID, and ends idleness.
     Hello,
@@ -49,6 +49,51 @@ pub(crate) enum Body {
         term: u64,
         index: u64,
     },
+    /// This variant and the later ones need `Feature::ReplicaChecks`.
+    Report(Box<ReplicaReport>),
+    /// The sender votes for the receiver in this term, and will say so once that is on disk.
+    VoteSyncing {
+        term: u64,
+    },
+    /// The leader asks for a `Digest` at an index that the receiver has yet to pass.
+    Compare {
+        term: u64,
+        index: u64,
+    },
+    /// A hash of the keys and versions in the sender's data.
+    Digest {
+        index: u64,
+        digest: u64,
+    },
+    Compared(Comparison),
+}
+
+impl Body {
+    /// Returns true if release 0.4.0 cannot decode this.
+    pub(crate) fn needs_replica_checks(&self) -> bool {
+        !matches!(self, Self::Raft(_) | Self::Identify | Self::Hello | Self::Idle { .. } | Self::Removed { .. })
+    }
+}
+
+/// What a replica knows of its group's history. A follower needs its leader's report before it changes its log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplicaReport {
+    pub(crate) term: u64,
+    pub(crate) applied: Checkpoint,
+    /// The terms include those of uncommitted entries.
+    pub(crate) lineage: Lineage,
+    /// The replicas that have elected the sender or hold entries of its term. Empty unless it leads.
+    pub(crate) supporters: Vec<ReplicaId>,
+    pub(crate) wants_reply: bool,
+}
+
+/// The result of comparing the replicas' digests at one index.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Comparison {
+    pub(crate) index: u64,
+    /// The replicas that differ from the majority or, without one, all that were compared. Empty if all agree.
+    pub(crate) differing: Vec<ReplicaId>,
+    pub(crate) has_majority: bool,
 }
 
 /// The fields of the library's message that Trellis uses.

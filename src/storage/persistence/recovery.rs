@@ -58,6 +58,8 @@ pub(in crate::storage) struct Recovery {
     incomplete: BTreeMap<Box<[u8]>, Collection>,
     /// Keys that could not be rebuilt, with their latest versions. A later change may still replace them.
     pub(in crate::storage) lost: BTreeMap<Box<[u8]>, Version>,
+    /// A delta with the wrong base leaves its key as it is. A comparison of the replicas decides which one is right.
+    pub(in crate::storage) keeps_unmatched_keys: bool,
 }
 
 impl Store {
@@ -94,7 +96,8 @@ impl Store {
         }
         self.changes.cold_bases_mut().keep_base_of(entry);
         let is_behind = self.tables[table].peek(key).is_some_and(|stored| stored.version() < entry.version);
-        if (is_behind && self.apply_delta(table, key, entry).is_none()) || self.recovery.lost.contains_key(key.bytes) {
+        let is_unmatched = is_behind && self.apply_delta(table, key, entry).is_none();
+        if (is_unmatched && !self.recovery.keeps_unmatched_keys) || self.recovery.lost.contains_key(key.bytes) {
             self.tables[table].remove_key(key, &mut self.usage);
             self.recovery.lost.insert(key.bytes.into(), entry.version);
         }

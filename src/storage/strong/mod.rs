@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use self::sessions::Sessions;
 use super::concurrency::waiters::WaitQueues;
+use super::table::Table;
 use super::{SnapshotCursor, Store, StoreConfig};
 use crate::base::hlc::{Hlc, UnixMs, Version};
 use crate::base::id::RequestId;
@@ -66,6 +67,9 @@ impl StateMachine {
         store.enable_journal();
         store.policy.set_string_deltas(true);
         store.observers.unlogged_expiries = Some(Vec::new());
+        store.recovery.keeps_unmatched_keys = true;
+        // An empty table's digest is built at no cost, and is then kept up to date.
+        store.tables.iter_mut().for_each(|table| _ = table.digest());
         Self {
             store,
             group,
@@ -91,6 +95,11 @@ impl StateMachine {
         self.evict_excess();
         self.collect_changes();
         next
+    }
+
+    /// A hash of the users' keys and their versions. It omits system keys, which the leader sweeps without a log entry.
+    pub(crate) fn digest(&mut self) -> u64 {
+        self.store.tables.iter_mut().map(Table::digest_without_system_keys).fold(0, u64::wrapping_add)
     }
 
     /// Frees part of the flushed data. Returns true if it freed any.

@@ -31,6 +31,11 @@ impl Table {
         self.system.as_ref().map(|system| &system.index)
     }
 
+    pub(in crate::storage) fn digest_without_system_keys(&mut self) -> u64 {
+        let system = self.system.as_ref().map_or(0, |system| system.digest.root(Version::ZERO).sum);
+        self.digest().root(Version::ZERO).sum.wrapping_sub(system)
+    }
+
     /// The version up to which `FLUSHALL` or `FLUSHDB` has deleted `key`.
     #[inline]
     pub(in crate::storage) fn flush_version_for(&self, key: &[u8], keyspaces: &Keyspaces) -> Version {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::{OptionFuture, join};
 use tokio::sync::oneshot;
 
 use crate::actors::connection::ConnectionContext;
@@ -22,8 +23,9 @@ pub(super) async fn sync_log(context: &ConnectionContext) -> Result<(), ErrorTex
     }
     let (done, synced) = oneshot::channel();
     disk.sync(Box::new(move |result| _ = done.send(result)));
-    match tokio::time::timeout(SYNC_TIMEOUT, synced).await {
-        Ok(Ok(Ok(()))) => Ok(()),
+    let shards = OptionFuture::from(context.handles.groups().map(|groups| groups.sync_local_logs()));
+    match tokio::time::timeout(SYNC_TIMEOUT, join(synced, shards)).await {
+        Ok((Ok(Ok(())), None | Some(true))) => Ok(()),
         _ => Err(FAILED.into()),
     }
 }
@@ -31,5 +33,6 @@ pub(super) async fn sync_log(context: &ConnectionContext) -> Result<(), ErrorTex
 /// Starts to replace the log with a snapshot.
 pub(super) fn rewrite_log(context: &ConnectionContext) -> Result<Value, ErrorText> {
     context.handles.disk.as_ref().ok_or(NO_DATA_DIR)?.request_snapshot();
+    context.handles.groups().into_iter().for_each(|groups| groups.request_snapshots());
     Ok(Value::simple("Background append only file rewriting started"))
 }

@@ -1,0 +1,122 @@
+//! Writes a replica's log on other threads, syncs it as `--fsync` requires, and bounds the time for which it is unsynced.
+
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use tokio::time::Instant;
+
+use super::group::{Group, Respond};
+use crate::config::Fsync;
+use crate::disk::raft::ReplicaFiles;
+use crate::disk::{HUNG_AFTER, SYNC_LAG_MS_MAX};
+use crate::protocol::strong::call::GroupResponse;
+
+const SYNC_LAG_MAX: Duration = Duration::from_millis(SYNC_LAG_MS_MAX);
+
+#[derive(Default)]
+pub(super) struct Writing {
+    /// The log write in flight. Only it changes the group's files.
+    pub(super) write: Option<LocalBoxFuture<'static, io::Result<ReplicaFiles>>>,
+    write_began: Option<Instant>,
+    finished_writes: u64,
+    /// The background sync in flight, and the requests that it answers.
+    pub(super) sync: Option<LocalBoxFuture<'static, io::Result<()>>>,
+    sync_began: Option<Instant>,
+    syncing: Vec<Respond>,
+    /// Requests for a sync, each with the number of writes that must have finished before it.
+    requested: Vec<(u64, Respond)>,
+    pub(super) unsynced_since: Option<Instant>,
+}
+
+impl Group {
+    pub(super) fn start_write(&mut self) {
+        if self.writing.write.is_some() {
+            return;
+        }
+        let snapshot = self.snapshot_to_install();
+        let Some(write) = self.replica.take_write() else { return };
+        let (mut files, sync) = (self.files.clone(), write.must_sync || self.groups.fsync == Fsync::Always);
+        let (space, bytes) =
+            (self.groups.space.clone(), write.block.entries.iter().map(|entry| entry.data.len() as u64).sum());
+        let now = *self.writing.write_began.insert(self.groups.clock.monotonic());
+        let awaits_sync = self.sync_lag(now) > SYNC_LAG_MAX;
+        if sync {
+            self.groups.running.syncs.fetch_add(1, Ordering::Relaxed);
+        }
+        self.writing.write = Some(self.groups.blocking(move || {
+            if awaits_sync {
+                files.await_sync()?;
+            }
+            space.iter().for_each(|space| space.prepare_write(bytes));
+            if write.starts_file { files.start_log(&write.block) } else { files.append(&write.block, sync) }?;
+            snapshot.map_or(Ok(()), |snapshot| files.install_snapshot(&snapshot))?;
+            Ok(files)
+        }));
+    }
+
+    pub(super) fn finish_write(&mut self, files: io::Result<ReplicaFiles>) -> io::Result<()> {
+        let began = self.writing.write_began.take();
+        self.writing.write = None;
+        self.files = files?;
+        self.writing.finished_writes += 1;
+        self.writing.unsynced_since = self.writing.unsynced_since.or(began).filter(|_| self.files.unsynced_bytes() > 0);
+        self.replica.finish_write();
+        self.finish_snapshot();
+        self.start_sync(false);
+        Ok(())
+    }
+
+    /// How long the periodic sync has been running.
+    fn sync_lag(&self, now: Instant) -> Duration {
+        let began = self.writing.sync_began.filter(|_| self.groups.fsync == Fsync::EverySec);
+        began.map_or(Duration::ZERO, |began| now.saturating_duration_since(began))
+    }
+
+    /// Returns true if the disk has neither finished nor failed a write or a sync for too long.
+    pub(super) fn is_disk_hung(&self, now: Instant) -> bool {
+        self.writing.write_began.is_some_and(|began| now >= began + HUNG_AFTER)
+            || self.sync_lag(now) >= SYNC_LAG_MAX + HUNG_AFTER
+    }
+
+    /// Responds once every entry that the replica has now is on disk.
+    pub(super) fn sync_for(&mut self, respond: Respond) {
+        self.replica.store_commit();
+        self.writing.requested.push((self.writing.finished_writes + self.replica.unfinished_writes(), respond));
+        self.start_sync(false);
+    }
+
+    /// Call this once a second.
+    pub(super) fn sync_periodically(&mut self) {
+        self.writing.requested.retain(|(_, respond)| !respond.is_closed());
+        self.start_sync(self.groups.fsync == Fsync::EverySec && self.files.unsynced_bytes() > 0);
+        self.replica.store_commit();
+    }
+
+    fn start_sync(&mut self, is_due: bool) {
+        let Writing { sync, sync_began, syncing, requested, finished_writes, .. } = &mut self.writing;
+        if sync.is_some() {
+            return;
+        }
+        syncing.extend(requested.extract_if(.., |(writes, _)| *writes <= *finished_writes).map(|(_, respond)| respond));
+        if is_due || !syncing.is_empty() {
+            let files = self.files.clone();
+            *sync = Some(self.groups.blocking(move || files.sync()));
+            *sync_began = Some(self.groups.clock.monotonic());
+            self.groups.running.syncs.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn finish_sync(&mut self, result: io::Result<()>) -> io::Result<()> {
+        let began = self.writing.sync_began.take();
+        self.writing.sync = None;
+        result?;
+        self.writing.unsynced_since = began.filter(|_| self.files.unsynced_bytes() > 0);
+        for respond in std::mem::take(&mut self.writing.syncing) {
+            let _ = respond.send(GroupResponse::Status(Box::new(self.replica.status())));
+        }
+        self.start_sync(false);
+        Ok(())
+    }
+}
