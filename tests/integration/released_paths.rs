@@ -1,4 +1,4 @@
-//! Compiles the public paths of releases 0.1.0 and 0.2.0, as listed by rustdoc's JSON output. Never remove a name.
+//! Compiles the public paths of releases 0.1.0 to 0.4.0. Never remove a name.
 
 #![allow(deprecated, unused_imports)]
 
@@ -17,6 +17,7 @@ macro_rules! methods {
     };)*};
 }
 
+// Releases 0.1.0 and 0.2.0, as listed by rustdoc's JSON output.
 items! {
     access { budget greeting handshake keys seal throttle users }
     access::budget { Budget }
@@ -458,18 +459,125 @@ methods! {
     storage::Walk { compared listed new next_job }
 }
 
+// New in 0.3.0.
+items! {
+    base::limits { ADDRESS_BYTES_MAX MEMBERS_MAX TOMBSTONES_MAX }
+    commands { COMMANDS Command Context Keys ParseError Parsed access introspect lookup lookup_full parse request
+        session unsupported }
+    commands::access { NOAUTH NOAUTH_HELLO TOO_MANY WRONGPASS command item key request rules text }
+    commands::request { ClusterOp Gather LcsOptions LcsOutput MultiKeyCommand Request }
+    commands::session { Facts Hello Outcome REDIS_VERSION Session SessionCommand control info login settings slowlog
+        subscriptions topology transaction }
+    commands::session::control { ClientFilter ClientKind KillFilter Pause Replies }
+    commands::session::info { InfoFacts Sections render }
+    commands::session::login { Login Unauthorized }
+    commands::session::settings { Change changes matching }
+    commands::session::slowlog { CapturedArgs SLOWLOG_LEN_MAX SLOWLOG_SHOWN_DEFAULT SlowEntry SlowLog SlowLogCommand
+        newest }
+    commands::session::subscriptions { PubSubCommand Pushed Subscriptions }
+    commands::session::topology { ClusterQuery Health Link Node Range Topology links }
+    commands::session::transaction { Queued ReadyTransaction Transaction TransactionCommand }
+    commands::unsupported { alternative }
+    config { PipelineOrder }
+    config::quantity { DURATION_SYNTAX }
+    options::dev { DevCommand }
+    protocol::backup { CatalogRequest ReadPart is_catalog }
+    protocol::commands { access request session }
+    protocol::commands::access { NOAUTH NOAUTH_HELLO TOO_MANY WRONGPASS command item key request rules text }
+    protocol::commands::request { ClusterOp Gather LcsOptions LcsOutput MultiKeyCommand Request }
+    protocol::commands::session { Facts Hello Outcome REDIS_VERSION Session SessionCommand control info login settings
+        slowlog subscriptions topology transaction }
+    protocol::commands::session::control { ClientFilter ClientKind KillFilter Pause Replies }
+    protocol::commands::session::info { InfoFacts Sections render }
+    protocol::commands::session::login { Login Unauthorized }
+    protocol::commands::session::settings { Change changes matching }
+    protocol::commands::session::slowlog { CapturedArgs SLOWLOG_LEN_MAX SLOWLOG_SHOWN_DEFAULT SlowEntry SlowLog
+        SlowLogCommand newest }
+    protocol::commands::session::subscriptions { PubSubCommand Pushed Subscriptions }
+    protocol::commands::session::topology { ClusterQuery Health Link Node Range Topology links }
+    protocol::commands::session::transaction { Queued ReadyTransaction Transaction TransactionCommand }
+    protocol::dump { WHOLE_BYTES_MAX is_last_part }
+    protocol::rdb { Target Writer Written }
+    protocol::resp::command { access request session }
+    protocol::resp::command::access { NOAUTH NOAUTH_HELLO TOO_MANY WRONGPASS command item key request rules text }
+    protocol::resp::command::request { ClusterOp Gather LcsOptions LcsOutput MultiKeyCommand Request }
+    protocol::resp::command::session { Facts Hello Outcome REDIS_VERSION Session SessionCommand control info login
+        settings slowlog subscriptions topology transaction }
+    protocol::resp::command::session::control { ClientFilter ClientKind KillFilter Pause Replies }
+    protocol::resp::command::session::info { InfoFacts Sections render }
+    protocol::resp::command::session::login { Login Unauthorized }
+    protocol::resp::command::session::settings { Change changes matching }
+    protocol::resp::command::session::slowlog { CapturedArgs SLOWLOG_LEN_MAX SLOWLOG_SHOWN_DEFAULT SlowEntry SlowLog
+        SlowLogCommand newest }
+    protocol::resp::command::session::subscriptions { PubSubCommand Pushed Subscriptions }
+    protocol::resp::command::session::topology { ClusterQuery Health Link Node Range Topology links }
+    protocol::resp::command::session::transaction { Queued ReadyTransaction Transaction TransactionCommand }
+    protocol::resp::session { control info login settings slowlog subscriptions topology transaction }
+    protocol::resp::session::control { ClientFilter ClientKind KillFilter Pause Replies }
+    protocol::resp::session::info { InfoFacts Sections render }
+    protocol::resp::session::login { Login Unauthorized }
+    protocol::resp::session::settings { Change changes matching }
+    protocol::resp::session::slowlog { CapturedArgs SLOWLOG_LEN_MAX SLOWLOG_SHOWN_DEFAULT SlowEntry SlowLog
+        SlowLogCommand newest }
+    protocol::resp::session::subscriptions { PubSubCommand Pushed Subscriptions }
+    protocol::resp::session::topology { ClusterQuery Health Link Node Range Topology links }
+    protocol::resp::session::transaction { Queued ReadyTransaction Transaction TransactionCommand }
+}
+
+methods! {
+    actors::node::Node { sentinel_address }
+    client::keyspace::NewKeyspace { convert }
+    config::Services { eviction }
+    protocol::backup::CatalogRequest { encode }
+    protocol::backup::ReadPart { advance encode first }
+}
+
+// New in 0.4.0.
+items! {
+    actors::node { cli_program }
+    commands { canonical_rules }
+    options::secrets { password previous_password }
+    protocol::commands { canonical_rules }
+    protocol::export { needs_format_6 }
+    protocol::resp::command { canonical_rules }
+}
+
+methods! {
+    actors::node::Node { replica_address }
+    actors::runtime::auth::Authenticator { change_with_previous }
+    actors::runtime::clock::Clock { step_system_clock }
+    config::Services { mode }
+    net::tls::Tls { expiry_warning }
+    protocol::backup::CatalogRequest { without_users write_users }
+    protocol::journal::FileHead { encode_with_format_6 }
+    storage::ShardImage { take_part values }
+}
+
+// The methods of 0.3.0 and 0.4.0 that need type arguments.
+const _: () = {
+    use trellis::protocol::rdb::{Reader, Writer};
+    type Source = Reader<&'static [u8]>;
+    type Sink = Writer<Vec<u8>>;
+    let _ = || {
+        let _ = trellis::client::Error::unexpected(());
+        let _ = (Source::is_aof_base, Source::take_libraries);
+        let _ = (Sink::collection, Sink::finish, Sink::library, Sink::new, Sink::omitted_producers, Sink::string);
+    };
+};
+
 // `cargo clippy --all-targets --all-features` checks these.
 #[cfg(feature = "sim")]
 items! {
-    actors::node { Delivered start_with_receiver }
+    actors::node { Delivered start_simulated start_with_receiver }
     actors::store { PeekWhole }
-    base::plant { InjectedBug Plant }
+    base::plant { ExtraBug InjectedBug Plant }
     disk { SimulatedDisks }
     net { lose_datagrams }
 }
 
 #[cfg(feature = "sim")]
 methods! {
+    base::plant::ExtraBug { ALL enable }
     base::plant::InjectedBug { ALL enable is_enabled is_sown sow }
-    disk::SimulatedDisks { cut_power erase mount }
+    disk::SimulatedDisks { chunks cut_power erase fill free mount }
 }
