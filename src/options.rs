@@ -82,6 +82,10 @@ struct Flags {
     #[arg(long, value_name = "BOOL", env = "TRELLIS_REQUIRE_JOIN", num_args = 0..=1, require_equals = true,
           default_missing_value = "true")]
     require_join: Option<String>,
+    /// Use a data directory that was refused as a copy, unless the node that it was copied from still answers
+    #[arg(long, value_name = "BOOL", env = "TRELLIS_ALLOW_COPIED_DATA_DIR", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true")]
+    allow_copied_data_dir: Option<String>,
     /// Accept no connections or datagrams from other members, as behind NAT; needs a seed
     #[arg(long, value_name = "BOOL", env = "TRELLIS_OUTBOUND_ONLY", num_args = 0..=1, require_equals = true,
           default_missing_value = "true")]
@@ -372,6 +376,7 @@ fn from_flags(
     services.cluster_commands = flags.cluster_commands.take().or(services.cluster_commands);
     services.io_threads = flags.io_threads.take().or(services.io_threads);
     services.require_join = flags.require_join.take().or(services.require_join);
+    services.allow_copied_data_dir = flags.allow_copied_data_dir.take().or(services.allow_copied_data_dir);
     services.mode = flags.mode.take().or(services.mode);
     services.read_from = flags.read_from.take().or(services.read_from);
     services.pipeline_order = flags.pipeline_order.take().or(services.pipeline_order);

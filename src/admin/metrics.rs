@@ -198,6 +198,7 @@ impl Page {
     fn add_replicas(&mut self, health: &HealthReport, handles: &Handles) {
         let folders = handles.groups().map_or(0, |groups| groups.set_aside_folders().len());
         self.gauge("set_aside_folders", "Folders in set-aside/ of the data directory", folders);
+        self.gauge("other_clusters", "Other clusters of the same name that were met", handles.other_clusters().len());
         self.gauge("replicas_differing", "This node's Raft groups whose replicas differ", health.replicas.differing);
         if let Some(shard) = health.main_shard(&handles.view.load()) {
             self.gauge("failures_tolerated", "Further voters that may fail in strong mode", shard.failures_tolerated());

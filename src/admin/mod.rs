@@ -140,6 +140,7 @@ fn pages() -> Vec<Page> {
         jobs_page("/v1/jobs", &[Method::GET]),
         get(overview::JOB_COUNTS_PATH, web::to(overview::job_counts)),
         get("/v1/cluster", web::to(overview::cluster)),
+        post("/v1/cluster/form", json_of("POST v1/cluster/form")),
         get(overview::CLIENTS_PATH, web::to(overview::clients)),
         get(overview::SLOW_LOG_PATH, web::to(overview::slow_log)),
         get("/metrics", web::to(metrics_page)),

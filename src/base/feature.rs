@@ -70,6 +70,8 @@ impl Features {
     pub(crate) const FORMAT_4_IN_USE: Self = Self(1 << 63);
     /// Not a feature: the member knows that the cluster has stored a type of format 6.
     pub(crate) const FORMAT_6_IN_USE: Self = Self(1 << 62);
+    /// Not a feature: all of the member's seeds answered before it knew of a cluster.
+    pub(crate) const SEEDS_MET: Self = Self(1 << 61);
 
     /// Not features: the milliseconds by which the member's `--max-round-trip` exceeds the default.
     const ROUND_TRIP_BITS: std::ops::Range<u32> = 48..58;
@@ -107,6 +109,10 @@ impl Features {
 
     pub(crate) fn uses_format_6(self) -> bool {
         self.intersection(Self::FORMAT_6_IN_USE).0 != 0
+    }
+
+    pub(crate) fn has_met_seeds(self) -> bool {
+        self.intersection(Self::SEEDS_MET).0 != 0
     }
 
     pub(crate) fn union(self, other: Self) -> Self {

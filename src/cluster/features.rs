@@ -61,6 +61,10 @@ impl FeatureTable {
         self.0.iter().any(|(known, (_, features))| known.as_str() == id && !features.contains(feature))
     }
 
+    pub(crate) fn has_member(&self, id: &NodeId) -> bool {
+        self.0.contains_key(id)
+    }
+
     /// A member that is known to run release 0.1.0.
     pub(crate) fn member_of_0_1_0(&self) -> Option<&NodeId> {
         self.0.iter().find(|(_, (_, features))| !features.contains_required()).map(|(id, _)| id)

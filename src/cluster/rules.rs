@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::protocol::keyspace::{Keyspace, Keyspaces, Roles};
 use crate::protocol::native::encode_payload;
@@ -16,6 +16,23 @@ use crate::protocol::native::encode_payload;
 const ID_STEP: u64 = 840;
 /// The rule that makes all requests wait until a new cluster has its main shard. All founders use the same ID.
 pub(crate) const FORMING: u64 = u64::MAX;
+
+/// A fact that is never withdrawn. Its hash is stored as the ID of a dropped rule, which every release passes on.
+#[derive(Clone, Copy)]
+pub(crate) enum Mark {
+    /// The cluster with a bootstrap ID has met an older one, and must not serve.
+    Stopped = 1,
+    /// An operator has formed that cluster or restored a backup into it. This overrides `Stopped`.
+    Deliberate = 2,
+    /// The rule with an ID was dropped in the belief that it had never been active.
+    Aborted = 3,
+}
+
+impl Mark {
+    fn id(self, subject: u64) -> u64 {
+        xxh3_64_with_seed(&subject.to_le_bytes(), self as u64)
+    }
+}
 
 /// Variants are encoded by position, so only append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -215,7 +232,20 @@ impl RuleTable {
     pub(crate) fn abort(&mut self, id: u64) {
         if matches!(self.stage(id), Some(Stage::Copying | Stage::Pending)) {
             self.remove(id);
+            self.mark(Mark::Aborted, id);
         }
+    }
+
+    pub(crate) fn mark(&mut self, mark: Mark, subject: u64) {
+        self.dropped.insert(mark.id(subject));
+    }
+
+    pub(crate) fn has_mark(&self, mark: Mark, subject: u64) -> bool {
+        self.dropped.contains(&mark.id(subject))
+    }
+
+    pub(crate) fn has_strong_keyspace(&self) -> bool {
+        self.rules.values().any(|rule| rule.keyspace.shards > 0 && !rule.keyspace.is_built_in())
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {

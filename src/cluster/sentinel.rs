@@ -299,7 +299,7 @@ impl Statuses {
             Fitness::Failed => view.roles().is_none(),
             _ => true,
         };
-        let master = instance(master_peer, None, can_serve && !lacks_majority(view, level));
+        let master = instance(master_peer, None, can_serve && !lacks_majority(view, level) && !view.is_stopped());
         let (mut replicas, mut sentinels) = (Vec::new(), Vec::new());
         for (ix, peer) in public_members(view) {
             let fitness = self.fitness(view, ix, peer);

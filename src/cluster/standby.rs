@@ -24,6 +24,8 @@ pub(crate) struct Standby {
     is_current: AtomicBool,
     /// Peers that have reported that they are behind too.
     peers_behind: ArcSwap<BTreeSet<PeerIx>>,
+    /// The whole cluster has stopped serving. Routers read this for every batch.
+    is_stopped: AtomicBool,
 }
 
 impl Standby {
@@ -45,6 +47,15 @@ impl Standby {
 
     pub(crate) fn set_current(&self, is_current: bool) {
         self.is_current.store(is_current, Ordering::SeqCst);
+    }
+
+    pub(super) fn set_stopped(&self, is_stopped: bool) {
+        self.is_stopped.store(is_stopped, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
     }
 
     pub(crate) fn has_peers_behind(&self) -> bool {

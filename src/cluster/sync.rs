@@ -254,9 +254,7 @@ impl Planner {
 
     /// Applies a new view and schedules repair for changed routes.
     pub fn view_changed(&mut self, view: &View, now: UnixMs) {
-        if view.seeds_met {
-            self.seeds_met_ms.get_or_insert(now);
-        }
+        self.seeds_met_ms = view.seeds_met.then(|| self.seeds_met_ms.unwrap_or(now));
         self.catch_up.view_changed(view);
         self.reset_if_forgotten(view);
         self.adopt_winning_bootstrap(view);

@@ -19,7 +19,7 @@ use super::membership::{Member, MemberState, Membership};
 use super::partition_set::PartitionSet;
 use super::paths::{DISTANT_RTT, PathState, PathTable};
 use super::ring::Ring;
-use super::rules::RuleTable;
+use super::rules::{Mark, RuleTable};
 use super::standby::Standby;
 use crate::base::feature::{Feature, Features};
 use crate::base::id::NodeId;
@@ -28,7 +28,7 @@ use crate::base::lock::LockActivity;
 use crate::base::round_trip::RoundTrip;
 use crate::base::slot::Partition;
 use crate::base::vec_map::VecMap;
-use crate::protocol::keyspace::Keyspaces;
+use crate::protocol::keyspace::{Keyspaces, Mode};
 
 #[cfg(test)]
 mod tests;
@@ -190,6 +190,8 @@ pub struct View {
     pub me: PeerIx,
     /// Whether this node has contacted most of its seeds.
     pub seeds_met: bool,
+    /// The seeds without which this node forms no strong cluster, as text for the operator.
+    pub(crate) missing_seeds: Vec<String>,
     /// How many times this incarnation was forgotten. Each time invalidates its claims.
     pub lapses: u32,
     /// The node's uptime when its own member record last changed.
@@ -266,7 +268,14 @@ impl View {
     }
 
     pub(crate) fn set_rules(&mut self, rules: Arc<RuleTable>) {
+        let is_stopped = |id| rules.has_mark(Mark::Stopped, id) && !rules.has_mark(Mark::Deliberate, id);
+        self.standby.set_stopped(!rules.is_empty() && self.bootstrap().is_some_and(is_stopped));
         (self.keyspaces, self.rules) = (Arc::new(rules.keyspaces()), rules);
+    }
+
+    /// Returns true if the cluster has met an older one of the same name, and serves no requests.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.standby.is_stopped()
     }
 
     pub(crate) fn set_features(&mut self, table: Arc<FeatureTable>) {
@@ -437,6 +446,12 @@ impl View {
         self.peers().any(|(_, peer)| !peer.member.held.partitions.is_empty()) && !self.rules.is_forming()
     }
 
+    /// The mode of the cluster, or the one that it will have once it has formed.
+    pub(crate) fn expected_mode(&self, configured: Option<Mode>) -> Mode {
+        let will_be_strong = self.rules.is_forming() || !self.has_formed() && configured == Some(Mode::Strong);
+        if will_be_strong { Mode::Strong } else { self.keyspaces.mode() }
+    }
+
     /// Returns true if no other member has a current or previous claim.
     pub fn is_first(&self) -> bool {
         self.others().all(|(_, peer)| peer.member.held.partitions.is_empty())
@@ -535,6 +550,7 @@ impl ViewBuilder {
             epoch: membership.epoch(),
             me,
             seeds_met: false,
+            missing_seeds: Vec::new(),
             lapses: 0,
             record_changed: Duration::ZERO,
             standby: self.standby.clone(),

@@ -80,6 +80,7 @@ pub(crate) struct ServiceSettings {
     pub(crate) cluster_commands: Option<String>,
     pub(crate) io_threads: Option<String>,
     pub(crate) require_join: Option<String>,
+    pub(crate) allow_copied_data_dir: Option<String>,
     pub(crate) read_from: Option<String>,
     pub(crate) pipeline_order: Option<String>,
     pub(crate) memcached_cas_bits: Option<String>,
@@ -110,6 +111,8 @@ pub struct Services {
     pub deliveries_max: Option<usize>,
     /// Refuse key requests until the node has joined a cluster and knows its keyspaces.
     pub require_join: bool,
+    /// Use a data directory that was refused as a copy, unless the node that it was copied from still answers.
+    pub allows_copied_data_dir: bool,
     /// The default for RESP and memcached connections.
     pub read_from: ReadFrom,
     /// The default for RESP and memcached connections.
@@ -215,6 +218,7 @@ impl Services {
             io_threads: settings.io_threads.map_or(Ok(0), |text| number("io-threads", &text, 0..=128))?,
             sentinel,
             require_join,
+            allows_copied_data_dir: switch("allow-copied-data-dir", settings.allow_copied_data_dir.as_deref())?,
             read_from,
             pipeline_order,
             has_short_cas,

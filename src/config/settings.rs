@@ -75,7 +75,8 @@ macro_rules! settings {
         const KEYS: &[&str] = &[
             $($name,)*
             "seeds", "mode", "grpc-port", "sentinel-port", "sentinel-name", "sentinel-auth", "replica-port",
-            "cluster-commands", "require-join", "read-from", "pipeline-order", "memcached-cas-bits",
+            "cluster-commands", "require-join", "allow-copied-data-dir", "read-from", "pipeline-order",
+            "memcached-cas-bits",
             "script-time-limit", "outbound-only", "max-round-trip", "previous-password-file", "backup-dir",
             "backup-every", "backup-keep", "io-threads", "webhook-allow", "commands", "keyspace",
         ];
@@ -94,6 +95,7 @@ macro_rules! settings {
                     "cluster-commands" => &mut services.cluster_commands,
                     "io-threads" => &mut services.io_threads,
                     "require-join" => &mut services.require_join,
+                    "allow-copied-data-dir" => &mut services.allow_copied_data_dir,
                     "read-from" => &mut services.read_from,
                     "pipeline-order" => &mut services.pipeline_order,
                     "memcached-cas-bits" => &mut services.memcached_cas_bits,

@@ -9,6 +9,7 @@ pub(crate) mod faulty_fs;
 mod file_system;
 pub(crate) mod missing_chunks;
 pub(crate) mod raft;
+mod reset;
 pub(crate) mod set_aside;
 #[cfg(any(test, feature = "sim"))]
 mod simulated;
@@ -26,6 +27,7 @@ pub use cold::ColdStore;
 pub use directory::{Directory, OpenError};
 pub use file_system::{FileSystem, OsFileSystem, Sink};
 pub(crate) use file_system::{lock_directory, subdirectory};
+pub(crate) use reset::remove_unused_cluster;
 #[cfg(any(test, feature = "sim"))]
 #[doc(hidden)]
 pub use simulated::SimulatedDisks;

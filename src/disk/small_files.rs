@@ -1,4 +1,5 @@
-//! Reads and replaces the files of the catalog and of the wall time. Every function blocks.
+//! Reads and replaces the small files of a data directory: the catalog, the wall time, and notes for the next start.
+//! Every function blocks.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -12,6 +13,17 @@ use crate::protocol::datagram::WallSetting;
 
 const CATALOG: &str = "catalog";
 const WALL_TIME: &str = "wall-time";
+const JOINING: &str = "joining";
+const COPIED: &str = "copied";
+
+/// Left by a node that has emptied its directory to join an older cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Joining {
+    /// The bootstrap ID of the cluster that it must not join again.
+    pub(crate) abandoned: u64,
+    /// Members of the older cluster.
+    pub(crate) seeds: Vec<String>,
+}
 
 /// What a node needs to continue its cluster time after a restart.
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -48,6 +60,29 @@ impl SmallFiles {
 
     pub(crate) fn write_wall_time(&self, time: StoredTime) -> io::Result<()> {
         self.write(WALL_TIME, &serde_json::to_vec(&time)?)
+    }
+
+    pub(crate) fn read_joining(&self) -> Result<Option<Joining>, OpenError> {
+        let parse = |bytes: Vec<u8>| serde_json::from_slice(&bytes).map_err(|error| self.damaged(JOINING, &error));
+        self.read(JOINING)?.map(parse).transpose()
+    }
+
+    pub(crate) fn write_joining(&self, joining: &Joining) -> io::Result<()> {
+        self.write(JOINING, &serde_json::to_vec(joining)?)
+    }
+
+    /// The address of the process that the directory was copied from, if it has been refused as a copy.
+    pub(crate) fn read_copied(&self) -> Result<Option<String>, OpenError> {
+        Ok(self.read(COPIED)?.map(|bytes| String::from_utf8_lossy(&bytes).escape_debug().to_string()))
+    }
+
+    /// `None` lifts the refusal.
+    pub(crate) fn write_copied(&self, address: Option<&str>) -> Result<(), OpenError> {
+        let result = match address {
+            Some(address) => self.write(COPIED, address.as_bytes()),
+            None => self.0.remove(COPIED).and_then(|()| self.0.sync_names()),
+        };
+        result.map_err(|error| self.failed(COPIED, error))
     }
 
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, OpenError> {

@@ -67,6 +67,7 @@ mod server_commands;
 mod stock_clients;
 mod streams;
 mod strong_commands;
+mod strong_disks;
 mod strong_events;
 mod strong_mode;
 mod strong_operations;

@@ -98,18 +98,12 @@ fn both_nodes_report_a_cluster_name_mismatch() {
 }
 
 #[test]
-fn both_nodes_report_a_duplicate_id() {
-    let mut first = Node::start(&["0", "--node-id", "a"]);
-    let mut second = Node::start(&["0", &first.main, "--node-id", "a"]);
-    let reason = reason_of(&second, "another process uses this node's id");
-    assert!(reason.ends_with(&first.main), "{reason}");
+fn the_later_of_two_nodes_with_one_id_exits() {
+    let first = Node::start(&["0", "--node-id", "a"]);
+    let output = refused(&["0", &first.main, "--node-id", "a"]);
+    let reason = format!("another process uses this node's id, at {}", first.main);
+    assert!(output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(&reason), "{output:?}");
     until("the first is ready all the same", || (first.http("GET", "/health/ready").0 == 200).then_some(()));
-    for node in [&mut first, &mut second] {
-        node.signal("TERM");
-        assert_eq!(node.wait().0, Some(0));
-        let log = node.log();
-        assert!(log.lines().any(|line| line.contains("ERROR") && line.contains("uses this node's id")), "{log}");
-    }
 }
 
 #[test]

@@ -79,7 +79,7 @@ pub struct Handles {
     pub hub: Addr<Broker>,
     /// Bytes of messages that wait for subscribers.
     pub waiting: Waiting,
-    /// Notified when this node has left the cluster and can exit.
+    /// Notified when this node has left the cluster and can exit, or must stop for a reason that its `Node` gives.
     pub departed: Arc<Notify>,
     /// Node-wide connection counts and limits.
     pub census: Arc<ConnectionTracker>,

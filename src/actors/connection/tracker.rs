@@ -18,6 +18,8 @@ use super::sentinel::SentinelState;
 use crate::access::denial_log::DenialLog;
 use crate::access::runtime_users::RuntimeUsers;
 use crate::actors::runtime::blob_state::BlobState;
+use crate::actors::runtime::ending::Ending;
+use crate::actors::runtime::other_cluster::OtherCluster;
 use crate::actors::runtime::rates::NodeRates;
 use crate::actors::runtime::samples::Samples;
 use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX, WATCHES_MAX};
@@ -54,6 +56,9 @@ pub struct ConnectionTracker {
     pub(crate) blobs: std::sync::OnceLock<Arc<BlobState>>,
     pub(crate) paths: std::sync::OnceLock<actix::Addr<crate::actors::paths::Paths>>,
     pub(crate) sentinel: SentinelState,
+    /// Set before `Handles::departed` is notified, unless the node has left its cluster.
+    pub(crate) ending: std::sync::OnceLock<Ending>,
+    pub(crate) other_clusters: std::sync::Mutex<Vec<OtherCluster>>,
     /// Whether the other members have confirmed that they can use this node.
     pub(crate) is_usable: AtomicBool,
     /// Whether a client has asked for the slots.
@@ -104,6 +109,8 @@ impl ConnectionTracker {
             blobs: Default::default(),
             paths: Default::default(),
             sentinel: SentinelState::default(),
+            ending: std::sync::OnceLock::new(),
+            other_clusters: std::sync::Mutex::default(),
             is_usable: AtomicBool::new(false),
             was_probed: AtomicBool::new(false),
             replies: Arc::default(),

@@ -109,7 +109,8 @@ impl Handles {
             .merge(self.blob_health(chunks, has_joined))
             .merge(self.catalog_health(has_joined))
             .merge(self.path_health(report));
-        health.problems.extend(self.operator_problems());
+        health.problems.extend(self.cluster_problems().into_iter().chain(self.operator_problems()));
+        health.not_ready = self.not_in_cluster().or(health.not_ready);
         if health.not_ready.is_none() {
             health.not_ready = Box::pin(self.not_usable()).await;
         }

@@ -1,5 +1,6 @@
 //! Health, statistics, membership changes, keyspaces and jobs, for HTTP, gRPC and the native protocol.
 
+pub(crate) mod duplicates;
 pub(crate) mod error;
 mod fields;
 mod groups;
@@ -9,6 +10,7 @@ pub(crate) mod jobs;
 mod json;
 pub(crate) mod keyspaces;
 mod membership;
+pub(crate) mod other_clusters;
 pub(crate) mod overview;
 pub mod pages;
 mod plan;

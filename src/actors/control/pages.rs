@@ -6,7 +6,7 @@ pub use super::error::error;
 use super::health::HealthReport;
 use super::report::Report;
 use super::versions::copy_on;
-use super::{groups, membership, overview, plan};
+use super::{duplicates, groups, membership, other_clusters, overview, plan};
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::task::join_all;
 use crate::base::feature::{Feature, Features};
@@ -34,10 +34,24 @@ async fn page(handles: &Handles, path: &str) -> (u16, Value) {
         "features" => (200, json!(*handles.view.load().features)),
         "health" => health(handles, &handles.report().await).await,
         "health/live" => live(&handles.report().await),
-        _ => match path.strip_prefix("v1/plan") {
-            Some(rest) => plan::plan(handles, rest).await,
-            None => (404, error("not_found", "no such page")),
-        },
+        other_clusters::SUMMARY_PAGE => Box::pin(other_clusters::summary_page(handles)).await,
+        _ if let Some(rest) = path.strip_prefix("v1/plan") => plan::plan(handles, rest).await,
+        _ if let Some(rest) = path.strip_prefix(duplicates::PROCESS_PAGE) => {
+            Box::pin(duplicates::page(handles, rest)).await
+        }
+        _ => (404, error("not_found", "no such page")),
+    }
+}
+
+async fn action(handles: &Handles, path: &str) -> (u16, Value) {
+    match path {
+        "v1/cluster/form" => Box::pin(other_clusters::form(handles)).await,
+        "v1/cluster/restore" => other_clusters::note_restore(handles).await,
+        _ if let Some(rest) = path.strip_prefix(duplicates::YIELD_ACTION) => duplicates::yield_if_later(handles, rest),
+        _ if let Some(name) = path.strip_prefix("v1/settings/").and_then(|rest| rest.strip_suffix("/reset")) => {
+            Box::pin(overview::reset_setting(handles, name)).await
+        }
+        _ => membership::change(handles, path).await,
     }
 }
 
@@ -84,7 +98,7 @@ async fn status(handles: &Handles, report: &Report) -> Value {
         "node_id": handles.identity.node.as_str(),
         "cluster": handles.identity.cluster.as_str(),
         "version": env!("CARGO_PKG_VERSION"),
-        "mode": report.view.keyspaces.mode(),
+        "mode": report.view.expected_mode(handles.live.mode),
         "leader": report.view.roles().map(|roles| roles.leader.as_str()),
         "failures_tolerated": main_shard.map(Survey::failures_tolerated),
         "features": features(&report.view),
@@ -248,10 +262,7 @@ impl Handles {
         }
         let (status, body) = match std::str::from_utf8(request) {
             Ok(text) => match text.strip_prefix("POST ") {
-                Some(path) => match path.strip_prefix("v1/settings/").and_then(|rest| rest.strip_suffix("/reset")) {
-                    Some(name) => Box::pin(overview::reset_setting(self, name)).await,
-                    None => membership::change(self, path).await,
-                },
+                Some(path) => action(self, path).await,
                 None => page(self, text).await,
             },
             Err(_) => (404, error("not_found", "no such page")),

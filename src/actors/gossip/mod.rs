@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::access::seal::{Refused, Seals};
 use crate::actors::paths::Dialer;
-use crate::actors::ring::{LivenessChanged, OwnMembership, PullFrom, RingActor, SeedsMet};
+use crate::actors::ring::{LivenessChanged, OwnMembership, PullFrom, RingActor, SeedsMet, SeedsResolved};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::task::{join_all, spawn};
@@ -36,7 +36,7 @@ use crate::protocol::datagram::VERSION_SEALED;
 
 /// Maximum datagrams per batch, so that a flood cannot starve the timers.
 const DATAGRAMS_PER_BATCH: usize = 64;
-/// Interval between DNS lookups of the seeds. A shorter one applies while the node has no peers.
+/// Interval between DNS lookups of the seeds. A shorter one applies while the node has no peers or no cluster.
 const RESOLVE_EVERY: Duration = Duration::from_secs(10);
 const RESOLVE_EVERY_ALONE: Duration = Duration::from_secs(1);
 /// A duplicate node ID is reported about every ten seconds, and is considered gone after three missed reports.
@@ -378,7 +378,9 @@ handlers!(
                 me.do_send(SeedsProbed(join_all(probes).await));
             });
         }
-        let pause = if self.core.connected() { RESOLVE_EVERY } else { RESOLVE_EVERY_ALONE };
+        self.ring.do_send(SeedsResolved(seeds, self.core.address()));
+        let has_cluster = self.view.as_ref().is_none_or(|view| view.load().bootstrap().is_some());
+        let pause = if self.core.connected() && has_cluster { RESOLVE_EVERY } else { RESOLVE_EVERY_ALONE };
         ctx.run_later(pause, |actor, ctx| actor.resolve(ctx));
     }
 

@@ -104,7 +104,7 @@ impl Recovered {
     }
 
     /// This node's stored member record.
-    fn me(&self) -> Option<&Member> {
+    pub(super) fn me(&self) -> Option<&Member> {
         self.id.as_ref().and_then(|id| self.membership.member(id))
     }
 

@@ -8,6 +8,7 @@ use futures_util::future::join;
 use ring::hmac;
 
 use super::disk::Recovered;
+use super::duplicate::{self, Addresses};
 use super::{StartError, World, time};
 use crate::actors::paths::Dialer;
 use crate::actors::ring::{feature_table, known_incarnation};
@@ -22,15 +23,16 @@ use crate::net::tls::Tls;
 
 const NEEDS_PATHS: &str = "--outbound-only needs release 0.3.0 or later on every member";
 
-/// Builds the identity from `config` and any recovered state, and sets the clock to cluster time. `own` lists this
-/// node's addresses.
+/// Builds the identity from `config` and any recovered state, and sets the clock to cluster time. Fails if the node
+/// must not join.
 pub(super) async fn of(
     config: &Config,
     world: World,
-    own: [SocketAddr; 2],
+    at: &Addresses<'_>,
     services: &Services,
     recovered: Option<&Recovered>,
 ) -> Result<Identity, StartError> {
+    let own = at.own;
     let previous = services.previous_password.as_ref();
     let guard = Authenticator::with_previous(&config.guard.secrets, previous, &config.cluster_name)?;
     let tls = config.guard.tls.as_ref().map(|texts| Tls::new(texts, config.guard.insecure)).transpose()?.map(Arc::new);
@@ -44,7 +46,8 @@ pub(super) async fn of(
     let last_run = recovered.map(Recovered::last_run).unwrap_or_default();
     let dialer = Dialer::direct(identity.clone(), world.clock.round_trip);
     let adopt_time = time::adopt_cluster_time(&dialer, world.clock, &config.seeds, own, last_run);
-    join(adopt_time, check_releases(&dialer, &config.seeds, own, services.is_outbound_only)).await.1?;
+    let members = join(adopt_time, check_releases(&dialer, &config.seeds, own, services.is_outbound_only)).await.1?;
+    Box::pin(duplicate::check(&dialer, config, services, at, recovered, &members)).await?;
     // The previous incarnation's clock may have been ahead.
     identity.incarnation = recovered.map_or(0, Recovered::next_incarnation).max(world.clock.unix_ms());
     if world.clock.moved_ms() < 0 && recovered.is_none_or(|disk| disk.id.is_none()) {
@@ -69,41 +72,46 @@ fn random_id(high: u64, low: u64) -> NodeId {
 
 /// Fails if a seed or one of its members runs release 0.1.0, because this node would split their cluster. A cluster
 /// that has moved on excludes such a node instead. An outbound-only node also needs seeds that can tunnel its gossip.
+///
+/// Returns the addresses of the seeds that know a member with this node's ID.
 async fn check_releases(
     dialer: &Dialer,
     seeds: &[String],
     own: [SocketAddr; 2],
     is_outbound_only: bool,
-) -> Result<(), StartError> {
+) -> Result<Vec<SocketAddr>, StartError> {
     let queries = seeds.iter().take(time::QUERIED_MAX).map(|seed| async move {
         let address = time::resolve_seed(&dialer.identity, own, seed).await?;
         let ask = async {
             let mut client = dialer.client(address).await.ok()?;
-            Some((seed, feature_table(&mut client).await.ok()?, client.welcomed.node))
+            Some((seed, feature_table(&mut client).await.ok()?, client.welcomed.node, address))
         };
         tokio::time::timeout(time::query_timeout(dialer), ask).await.ok()?
     });
     let tables: Vec<_> = join_all(queries).await.into_iter().flatten().collect();
-    let has_moved_on = tables.iter().flat_map(|(_, table, _)| table).any(FeatureTable::excludes_0_1_0);
-    let outdated = tables.iter().find_map(|(seed, table, _)| match table {
+    let has_moved_on = tables.iter().flat_map(|(_, table, ..)| table).any(FeatureTable::excludes_0_1_0);
+    let outdated = tables.iter().find_map(|(seed, table, ..)| match table {
         Some(table) => table.member_of_0_1_0().map(|id| format!("the cluster of member `{id}`")),
         None => Some((*seed).clone()),
     });
-    let lacks_paths = tables.iter().find_map(|(seed, table, node)| {
+    let lacks_paths = tables.iter().find_map(|(seed, table, node, _)| {
         (is_outbound_only && table.as_ref()?.lacks(node, Feature::Paths)).then(|| ((*seed).clone(), NEEDS_PATHS))
     });
     match outdated.filter(|_| !has_moved_on).map(|what| (what, UPGRADE_PATH)).or(lacks_paths) {
-        Some((what, reason)) => Err(StartError::Listen { what, error: io::Error::other(UnsupportedRelease(reason)) }),
-        None => Ok(()),
+        Some((what, reason)) => Err(StartError::Listen { what, error: io::Error::other(CannotJoin(reason.into())) }),
+        None => {
+            let knows_id = |table: &FeatureTable| table.has_member(&dialer.identity.node);
+            Ok(tables.iter().filter(|(_, table, ..)| table.as_ref().is_some_and(knows_id)).map(|seed| seed.3).collect())
+        }
     }
 }
 
 /// The cause in [`StartError::Listen`], because that released enum cannot gain a variant.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct UnsupportedRelease(&'static str);
+pub(super) struct CannotJoin(pub(super) String);
 
-impl UnsupportedRelease {
+impl CannotJoin {
     pub(super) fn caused(error: &io::Error) -> bool {
         error.get_ref().is_some_and(|cause| cause.is::<Self>())
     }

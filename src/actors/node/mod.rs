@@ -4,6 +4,7 @@ mod backups;
 mod catalog;
 mod data;
 mod disk;
+mod duplicate;
 mod groups;
 mod identity;
 mod listeners;
@@ -26,11 +27,12 @@ use actix::Arbiter;
 use futures_util::future::LocalBoxFuture;
 use tokio::task::JoinHandle;
 
-use self::identity::UnsupportedRelease;
+use self::identity::CannotJoin;
 use self::scheduler::{NewTransport, RunningScheduler};
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::auth::BadSecrets;
 use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::ending::Ending;
 use crate::actors::scheduler::delivery::OsTransport;
 use crate::cluster::gossip::BadTiming;
 use crate::config::{Config, Services};
@@ -47,8 +49,9 @@ pub use shutdown::Hung;
 /// Why a node did not start. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A listener could not be bound, or a seed or stored member runs an unsupported release.
-    #[error("cannot {} {what}: {error}", if UnsupportedRelease::caused(.error) { "join" } else { "listen on" })]
+    /// A listener could not be bound, a seed or stored member runs an unsupported release, or an earlier process has
+    /// this node's ID.
+    #[error("cannot {} {what}: {error}", if CannotJoin::caused(.error) { "join" } else { "listen on" })]
     Listen {
         /// The listener's protocol and address, or the member's address.
         what: String,
@@ -117,6 +120,20 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns true if [`Handles::departed`] asks for the node to be stopped and started again, with the same settings.
+    pub fn must_restart(&self) -> bool {
+        matches!(self.handles.census.ending.get(), Some(Ending::Restart | Ending::Join(_)))
+    }
+
+    /// The reason, if [`Handles::departed`] asks for the node to be stopped because an earlier process has its ID.
+    pub fn refusal(&self) -> Option<String> {
+        let Some(Ending::Yield(address)) = self.handles.census.ending.get() else { return None };
+        Some(match &self.handles.live.data_dir {
+            Some(path) => format!("data-dir {}: {}", path.display(), duplicate::copy_refusal(address)),
+            None => duplicate::in_use(address),
+        })
+    }
+
     /// The listening address for Sentinel clients, if there is one.
     pub fn sentinel_address(&self) -> Option<SocketAddr> {
         self.handles.census.sentinel.port.get().map(|port| port.address)

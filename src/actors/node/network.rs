@@ -7,6 +7,7 @@ use std::sync::Arc;
 use actix::Addr;
 
 use super::disk::Recovered;
+use super::duplicate::Addresses;
 use super::placement::{Placement, subscribe};
 use super::{StartError, World, identity};
 use crate::actors::connection::handles::Handles;
@@ -29,12 +30,14 @@ pub(super) async fn identify(
     recovered: Option<&Recovered>,
 ) -> Result<(Identity, String, SocketAddr), StartError> {
     if services.is_outbound_only {
-        let identity = identity::of(config, world, [bound; 2], services, recovered).await?;
+        let at = Addresses { advertised: "", own: [bound; 2] };
+        let identity = identity::of(config, world, &at, services, recovered).await?;
         let address = outbound_only_address(&identity.node, bound.port());
         return Ok((identity, address.to_string(), address));
     }
     let (name, address) = advertised(config, world.net, bound).await?;
-    Ok((identity::of(config, world, [bound, address], services, recovered).await?, name, address))
+    let at = Addresses { advertised: &name, own: [bound, address] };
+    Ok((identity::of(config, world, &at, services, recovered).await?, name, address))
 }
 
 /// Returns the advertised name and its resolved address for gossip.

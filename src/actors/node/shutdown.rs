@@ -1,5 +1,7 @@
 //! Stops a node in order, and detects the components that hang.
 
+use std::io;
+use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -10,7 +12,9 @@ use tokio::task::JoinHandle;
 use super::{Node, disk, sentinel};
 use crate::actors::connection::drain;
 use crate::actors::gossip::SayGoodbye;
+use crate::actors::runtime::ending::Ending;
 use crate::actors::runtime::task::join_all;
+use crate::disk::small_files::SmallFiles;
 use crate::net::SocketFile;
 
 /// Maximum wait at shutdown for outboxes and hints to reach live members.
@@ -62,7 +66,25 @@ impl Node {
         if let Some(disk) = &self.handles.disk {
             disk::close(disk, began.elapsed()).await;
         }
+        if let Some((data_dir, ending)) = self.handles.live.data_dir.as_deref().zip(self.handles.census.ending.get())
+            && parts.is_empty()
+            && let Err(error) = prepare_next_start(data_dir, ending)
+        {
+            tracing::error!(%error, "cannot prepare the data directory for the next start");
+        }
         if parts.is_empty() { Ok(()) } else { Err(Hung { parts }) }
+    }
+}
+
+/// The node still holds the lock of its directory, and no longer writes to it.
+fn prepare_next_start(data_dir: &Path, ending: &Ending) -> io::Result<()> {
+    match ending {
+        Ending::Restart => Ok(()),
+        Ending::Yield(address) => SmallFiles::new(data_dir).write_copied(Some(address)).map_err(io::Error::other),
+        Ending::Join(joining) => {
+            SmallFiles::new(data_dir).write_joining(joining)?;
+            crate::disk::remove_unused_cluster(data_dir)
+        }
     }
 }
 

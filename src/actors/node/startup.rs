@@ -18,13 +18,15 @@ use super::sentinel::{self, BoundSentinel};
 use super::{DiskError, Node, StartError, World, backups, catalog, groups, network, settings, time};
 use crate::actors::connection::handles::{Handles, Settings};
 use crate::actors::connection::{ConnectionTracker, Open, Service, pause_until_connected};
+use crate::actors::control::duplicates::defend_id;
 use crate::actors::control::keyspaces::{declared, follow_mode, resolve_abandoned};
+use crate::actors::control::other_clusters::watch_other_clusters;
 use crate::actors::control::overview::sample_continuously;
 use crate::actors::gossip::GossipActor;
 use crate::actors::pubsub::Waiting;
 use crate::actors::repair::SyncActor;
 use crate::actors::replication::ReportTo;
-use crate::actors::ring::{self, AnnounceThrough, PersistTo, RingActor, RingConfig};
+use crate::actors::ring::{self, AnnounceThrough, Forming, PersistTo, RingActor, RingConfig};
 use crate::actors::router::Router;
 use crate::actors::runtime::blob_state::BlobState;
 use crate::actors::runtime::catalog::SharedCatalog;
@@ -39,8 +41,10 @@ use crate::cluster::gossip::Gossip;
 use crate::cluster::membership::{Held, Member, Membership};
 use crate::cluster::sync::Planner;
 use crate::cluster::view::{View, ViewBuilder};
-use crate::config::{Config, Services};
+use crate::config::{Config, SEEDS_MAX, Services};
+use crate::disk::small_files::SmallFiles;
 use crate::net::{Listener, Net, Udp};
+use crate::protocol::keyspace::Mode;
 
 /// Runs all steps. Only the first three can fail, and they start nothing.
 pub(super) async fn start(
@@ -58,14 +62,14 @@ pub(super) async fn start(
     let (sentinel, (unix, file)) = (sentinel::bind(config, world.net, &services).await?, bind_unix(config)?.unzip());
     let (recovered, raft) = (Recovered::open(config)?, groups::RaftDirectory::open(config)?);
     let store_wall_time = time::resume(config, world, recovered.as_ref().map(Recovered::last_run).unwrap_or_default())?;
-    let config = &recovered.as_ref().map_or_else(|| config.clone(), |recovered| recovered.seeded(config));
+    let (ref config, forming) = add_seeds(config, &services, recovered.as_ref())?;
 
     // 2. Determine the time, identity, settings and first view.
     let (identity, advertised, reachable) =
         network::identify(config, world, &services, address, recovered.as_ref()).await?;
     let mut live = settings::live(config, services, address);
     live.adopt(SharedCatalog::open(config, world.net).map_err(DiskError::Open)?);
-    let (mode, live) = (live.mode.unwrap_or_default(), Arc::new(live));
+    let live = Arc::new(live);
     let detector = network::detector(config, world, &identity, reachable)?;
     let held = recovered.as_ref().and_then(Recovered::held);
     let me = settings::member(config, &identity, &advertised, admin_port, held.is_some());
@@ -88,8 +92,8 @@ pub(super) async fn start(
     let (paths, dialer) = network::start(&network, &identity, clock, view.load_full(), reachable);
     let (shared, own, forget_after) = (view.clone(), dialer.clone(), config.forget_after);
     let options = RingConfig { identity: identity.clone(), clock, me, forget_after, departed: departed.clone() };
-    let ring =
-        liveness.start(move |_| RingActor::new(options, membership, builder, shared).with_dialer_and_mode(own, mode));
+    let ring = liveness
+        .start(move |_| RingActor::new(options, membership, builder, shared).with_dialer_and_forming(own, forming));
     disk.iter().for_each(|disk| ring.do_send(PersistTo(disk.clone())));
 
     // 5. Start the shards, the Raft groups and the routers.
@@ -119,9 +123,27 @@ pub(super) async fn start(
     let mut acceptors = serve(&handles, listeners, sentinel).await;
     let late_seeds = |sync| settings::resolve_late_seeds(config.seeds.clone(), world.net, [address, reachable], sync);
     acceptors.extend(has_seeds.is_none().then(|| spawn(late_seeds(handles.sync.clone()))));
-    acceptors.push(spawn(store_wall_time));
+    acceptors.extend([spawn(store_wall_time), spawn(defend_id(handles.clone(), advertised))]);
     let scheduler = RunningScheduler::start(handles.clone(), world, transport);
     Ok(Node { handles, address, arbiters, scheduler, blob_task, acceptors, unix: file })
+}
+
+/// Adds the seeds that the data directory has. Only the configured ones must all answer before a cluster forms.
+fn add_seeds(
+    config: &Config,
+    services: &Services,
+    recovered: Option<&Recovered>,
+) -> Result<(Config, Forming), DiskError> {
+    let mut seeded = recovered.map_or_else(|| config.clone(), |recovered| recovered.seeded(config));
+    let files =
+        config.data_dir.as_deref().filter(|_| recovered.and_then(Recovered::held).is_none()).map(SmallFiles::new);
+    let joining = files.as_ref().map(SmallFiles::read_joining).transpose()?.flatten();
+    let older = joining.iter().flat_map(|joining| joining.seeds.clone());
+    seeded.seeds.splice(..0, older);
+    seeded.seeds.truncate(SEEDS_MAX);
+    let required = if joining.is_some() { &seeded.seeds } else { &config.seeds }.clone();
+    let mode = if services.is_strong == Some(true) { Mode::Strong } else { Mode::Lww };
+    Ok((seeded, Forming::new(mode, required, joining.map(|joining| joining.abandoned))))
 }
 
 /// Builds the first view, from the data directory if there is one.
@@ -230,6 +252,7 @@ async fn serve(
     let tasks = [
         spawn(resolve_abandoned(handles.clone())),
         spawn(follow_mode(handles.clone())),
+        spawn(watch_other_clusters(handles.clone())),
         spawn(declared::start(handles.clone())),
         catalog::start(handles),
         spawn(follow_members),

@@ -19,12 +19,20 @@ use crate::protocol::native::{Answer, Ask, decode_extended, decode_prefix, encod
 const REFUSALS_EVERY: Duration = Duration::from_secs(60);
 /// Timeout for the whole exchange.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The addresses that [`TakeRefusals`] returns at most.
+const REFUSING_MAX: usize = 8;
+
+/// Returns the addresses with which an exchange was refused since the last call.
+#[derive(actix::Message)]
+#[rtype(result = "Vec<SocketAddr>")]
+pub(crate) struct TakeRefusals;
 
 /// Tracks refused exchanges. Unlike timeouts, these persist until the configuration changes.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     last: Option<(SocketAddr, String)>,
     logged_at: Option<Instant>,
+    addresses: Vec<SocketAddr>,
 }
 
 impl Refusals {
@@ -50,6 +58,13 @@ impl Refusals {
             self.logged_at = Some(now);
         }
         self.last = Some((from, error.to_string()));
+        if self.addresses.len() < REFUSING_MAX && !self.addresses.contains(&from) {
+            self.addresses.push(from);
+        }
+    }
+
+    pub(super) fn take_addresses(&mut self) -> Vec<SocketAddr> {
+        std::mem::take(&mut self.addresses)
     }
 
     /// Describes the last unresolved refusal.

@@ -49,8 +49,8 @@ impl RingActor {
         std::mem::replace(&mut self.features, merged) != self.features
     }
 
-    /// Starts an exchange with one live member whose features are unknown, or that is unaware of a format in use.
-    /// Members take turns, so that an unreachable one does not block the others.
+    /// Starts an exchange with one live member whose features are unknown, that is unaware of a format in use, or that
+    /// waits for a seed. Members take turns, so that an unreachable one does not block the others.
     pub(super) fn negotiate_features(&mut self, round: usize, ctx: &mut Context<Self>) {
         let view = self.view.load_full();
         let formats = formats_in_use(&view);
@@ -58,7 +58,8 @@ impl RingActor {
         if is_outdated(self.features.get(&self.config.me)) && self.merge_features(&FeatureTable::default()) {
             self.publish(false);
         }
-        let outdated = view.others().map(|(_, peer)| peer).filter(|peer| is_outdated(self.features.get(&peer.member)));
+        let must_ask = |member: &Member| is_outdated(self.features.get(member)) || self.awaits_seeds_of(member);
+        let outdated = view.others().map(|(_, peer)| peer).filter(|peer| must_ask(&peer.member));
         // The view shows a member with unknown features as down.
         let addresses: Vec<SocketAddr> = outdated
             .filter_map(|peer| {

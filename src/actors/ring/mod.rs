@@ -4,6 +4,7 @@
 
 mod exchange;
 mod features;
+mod forming;
 mod groups;
 mod leave;
 mod persist;
@@ -20,8 +21,10 @@ use actix::prelude::*;
 use tokio::sync::Notify;
 
 use self::exchange::Refusals;
+pub(crate) use self::exchange::TakeRefusals;
 pub(crate) use self::exchange::{decode_tables, feature_table, known_incarnation};
 pub(crate) use self::features::learn_features;
+pub(crate) use self::forming::{Forming, SeedsResolved};
 pub(crate) use self::groups::{GroupChecks, SetGroupChecks};
 use self::leave::LeaveState;
 pub(crate) use self::leave::SetBlobState;
@@ -49,7 +52,6 @@ use crate::cluster::view::{Liveness, LivenessReport, PeerIx, View, ViewBuilder};
 use crate::disk::Disk;
 use crate::net::Net;
 use crate::net::client::ClientError;
-use crate::protocol::keyspace::Mode;
 use crate::protocol::native::encode_payload;
 
 /// Maximum concurrent exchanges. A skipped one is triggered again by the next datagram with a different digest.
@@ -172,8 +174,7 @@ pub struct RingActor {
     pulling: BTreeSet<SocketAddr>,
     refusals: Refusals,
     seeds_met: bool,
-    /// The mode of a cluster that this node founds.
-    mode: Mode,
+    forming: Forming,
     /// How often others have forgotten this node.
     lapses: u32,
     leave_state: LeaveState,
@@ -244,7 +245,7 @@ impl RingActor {
             pulling: BTreeSet::new(),
             refusals: Refusals::default(),
             seeds_met: false,
-            mode: Mode::Lww,
+            forming: Forming::default(),
             lapses: 0,
             leave_state: LeaveState::Stay,
             groups: None,
@@ -255,8 +256,8 @@ impl RingActor {
         }
     }
 
-    pub(crate) fn with_dialer_and_mode(self, dialer: Dialer, mode: Mode) -> Self {
-        Self { dialer, mode, ..self }
+    pub(crate) fn with_dialer_and_forming(self, dialer: Dialer, forming: Forming) -> Self {
+        Self { dialer, forming, ..self }
     }
 
     /// Merges a membership, the features of its members and the keyspace rules.
@@ -290,7 +291,8 @@ impl RingActor {
         }
         let reports = self.admitted_reports();
         let mut view = self.view_builder.build(&self.membership, self.ring.clone(), &reports);
-        view.seeds_met = self.seeds_met;
+        view.missing_seeds = self.missing_seeds();
+        view.seeds_met = self.seeds_met && view.missing_seeds.is_empty();
         view.lapses = self.lapses;
         view.set_features(self.features.clone());
         view.set_rules(self.rules.clone());
@@ -450,6 +452,7 @@ handlers!(
         });
         self.refusals.note(pulled.from, checked.as_ref().err(), self.config.clock.monotonic());
         if let Ok((theirs, features, rules)) = checked {
+            self.note_answer(pulled.from);
             self.merge(&theirs, &features, &rules, Some(pulled.from));
         }
     }
@@ -537,6 +540,10 @@ handlers!(
     fn handle(self: &mut RingActor, AnnounceThrough(recipient): AnnounceThrough) {
         recipient.do_send(self.own_membership());
         self.digest = Some(recipient);
+    }
+
+    fn handle(self: &mut RingActor, _: TakeRefusals) -> MessageResult<TakeRefusals> {
+        MessageResult(self.refusals.take_addresses())
     }
 
     fn handle(self: &mut RingActor, _: AskStats) -> MessageResult<AskStats> {

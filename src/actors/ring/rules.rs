@@ -12,8 +12,8 @@ use crate::cluster::membership::{Member, Membership};
 use crate::cluster::rules::RuleTable;
 use crate::protocol::keyspace::Mode;
 
-const SEPARATE_CLUSTERS: &str = "the nodes have formed separate clusters, and one is in strong mode; to add a node to \
-    a cluster, start it with an empty data directory and a seed";
+const SEPARATE_CLUSTERS: &str =
+    "the nodes have formed separate clusters, and one has strong keys; `trellis-cli status` says how to keep either";
 
 /// Changes the rules. The answer follows the new view, and the queueing of its disk write.
 pub(crate) struct ChangeRules<T>(pub(crate) Box<dyn FnOnce(&mut RuleTable) -> T + Send>);
@@ -26,7 +26,7 @@ impl RingActor {
     /// Call this before a claim. The first claim of a strong cluster comes with its rule, so no node serves without it.
     pub(super) fn begin_forming_if_first(&mut self) {
         let is_first = self.membership.iter().all(|member| member.held.partitions.is_empty());
-        if self.mode == Mode::Strong && is_first && self.rules.is_empty() {
+        if self.forming.mode == Mode::Strong && is_first && self.rules.is_empty() {
             let mut rules = RuleTable::default();
             rules.begin_forming();
             self.merge_rules(&rules);
@@ -61,14 +61,16 @@ impl RingActor {
         let foundings = |membership: &Membership| -> BTreeSet<u64> {
             membership.iter().filter(|it| !it.held.partitions.is_empty()).map(|it| it.held.founding).collect()
         };
+        let (our_ids, their_ids) = (foundings(&self.membership), foundings(theirs));
+        let are_unrelated = !our_ids.is_empty() && !their_ids.is_empty() && our_ids.is_disjoint(&their_ids);
         let are_separate = match (self.rules.final_built_in(), rules.final_built_in()) {
+            _ if self.forming.abandoned.is_some_and(|id| their_ids.contains(&id)) => true,
             (Some(ours), Some(theirs)) => ours != theirs,
-            (None, None) => false,
-            _ if self.rules.has_built_in() && rules.has_built_in() => false,
-            _ => {
-                let (ours, theirs) = (foundings(&self.membership), foundings(theirs));
-                !ours.is_empty() && !theirs.is_empty() && ours.is_disjoint(&theirs)
+            // A strong keyspace of the younger cluster would hide the older one's keys with its prefix.
+            (None, None) => {
+                are_unrelated && if our_ids > their_ids { &self.rules } else { rules }.has_strong_keyspace()
             }
+            _ => are_unrelated && !(self.rules.has_built_in() && rules.has_built_in()),
         };
         if are_separate { Err(SEPARATE_CLUSTERS.into()) } else { Ok(()) }
     }

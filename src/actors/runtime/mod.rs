@@ -7,6 +7,7 @@ pub mod auth;
 pub(crate) mod blob_state;
 pub(crate) mod catalog;
 pub mod clock;
+pub(crate) mod ending;
 pub(crate) mod freeze_guard;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod identity;
@@ -16,6 +17,7 @@ pub(crate) mod keyspace_state;
 pub mod latency;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod lazy_free;
+pub(crate) mod other_cluster;
 pub(crate) mod overrides;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod process;

@@ -83,7 +83,7 @@ impl Group {
         (!self.calls.queue.is_empty() || self.expire_at == 0)
             && self.calls.proposed.len() < BATCHES_MAX
             && self.replica.is_serving()
-            && !(self.replica.is_backlogged() || self.replica.is_rewound() || self.machine.is_lent())
+            && !(self.replica.is_backlogged() || self.replica.is_rewound() || self.machine.is_lent() || self.is_stopped)
     }
 
     pub(super) fn execute_batch(&mut self) -> Result<(), Exit> {

@@ -25,6 +25,7 @@ use crate::base::hlc::UnixMs;
 use crate::base::memory::Account;
 use crate::cluster::raft::placement::Placement;
 use crate::cluster::raft::{Replica, Reset, TICK};
+use crate::cluster::rules::Stage;
 use crate::disk::raft::ReplicaFiles;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
@@ -57,6 +58,10 @@ pub(super) struct Group {
     pub(super) groups: Arc<Groups>,
     pub(super) id: GroupId,
     pub(super) is_main_shard: bool,
+    /// The keyspace has been active.
+    pub(super) was_active: bool,
+    /// The cluster has stopped for an older one.
+    pub(super) is_stopped: bool,
     pub(super) replica: Replica,
     pub(super) machine: Machine,
     pub(super) files: ReplicaFiles,
@@ -94,6 +99,8 @@ impl Group {
             groups,
             id,
             is_main_shard: false,
+            was_active: false,
+            is_stopped: false,
             replica,
             files,
             snapshots: Snapshots::default(),
@@ -201,8 +208,10 @@ impl Group {
                 let view = self.groups.view.load();
                 if view.keyspaces.is_dropped(self.id.keyspace) {
                     self.report_dropped();
-                    return Err(Reset::Removed(None).into());
+                    return Err(Exit::Dropped);
                 }
+                self.was_active |= view.rules.stage(self.id.keyspace) == Some(Stage::Active);
+                self.is_stopped = view.is_stopped();
                 self.is_main_shard = view.keyspaces.is_main_shard(self.id);
                 self.refresh_keyspaces();
                 self.replica.set_placement(Placement::new(&view, self.id));
@@ -246,7 +255,7 @@ impl Group {
 
     fn step(&mut self) -> Result<(), Exit> {
         self.advance()?;
-        if !self.replica.is_leader() {
+        if !self.replica.is_leader() || self.is_stopped {
             self.refuse_calls();
         } else if self.has_work() {
             self.apply_limits();

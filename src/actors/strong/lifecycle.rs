@@ -16,6 +16,7 @@ use super::loading::{load, replace_files};
 use super::report::LocalReport;
 use crate::cluster::raft::placement::Placement;
 use crate::cluster::raft::{Log, Replica, Reset, SetAsideCause, SnapshotOffer, Start};
+use crate::cluster::rules::Mark;
 use crate::disk::FileSystem;
 use crate::disk::raft::{Marker, ReplicaFiles};
 use crate::protocol::keyspace::GroupId;
@@ -33,6 +34,8 @@ pub(super) enum Exit {
     /// The data in memory becomes the snapshot at this position, and the log is discarded.
     Bootstrap(Checkpoint),
     Disk(io::Error),
+    /// The keyspace no longer exists.
+    Dropped,
     Closed,
 }
 
@@ -55,6 +58,8 @@ struct Lifecycle {
     files: ReplicaFiles,
     /// The replica has not run since the process started.
     is_first_load: bool,
+    /// This node has known the keyspace as active.
+    was_active: bool,
     rng: SmallRng,
     inbox: UnboundedReceiver<Input>,
     /// A snapshot that was installed and has yet to be acknowledged.
@@ -68,11 +73,12 @@ pub(super) async fn run(
     id: GroupId,
     files: Arc<dyn FileSystem>,
     seed: u64,
+    was_active: bool,
     inbox: UnboundedReceiver<Input>,
 ) {
     let (files, rng) = (ReplicaFiles::new(files, id), SmallRng::seed_from_u64(seed));
     let mut lifecycle =
-        Lifecycle { groups, id, files, is_first_load: true, rng, inbox, installed: None, disk_error: None };
+        Lifecycle { groups, id, files, is_first_load: true, was_active, rng, inbox, installed: None, disk_error: None };
     loop {
         let mut result = lifecycle.run_once().await;
         if let Err(Exit::Disk(error)) = &result {
@@ -130,11 +136,13 @@ impl Lifecycle {
         let (groups, id) = (self.groups.clone(), self.id);
         let mut files = self.files.clone();
         if groups.view.load().keyspaces.is_dropped(id.keyspace) {
-            return self.blocking(move || files.remove_all()).await.and(Err(Exit::Closed));
+            return self.remove_dropped().await;
         }
         let mut machine = StateMachine::new(id, groups.value_bytes_max, self.rng.random(), self.rng.random());
         let evicts = groups.policy_of(id).eviction.evicts();
+        let (data_dir, shard) = (groups.data_dir.clone().unwrap_or_default(), groups.shard_name(id));
         let load = move || {
+            files.set_aside_lone_logs(&data_dir, &format!("logs of {shard}, because their snapshot is missing"))?;
             let loaded = load(&mut files, &mut machine)?;
             if evicts {
                 machine.store.stamp_by_version();
@@ -153,8 +161,19 @@ impl Lifecycle {
         self.disk_error = None;
         let mut group = Group::new(groups, id, replica, machine, files);
         let Err(exit) = group.run(&mut self.inbox).await;
+        self.was_active |= group.was_active;
         self.refuse_during(group.finish()).await??;
         self.clean_up(group, exit).await
+    }
+
+    /// Members with older disks may abort a keyspace that has become active since. No user has dropped its keys.
+    async fn remove_dropped(&mut self) -> Result<(), Exit> {
+        let is_kept = self.was_active && self.groups.view.load().rules.has_mark(Mark::Aborted, self.id.keyspace);
+        let (files, data_dir) = (self.files.clone(), self.groups.data_dir.clone().filter(|_| is_kept));
+        let reason = format!("Raft group {}, because members with older disks have dropped its keyspace", self.id);
+        let work =
+            move || data_dir.map_or(Ok(()), |dir| files.set_aside(&dir, &reason)).and_then(|()| files.remove_all());
+        self.blocking(work).await.and(Err(Exit::Closed))
     }
 
     async fn clean_up(&mut self, group: Group, exit: Exit) -> Result<(), Exit> {
@@ -172,11 +191,11 @@ impl Lifecycle {
         // The closure also frees the data, which can take long.
         let work = move || {
             if let Some((reason, data_dir)) = set_aside {
-                let folder = files.set_aside(&data_dir, &reason)?;
-                tracing::error!(folder = %folder.display(), "set aside {reason}");
+                files.set_aside(&data_dir, &reason)?;
             }
             match exit {
                 Exit::Disk(error) => return Err(error),
+                Exit::Dropped => return Ok(()),
                 Exit::Closed | Exit::Reset(Reset::Reload) => {
                     return last_block.map_or(Ok(()), |block| files.append(&block, false)).and(files.sync());
                 }

@@ -46,6 +46,7 @@ use crate::base::id::NodeId;
 use crate::base::vec_map::VecMap;
 use crate::cluster::raft::TICK;
 use crate::cluster::raft::placement::wanted_nodes;
+use crate::cluster::rules::Stage;
 use crate::config::Fsync;
 use crate::disk::{FileSystem, Space};
 use crate::protocol::keyspace::GroupId;
@@ -236,7 +237,8 @@ impl Supervisor {
             mailboxes.insert(id, mailbox);
             self.seed = remix(self.seed);
             let (shared, files, seed) = (groups.clone(), files.clone(), self.seed);
-            let start = move || drop(spawn(lifecycle::run(shared, id, files, seed, inbox)));
+            let was_active = view.rules.stage(id.keyspace) == Some(Stage::Active);
+            let start = move || drop(spawn(lifecycle::run(shared, id, files, seed, was_active, inbox)));
             match groups.arbiters.get(id.spread(groups.arbiters.len())) {
                 Some(arbiter) => _ = arbiter.spawn_fn(start),
                 None => start(),

@@ -59,6 +59,12 @@ impl Groups {
         join_all(replies).await.into_iter().flatten().flatten().fold(LocalReport::default(), LocalReport::merge)
     }
 
+    /// Returns false also if a replica cannot tell.
+    pub(crate) async fn have_stored_nothing(&self) -> bool {
+        let is_unused = |group| self.with(group, |group| !group.machine.has_stored_write());
+        join_all(self.hosted().into_iter().map(is_unused)).await.iter().all(|it| *it == Some(true))
+    }
+
     /// Adds the Raft files to the status of the node's own log.
     pub(crate) fn add_to_disk_status(&self, status: &mut Status, report: LocalReport) {
         status.unsynced_bytes += report.unsynced_bytes;

@@ -185,6 +185,10 @@ pub(crate) enum Command {
         #[command(flatten)]
         share: Share,
     },
+    /// Form a new cluster without the seeds that have not answered, or resume one that has stopped for an older one
+    ///
+    /// Make sure first that the missing seeds have no data, or that the older cluster is stopped for good.
+    Form,
     /// Permanently remove a dead member from the ring
     Forget {
         /// Id of the member, as `status` shows it

@@ -164,6 +164,8 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool, with_
     let mut counts = records::Counts::default();
     counts.blobs = blobs::restore(&cluster, dir, &mut reader).await?;
     let created = keyspaces::create(&cluster, &mut reader, replaces).await?;
+    // The cluster then keeps serving if the one that it replaces returns. This needs an admin and release 0.5.0.
+    let _ = cluster.page(b"POST v1/cluster/restore").await;
     counts.keyspaces = created.len();
     let causal = CausalKeys::load(&cluster).await?;
     records::restore(&cluster, &mut reader, Section::Routes, replaces, &mut counts).await?;

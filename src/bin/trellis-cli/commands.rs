@@ -102,6 +102,10 @@ impl Cluster {
             Command::Leave { node, cancel: true } => members::cancel_leave(self, node.as_ref()).await,
             Command::Plan { change } => members::plan(self, change.as_ref()).await,
             Command::Share { node, share } => members::share(self, &node, &share).await,
+            Command::Form => {
+                let page = self.admin_ok(b"POST v1/cluster/form").await?;
+                line(&if self.json { page.to_string() } else { "formed".into() })
+            }
             Command::Forget { node } => members::forget(self, &node).await,
             Command::Import { file, format } => import::run(self, &file, format).await,
             Command::Users(command) => command.run(self).await,

@@ -211,7 +211,8 @@ async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
         }
     };
     reload::start(hangup, config, services, node.handles.identity.clone());
-    let code = wait(fault, &node.handles.departed).await;
+    let mut code = wait(fault, &node).await;
+    let (must_restart, refusal) = (node.must_restart() && code.is_none(), node.refusal());
     let stopped = node.stop().await;
     // Stop the admin endpoint last, so that it completes requests and reports "not ready" during shutdown.
     if let Some(admin) = admin
@@ -219,16 +220,30 @@ async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
     {
         tracing::error!("the admin endpoint did not stop in time");
     }
+    if let Some(reason) = refusal {
+        telemetry::write_line(format_args!("trellis: {reason}"));
+        code = Some(ExitCode::from(COULD_NOT_START));
+    }
     match stopped {
+        Ok(()) if must_restart => restart(),
         Ok(()) => {
             tracing::info!("stopped");
-            code
+            code.unwrap_or(ExitCode::SUCCESS)
         }
         Err(hung) => {
             tracing::error!(%hung, "internal fault: unclean shutdown");
             ExitCode::from(INTERNAL_FAULT)
         }
     }
+}
+
+/// Replaces this process with a new run of the same command. Returns only if that fails.
+fn restart() -> ExitCode {
+    telemetry::flush(LOG_FLUSH_MAX);
+    let exec = |program| Command::new(program).args(std::env::args_os().skip(1)).exec();
+    let error = std::env::current_exe().map_or_else(|error| error, exec);
+    telemetry::write_line(format_args!("trellis: cannot restart by itself: {error}; start the node again"));
+    ExitCode::from(COULD_NOT_START)
 }
 
 fn admin_listener(config: &Config) -> io::Result<Option<PlainListener>> {
@@ -291,29 +306,31 @@ fn announce(config: &Config, node: &Node, admin_port: Option<u16>, grpc: Option<
     std::thread::Builder::new().name("ready line".into()).spawn(print_ready).map(drop)
 }
 
-/// Waits for a signal, a completed leave or a panic, and returns the exit code.
-async fn wait(fault: &Notify, departed: &Notify) -> ExitCode {
+/// Waits for a signal, a panic or the node's own request to stop. Returns the exit code, or `None` for the last.
+async fn wait(fault: &Notify, node: &Node) -> Option<ExitCode> {
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
     else {
         telemetry::write_line("trellis: cannot listen for signals");
-        return ExitCode::from(COULD_NOT_START);
+        return Some(ExitCode::from(COULD_NOT_START));
     };
     tokio::select! {
         _ = interrupt.recv() => {
             tracing::info!("stopping (SIGINT)");
-            ExitCode::SUCCESS
+            Some(ExitCode::SUCCESS)
         }
         _ = terminate.recv() => {
             tracing::info!("stopping (SIGTERM)");
-            ExitCode::SUCCESS
+            Some(ExitCode::SUCCESS)
         }
-        () = departed.notified() => {
-            tracing::info!("stopping (left the cluster)");
-            ExitCode::SUCCESS
+        () = node.handles.departed.notified() => {
+            if !node.must_restart() && node.refusal().is_none() {
+                tracing::info!("stopping (left the cluster)");
+            }
+            None
         }
         () = fault.notified() => {
             tracing::error!("internal fault: stopping");
-            ExitCode::from(INTERNAL_FAULT)
+            Some(ExitCode::from(INTERNAL_FAULT))
         }
     }
 }

@@ -6,8 +6,7 @@ fn node(id: ReplicaId) -> NodeId {
     format!("n{id}").parse().unwrap()
 }
 
-/// Runs replicas 1 to 3 for 20 seconds, with disks that finish a write every `write_ticks`. Returns those that remain.
-fn run(voters: &[ReplicaId], outgoing: &[ReplicaId], write_ticks: u64) -> Vec<Replica> {
+fn start(voters: &[ReplicaId], outgoing: &[ReplicaId], restart_draw: Option<u64>) -> Vec<Replica> {
     let nodes = (1..=3).map(|id| (id, node(id))).collect();
     let members = Members { nodes, voters: voters.into(), outgoing: outgoing.into(), ..Members::default() };
     let alive = (1..=3).map(|id| (node(id), true)).collect();
@@ -15,19 +14,33 @@ fn run(voters: &[ReplicaId], outgoing: &[ReplicaId], write_ticks: u64) -> Vec<Re
     let start = |replica| {
         let mut log = Log::new(Checkpoint { index: 1, term: 1, members: members.clone() });
         log.state = HardState { replica, term: 1, vote: 0, commit: 1 };
-        Replica::new(node(replica), log, placement.clone(), Start::default()).unwrap()
+        Replica::new(node(replica), log, placement.clone(), Start { restart_draw, was_repaired: false }).unwrap()
     };
-    let mut replicas: Vec<_> = (1..=3).map(start).collect();
-    for tick in 0..400u64 {
-        for replica in &mut replicas {
-            if tick.is_multiple_of(write_ticks) {
-                replica.finish_write();
+    (1..=3).map(start).collect()
+}
+
+/// Runs for 20 seconds, and returns the first tick at which a replica serves. Each replica's syncs take its
+/// `sync_ticks`. Replicas that are removed leave `replicas`.
+fn run(replicas: &mut Vec<Replica>, sync_ticks: [u64; 3]) -> Option<u64> {
+    let (mut finished_at, mut served_at) = ([None; 3], None);
+    for tick in 0..400 {
+        replicas.iter_mut().for_each(|replica| replica.tick(|_| false).unwrap());
+        let mut is_active = true;
+        while std::mem::replace(&mut is_active, false) | deliver(replicas) {
+            for replica in replicas.iter_mut() {
+                let disk = replica.id() as usize - 1;
+                if let Some(write) = replica.take_write() {
+                    finished_at[disk] = Some(tick + sync_ticks[disk] * u64::from(write.must_sync));
+                }
+                if finished_at[disk].take_if(|at| *at <= tick).is_some() {
+                    replica.finish_write();
+                    is_active = true;
+                }
             }
-            replica.tick(|_| false).unwrap();
         }
-        while deliver(&mut replicas) {}
+        served_at = served_at.or(replicas.iter().any(Replica::is_serving).then_some(tick));
     }
-    replicas
+    served_at
 }
 
 /// Returns true if there were messages.
@@ -36,7 +49,6 @@ fn deliver(replicas: &mut Vec<Replica>) -> bool {
     for replica in replicas.iter_mut() {
         replica.advance().unwrap();
         assert!(!replica.is_leader() || replica.members().is_voter(replica.id()));
-        replica.take_write();
         messages.append(&mut replica.outbox);
     }
     for (to, envelope) in &messages {
@@ -47,12 +59,31 @@ fn deliver(replicas: &mut Vec<Replica>) -> bool {
 
 #[test]
 fn a_leader_that_is_elected_during_its_removal_steps_down() {
-    let replicas = run(&[2, 3], &[1, 2], 1);
+    let mut replicas = start(&[2, 3], &[1, 2], None);
+    run(&mut replicas, [1; 3]);
     assert_eq!(Vec::from_iter(replicas.iter().map(Replica::id)), [2, 3]);
     assert!(replicas[0].status().is_placed);
 }
 
 #[test]
-fn an_election_succeeds_when_syncs_take_longer_than_its_timeout() {
-    assert!(run(&[1, 2, 3], &[], 2 * ELECTION_TICKS).iter().any(|replica| replica.applied().term > 1));
+fn an_election_takes_one_sync_even_if_that_is_longer_than_its_timeout() {
+    for sync_ticks in [[40, 40, 0], [1, 40, 0], [40, 1, 0], [80, 40, 0]] {
+        let mut replicas = start(&[1, 2, 3], &[], None);
+        replicas.pop();
+        let served_at = run(&mut replicas, sync_ticks).unwrap();
+        assert!(served_at <= 2 * ELECTION_TICKS + sync_ticks[0].max(sync_ticks[1]), "{sync_ticks:?}: {served_at}");
+        assert_eq!(replicas[0].term(), 2, "{sync_ticks:?}");
+    }
+}
+
+#[test]
+fn the_same_disks_do_not_repeat_a_term_after_a_restart() {
+    for voters in [&[1][..], &[1, 2, 3]] {
+        let terms = [5, 700].map(|draw| {
+            let mut replicas = start(voters, &[], Some(draw));
+            run(&mut replicas, [1; 3]).unwrap();
+            replicas[0].applied().term
+        });
+        assert_eq!(terms, [7, 702]);
+    }
 }

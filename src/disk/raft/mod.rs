@@ -11,7 +11,7 @@ mod tests;
 mod writer;
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -34,22 +34,25 @@ pub(crate) fn stored_groups(files: &dyn FileSystem) -> io::Result<Vec<GroupId>> 
     Ok(files.names()?.iter().filter_map(|name| GroupId::parse(name.split_once('.')?.0)).collect())
 }
 
-/// A reason not to trust a replica's log until it has been replaced.
+/// A fact about a replica's files that the next load must know.
 #[derive(Clone, Copy)]
 pub(crate) enum Marker {
     /// `trellis-cli disk repair` has removed entries that the replica may have acknowledged.
     Repaired,
     /// A sync has failed. Linux keeps such pages readable, but never writes them, even after a sync that succeeds.
     Unsynced,
+    /// All files are being removed, the snapshot first.
+    Removing,
 }
 
 impl Marker {
-    const ALL: [Self; 2] = [Self::Repaired, Self::Unsynced];
+    const ALL: [Self; 3] = [Self::Repaired, Self::Unsynced, Self::Removing];
 
     fn extension(self) -> &'static str {
         match self {
             Self::Repaired => "repaired",
             Self::Unsynced => "unsynced",
+            Self::Removing => "removing",
         }
     }
 }
@@ -235,14 +238,32 @@ impl ReplicaFiles {
         self.remove_marker(Marker::Unsynced)
     }
 
-    /// Keeps the current files in a folder of `set-aside/`, and returns its path. They also stay in place.
-    pub(crate) fn set_aside(&self, data_dir: &Path, reason: &str) -> io::Result<PathBuf> {
-        self.sync()?;
+    /// Keeps the snapshots and logs, if there are any, in a folder of `set-aside/`. They also stay in place.
+    pub(crate) fn set_aside(&self, data_dir: &Path, reason: &str) -> io::Result<()> {
+        let mut names = Vec::new();
+        for extension in ["snapshot", "log"] {
+            names.extend(self.numbers(extension)?.into_iter().map(|number| self.name(number, extension)));
+        }
+        let Some(last) = names.last() else { return Ok(()) };
         // A repeated attempt uses the same folder.
-        let folder = format!("{}-{:08x}", self.group, self.open(self.last, "log")?.head.nonce as u32);
-        let logs = (self.first..=self.last).map(|number| self.name(number, "log"));
-        let names = logs.chain([self.name(self.first, "snapshot")]);
-        set_aside::keep(data_dir, &folder, &Vec::from_iter(names.map(|name| Path::new(DIRECTORY).join(name))), reason)
+        let nonce = BlockReader::open(&*self.files, last.clone()).map_or_else(|_| rand::random(), |it| it.head.nonce);
+        let paths = Vec::from_iter(names.iter().map(|name| Path::new(DIRECTORY).join(name)));
+        let folder = set_aside::keep(data_dir, &format!("{}-{:08x}", self.group, nonce as u32), &paths, reason)?;
+        tracing::error!(folder = %folder.display(), "set aside {reason}");
+        Ok(())
+    }
+
+    /// Removes logs that have no snapshot. They are kept unless an interrupted removal or installation has left them.
+    pub(crate) fn set_aside_lone_logs(&self, data_dir: &Path, reason: &str) -> io::Result<()> {
+        let logs = self.numbers("log")?;
+        if !self.numbers("snapshot")?.is_empty() {
+            return self.remove_marker(Marker::Removing);
+        }
+        let is_first_copy = logs == [1] && self.open(1, "log").is_ok_and(|log| log.head.before == FileHead::GAP);
+        if !is_first_copy && !self.has_marker(Marker::Removing)? {
+            self.set_aside(data_dir, reason)?;
+        }
+        if logs.is_empty() { Ok(()) } else { self.remove_all() }
     }
 
     pub(crate) fn discard_snapshot(&self, snapshot: &BlockWriter) -> io::Result<()> {
@@ -262,7 +283,11 @@ impl ReplicaFiles {
     }
 
     pub(crate) fn remove_all(&self) -> io::Result<()> {
-        // Logs without a snapshot are ignored.
+        if !self.files.names()?.iter().any(|name| name.starts_with(&format!("{}.", self.group))) {
+            return Ok(());
+        }
+        // Without the marker, an interruption leaves files that are set aside.
+        let _ = self.add_marker(Marker::Removing).and_then(|()| self.files.sync_names());
         ["snapshot", "log", "tmp"].into_iter().chain(Marker::ALL.map(Marker::extension)).try_for_each(|extension| {
             self.remove_below(u64::MAX, extension)?;
             self.files.sync_names()

@@ -3,7 +3,7 @@
 use super::*;
 use crate::disk::faulty_fs::{Fault, FaultyFileSystem};
 use crate::protocol::journal::FILE_HEAD_BYTES;
-use crate::protocol::strong::log::HardState;
+use crate::protocol::strong::log::{HardState, LogEntry};
 
 const GROUP: GroupId = GroupId { keyspace: 1, shard: 0 };
 
@@ -87,4 +87,60 @@ fn damage_to_synced_data_is_an_error_that_names_the_file() {
     }
     disk.remove(&format!("{GROUP}.1.log")).unwrap();
     assert!(recover(&disk).is_err());
+}
+
+/// Returns the first page of the snapshot, the indexes in the log, and its commit index.
+fn contents(disk: &FaultyFileSystem) -> (Vec<u8>, Vec<u64>, u64) {
+    let mut files = ReplicaFiles::new(Arc::new(disk.clone()), GROUP);
+    let mut snapshot = files.recover().unwrap().unwrap();
+    let (page, mut indexes, mut commit) = (snapshot.expect_block().unwrap(), Vec::new(), 0);
+    let read = |block: LogBlock| {
+        indexes.extend(block.entries.iter().map(|entry| entry.index));
+        commit = commit.max(block.state.commit);
+        Some(())
+    };
+    files.replay(&snapshot, read).unwrap();
+    (page, indexes, commit)
+}
+
+/// A snapshot with one page, and a log of `entries` entries of 50 kB.
+fn replica(disk: &FaultyFileSystem, page: &[u8], entries: u64) -> ReplicaFiles {
+    let mut files = ReplicaFiles::new(Arc::new(disk.clone()), GROUP);
+    let new = files.create_files().unwrap();
+    [page, b"", b"trailer"].into_iter().for_each(|content| new.snapshot.append(content).unwrap());
+    files.install(new, &block(0)).unwrap();
+    for index in 1..=entries {
+        let entry = LogEntry { term: 0, index, changes_members: false, data: vec![7; 50_000].into() };
+        files.append(&LogBlock { entries: vec![entry], ..block(index - 1) }, true).unwrap();
+    }
+    files
+}
+
+/// The pages may hold effects of the later entries, so a snapshot without them would have parts of transactions.
+#[test]
+fn a_copied_snapshot_is_installed_with_its_log_or_not_at_all() {
+    let leader = replica(&FaultyFileSystem::default(), b"new", 9);
+    let (old, new) = ((b"old".to_vec(), vec![1], 0), (b"new".to_vec(), Vec::from_iter(1..=7), 6));
+    for step in 0.. {
+        let disk = FaultyFileSystem::default();
+        let mut files = replica(&disk, b"old", 1);
+        disk.fail(Fault::Full, step, u64::MAX / 2);
+        let mut copy = || {
+            let mut reader = CopyReader::open(&leader, 6)?;
+            let mut writer = CopyWriter::new(files.create_files()?, HardState::default(), true);
+            while !writer.is_complete() {
+                assert!(writer.append(&reader.next_block()?)?);
+            }
+            assert!(reader.is_complete());
+            files.install(writer.files, &block(0))
+        };
+        let is_complete = copy().is_ok();
+        for draw in 0..6 {
+            let found = contents(&disk.after_power_cut(draw));
+            assert!(found == new || found == old && !is_complete, "step {step}, draw {draw}: {found:?}");
+        }
+        if is_complete {
+            break;
+        }
+    }
 }

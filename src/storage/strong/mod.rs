@@ -102,6 +102,11 @@ impl StateMachine {
         self.store.tables.iter_mut().map(Table::digest_without_system_keys).fold(0, u64::wrapping_add)
     }
 
+    /// Returns true even if everything that was written has been deleted since.
+    pub(crate) fn has_stored_write(&self) -> bool {
+        self.store.next_stamp(0) >= Version::earliest_at(1)
+    }
+
     /// Frees part of the flushed data. Returns true if it freed any.
     pub(crate) fn free_flushed(&mut self) -> bool {
         self.store.memory.free(FREED_PER_STEP) > 0

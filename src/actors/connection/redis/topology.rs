@@ -58,8 +58,7 @@ impl Client {
 #[cold]
 pub(super) fn admit(handles: &Handles, command: &'static Command, parsed: &mut Incoming) {
     let (live, view) = (&handles.live, handles.view.load());
-    let will_be_strong = view.rules.is_forming() || !view.has_formed() && live.mode == Some(Mode::Strong);
-    if !live.cluster_commands.unwrap_or(view.keyspaces.mode() != Mode::Strong && !will_be_strong) {
+    if !live.cluster_commands.unwrap_or(view.expected_mode(live.mode) != Mode::Strong) {
         let text = "ERR This instance has cluster support disabled".into();
         *parsed = Err(ParseError { command: Some(command), text, is_late: true });
     } else if matches!(command.name, "cluster|slots" | "cluster|nodes" | "cluster|shards")

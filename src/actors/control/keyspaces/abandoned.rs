@@ -21,6 +21,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// Runs for as long as the node does.
 pub(crate) async fn resolve_abandoned(handles: Handles) {
     let mut deadlines = next_deadlines(&handles, &VecMap::new(), SILENCE_MAX);
+    // The disk may be an older copy, and so may those of a majority.
+    let stored = Vec::from_iter(deadlines.keys().copied());
     loop {
         sleep(RESOLVE_EVERY).await;
         deadlines = next_deadlines(&handles, &deadlines, ABANDONED_AFTER);
@@ -31,7 +33,8 @@ pub(crate) async fn resolve_abandoned(handles: Handles) {
             } else if handles.clock.is_past(deadline) {
                 // A node that joined during the change may have missed its later steps, so it consults a majority.
                 let results = exchange(&handles).await;
-                if 2 * results.iter().flatten().count() > results.len() {
+                let needed = if stored.contains(&id) { results.len() } else { results.len() / 2 + 1 };
+                if results.iter().flatten().count() >= needed {
                     let _ = change_rules(&handles, move |rules| rules.abort(id)).await;
                 }
             }

@@ -83,6 +83,7 @@ pub(super) async fn delete(handles: Handles, rule: Arc<Keyspace>, force: bool) -
         return Err(Error::conflict("the rule of strong mode cannot be dropped; restore a backup into a new cluster"));
     } else if rule.is_converting || rule.is_built_in() || force && (rule.mode == Mode::Strong || !rule.is_active) {
         // Without `force`, a conversion that has just completed must keep its keys.
+        exchange(&handles).await;
         change_rules(&handles, move |rules| if force { rules.remove(id) } else { rules.abort(id) }).await?;
     } else {
         change.check_droppable(&rule, force).await?;

@@ -134,13 +134,14 @@ impl RouterContext {
         candidates().find(reachable).or_else(|| candidates().next()).copied()
     }
 
-    /// Returns true while the node knows no member with data, and so may lack the keyspace rules.
+    /// Returns true while the node knows no member with data, and so may lack the keyspace rules, or while its
+    /// cluster has stopped for an older one.
     #[inline]
     pub(super) fn awaits_join(&self) -> bool {
         if self.awaits_join.get() {
             self.awaits_join.set(self.view.load().peers().all(|(_, peer)| peer.member.held.partitions.is_empty()));
         }
-        self.awaits_join.get()
+        self.awaits_join.get() || self.standby.is_stopped()
     }
 
     /// Returns true if one store has every key outside strong keyspaces.

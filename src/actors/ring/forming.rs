@@ -1,0 +1,98 @@
+//! Decides when an empty node may form a strong cluster: only once every seed has answered, and every seed of those.
+//!
+//! A node whose own seeds have all exchanged memberships with it sets a bit in its features. The bit travels with a
+//! membership that includes those seeds, so the cluster may form when every member has it.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use actix::prelude::*;
+
+use super::RingActor;
+use crate::base::feature::{Feature, Features};
+use crate::cluster::features::FeatureTable;
+use crate::cluster::gossip::NamedSeed;
+use crate::cluster::membership::Member;
+use crate::protocol::keyspace::Mode;
+
+/// The latest addresses of the seeds, and this node's own.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct SeedsResolved(pub(crate) Vec<NamedSeed>, pub(crate) SocketAddr);
+
+/// What a node needs until it belongs to a cluster.
+#[derive(Default)]
+pub(crate) struct Forming {
+    /// The mode of a cluster that this node founds.
+    pub(super) mode: Mode,
+    /// The bootstrap ID of a cluster that this node has left to join an older one.
+    pub(super) abandoned: Option<u64>,
+    /// The configured seeds that have not answered.
+    missing: Vec<String>,
+    answered: BTreeSet<SocketAddr>,
+}
+
+impl Forming {
+    pub(crate) fn new(mode: Mode, seeds: Vec<String>, abandoned: Option<u64>) -> Self {
+        Self { mode, abandoned, missing: seeds, answered: BTreeSet::new() }
+    }
+}
+
+impl RingActor {
+    fn knows_no_cluster(&self) -> bool {
+        self.membership.iter().all(|member| member.held.partitions.is_empty())
+    }
+
+    pub(super) fn note_answer(&mut self, from: SocketAddr) {
+        if self.knows_no_cluster() {
+            self.forming.answered.insert(from);
+        }
+    }
+
+    /// Returns true if this node needs the member's bit, and does not have it. Release 0.4.0 never sets it.
+    pub(super) fn awaits_seeds_of(&self, member: &Member) -> bool {
+        let is_waiting = |its: Features| its.contains(Feature::ReplicaChecks) && !its.has_met_seeds();
+        self.forming.mode == Mode::Strong && self.features.get(member).is_none_or(is_waiting) && self.knows_no_cluster()
+    }
+
+    /// Describes each seed or member that keeps this node from forming a strong cluster.
+    pub(super) fn missing_seeds(&self) -> Vec<String> {
+        if self.forming.mode != Mode::Strong || !self.knows_no_cluster() {
+            return Vec::new();
+        }
+        let others = self.membership.present().filter(|member| member.id != self.config.me.id);
+        let waiting = others.filter(|member| self.awaits_seeds_of(member));
+        let describe = |member: &Member| format!("{} (`{}` waits for a seed of its own)", member.address, member.id);
+        self.forming.missing.iter().cloned().chain(waiting.map(describe)).collect()
+    }
+
+    fn check_seeds(&mut self, seeds: Vec<NamedSeed>, own: SocketAddr, ctx: &mut Context<Self>) {
+        for NamedSeed { name, found } in seeds {
+            let found = found.unwrap_or_default();
+            let is_silent = |address: &&SocketAddr| **address != own && !self.forming.answered.contains(address);
+            let silent = Vec::from_iter(found.iter().filter(is_silent).copied());
+            if silent.is_empty() && !found.is_empty() {
+                self.forming.missing.retain(|missing| *missing != name);
+            } else if self.forming.missing.contains(&name) {
+                silent.into_iter().for_each(|address| self.pull(address, ctx));
+            }
+        }
+        if self.forming.missing.is_empty() {
+            let own = FeatureTable::of(self.config.me.id.clone(), self.config.me.incarnation, Features::SEEDS_MET);
+            self.features = Arc::new(self.features.merged(&own, &self.membership));
+        }
+        let view = self.view.load();
+        if view.features != self.features || view.missing_seeds != self.missing_seeds() {
+            self.publish(false);
+        }
+    }
+}
+
+handlers!(
+    fn handle(self: &mut RingActor, SeedsResolved(seeds, own): SeedsResolved, ctx: &mut Context<Self>) {
+        if self.knows_no_cluster() {
+            self.check_seeds(seeds, own, ctx);
+        }
+    }
+);
