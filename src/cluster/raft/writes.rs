@@ -1,7 +1,7 @@
 //! Batches a replica's log writes, and holds back the messages that depend on them. One write is in flight at a time.
 
-use raft::Ready;
 use raft::eraftpb::{Message, MessageType};
+use raft::{Ready, StateRole};
 
 use super::Replica;
 use crate::protocol::strong::log::{Checkpoint, HardState, Lineage, LogBlock, LogEntry};
@@ -139,12 +139,15 @@ impl Replica {
         for message in ready.take_messages() {
             if term_is_stored { self.send_raft(message) } else { self.writes.waiting.messages.push(message) }
         }
+        let is_candidate = self.node.raft.state == StateRole::Candidate;
         for message in ready.take_persisted_messages() {
             match message.msg_type {
                 // This promises nothing about the disk, and a delay would depose the leader.
                 MessageType::MsgHeartbeatResponse => self.send_raft(message),
                 // The voters sync while the candidate does. It counts their votes only afterwards.
                 MessageType::MsgRequestVote if is_log_stored => self.send_raft(message),
+                // A grant that waited for the disk would depose this replica as soon as it has won.
+                MessageType::MsgRequestPreVoteResponse if is_candidate && self.writes.awaits_sync() => {}
                 _ => self.writes.waiting.messages.push(message),
             }
         }

@@ -67,7 +67,7 @@ impl Machines {
     }
 
     fn kill(&mut self, ids: &[&str]) {
-        ids.iter().for_each(|id| drop(self.nodes.remove(id)));
+        ids.iter().for_each(|id| drop(self.nodes.remove(*id)));
     }
 
     fn stop(&mut self, id: &str) {
