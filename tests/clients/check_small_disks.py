@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -131,12 +132,48 @@ def check_backups_leave_room():
         same(send(node, [["SET", "new", "value"]]), ["OK"], f"a write beside {list((disk / 'backups').iterdir())}")
 
 
+def check_no_room_to_set_aside():
+    """Two voters return with older disks, and the third has no room for their data beside its own."""
+    with small_cluster(3, "--mode", "strong", "--fsync", "always") as (nodes, disks), tempfile.TemporaryDirectory() as copies:
+
+        def has_problem(text):
+            return any(text in problem for problem in nodes[0].status(10)["problems"])
+
+        def write(node, key, value):
+            eventually(lambda: send(node, [["SET", key, value]]) == ["OK"], f"a write of {key}", 30, 0.1)
+
+        eventually(lambda: nodes[0].status(10)["safe_to_stop"], "three voters", 30, 0.1)
+        for n in range(15):
+            write(nodes[0], n, os.urandom(500_000).hex())
+        for n in (1, 2):
+            nodes[n].kill()
+            shutil.copytree(disks[n] / "data", Path(copies, str(n)))
+        nodes[1:] = [node.again([]) for node in nodes[1:]]
+        write(nodes[0], "newest", "value")
+        eventually(lambda: nodes[0].status(10)["safe_to_stop"], "all voters have the write", 30, 0.1)
+        send(nodes[0], [["SAVE"]])
+        for node in nodes:
+            node.kill()
+        for n in (1, 2):
+            shutil.rmtree(disks[n] / "data")
+            shutil.copytree(Path(copies, str(n)), disks[n] / "data")
+            nodes[n] = nodes[n].again([])
+        write(nodes[1], "later", "value")
+        fill(disks[0])
+        os.truncate(disks[0] / "other", (disks[0] / "other").stat().st_size - (10 << 20))
+        nodes[0] = nodes[0].again([])
+        eventually(lambda: has_problem("no room for both"), "the replica stops", 30, 0.1)
+        (disks[0] / "other").unlink()
+        eventually(lambda: has_problem("holds 16 keys") and nodes[0].ready(), "the files are set aside", 60, 0.1)
+
+
 if sys.argv[1:] != ["--inside"]:
     if subprocess.run(["unshare", "-rm", *MOUNT, tempfile.gettempdir()], check=False).returncode:
         print("skipped: this user cannot mount a file system in a namespace")
         sys.exit()
     os.execvp("unshare", ["unshare", "-rm", sys.executable, __file__, "--inside"])
 check_backups_leave_room()
+check_no_room_to_set_aside()
 check_one_full()
 check_all_full(1, is_filled_by_others=True)
 check_all_full(3, is_filled_by_others=False)
