@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::disk::{FileSystem, Sink};
@@ -13,7 +14,8 @@ use crate::disk::{FileSystem, Sink};
 pub(crate) enum Fault {
     /// The disk is full. Appends write only half of their data.
     Full,
-    /// An I/O error. A failed sync loses the unsynced data and reports this only once.
+    /// An I/O error. As on Linux, a failed sync marks its pages as clean: they stay readable, no later sync writes
+    /// them, and they read as zeros after a power failure.
     Broken,
     /// Syncs report success without persisting anything.
     FalseSync,
@@ -24,6 +26,19 @@ struct File {
     bytes: Vec<u8>,
     /// The synced contents.
     on_disk: Vec<u8>,
+    /// The parts whose sync has failed.
+    lost: Vec<Range<usize>>,
+}
+
+impl File {
+    /// The contents on disk once all dirty pages are written.
+    fn written_back(&self) -> Vec<u8> {
+        let mut bytes = self.bytes.clone();
+        for range in &self.lost {
+            bytes.iter_mut().take(range.end).skip(range.start).for_each(|byte| *byte = 0);
+        }
+        bytes
+    }
 }
 
 #[derive(Default)]
@@ -35,6 +50,8 @@ struct State {
     done: u64,
     /// The fault, the first affected operation and the number of affected operations.
     fault: Option<(Fault, u64, u64)>,
+    /// The next sync of a file whose name ends with this fails.
+    failing_suffix: Option<&'static str>,
     space: Option<(u64, u64)>,
 }
 
@@ -43,6 +60,13 @@ impl State {
     fn fault(&mut self) -> Option<Fault> {
         self.done += 1;
         self.fault.filter(|(_, from, count)| (*from..from + count).contains(&self.done)).map(|(fault, ..)| fault)
+    }
+
+    /// Like [`Self::fault`], for the sync of a file.
+    fn sync_fault(&mut self, file: usize) -> Option<Fault> {
+        let is_named = |suffix: &str| self.names.iter().any(|(name, number)| *number == file && name.ends_with(suffix));
+        let is_chosen = self.failing_suffix.take_if(|suffix| is_named(suffix)).is_some();
+        self.fault().or(is_chosen.then_some(Fault::Broken))
     }
 }
 
@@ -70,6 +94,11 @@ impl FaultyFileSystem {
         state.fault = Some((fault, state.done + 1 + from, count));
     }
 
+    /// Fails the next sync of a file whose name ends with `suffix`.
+    pub(super) fn fail_sync_of(&self, suffix: &'static str) {
+        self.state().failing_suffix = Some(suffix);
+    }
+
     /// Sets the free space and size to report. Writes do not change them.
     pub(crate) fn set_space(&self, space: Option<(u64, u64)>) {
         self.state().space = space;
@@ -84,7 +113,7 @@ impl FaultyFileSystem {
     /// The state after a process crash, which preserves the page cache.
     pub(super) fn after_crash(&self) -> Self {
         let state = self.state();
-        let files = state.files.iter().map(|file| File { on_disk: file.bytes.clone(), ..file.clone() }).collect();
+        let files = state.files.iter().map(|file| File { on_disk: file.written_back(), ..file.clone() }).collect();
         let (names, names_on_disk) = (state.names.clone(), state.names.clone());
         Self(Arc::new(Mutex::new(State { files, names, names_on_disk, ..State::default() })))
     }
@@ -94,8 +123,8 @@ impl FaultyFileSystem {
         let state = self.state();
         let names = if draw.is_multiple_of(3) { &state.names } else { &state.names_on_disk };
         let torn = |file: &File| {
-            let mut bytes = file.on_disk.clone();
-            let pending = file.bytes.get(bytes.len()..).unwrap_or_default();
+            let (mut bytes, complete) = (file.on_disk.clone(), file.written_back());
+            let pending = complete.get(bytes.len()..).unwrap_or_default();
             let kept = (draw / 3) as usize % (pending.len() + 1);
             let begins = bytes.len();
             bytes.extend_from_slice(&pending[..kept]);
@@ -104,7 +133,7 @@ impl FaultyFileSystem {
                 let end = (begins + kept / 2).min(begins + 64);
                 bytes[begins..end].fill(0);
             }
-            File { on_disk: bytes.clone(), bytes }
+            File { on_disk: bytes.clone(), bytes, lost: Vec::new() }
         };
         let files = state.files.iter().map(torn).collect();
         let (names, names_on_disk) = (names.clone(), names.clone());
@@ -150,7 +179,8 @@ impl FileSystem for FaultyFileSystem {
         let number = state.names[name];
         let file = &mut state.files[number];
         file.bytes.truncate(length as usize);
-        file.on_disk = file.bytes.clone();
+        file.lost.iter_mut().for_each(|range| range.end = range.end.min(length as usize));
+        file.on_disk = file.written_back();
         Ok(())
     }
 
@@ -196,18 +226,40 @@ impl Sink for Open {
 
     fn sync(&self) -> io::Result<()> {
         let mut state = self.0.state();
-        let fault = state.fault();
+        let fault = state.sync_fault(self.1);
         let file = &mut state.files[self.1];
         match fault {
-            None => file.on_disk = file.bytes.clone(),
+            None => file.on_disk = file.written_back(),
             Some(Fault::FalseSync) => return Ok(()),
             Some(fault) => {
-                // The page cache discards the failed pages and marks them clean.
-                let begins = file.on_disk.len();
-                file.bytes[begins..].fill(0);
+                file.lost.push(file.on_disk.len()..file.bytes.len());
                 return Err(error(fault));
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_of_a_failed_sync_are_readable_until_the_power_fails() {
+        let read = |disk: &FaultyFileSystem| io::read_to_string(disk.open("1.log").unwrap()).unwrap();
+        let disk = FaultyFileSystem::default();
+        let (log, other) = (disk.create("1.log").unwrap(), disk.create("1.snapshot").unwrap());
+        disk.sync_names().unwrap();
+        log.append(b"a").and_then(|()| log.sync()).unwrap();
+        disk.fail_sync_of(".log");
+        other.sync().unwrap();
+        log.append(b"b").and_then(|()| log.sync()).unwrap_err();
+        log.append(b"c").and_then(|()| log.sync()).unwrap();
+        let restarted = disk.after_crash();
+        restarted.cut("1.log", 3).unwrap();
+        for disk in [disk, restarted] {
+            assert_eq!(read(&disk), "abc");
+            assert_eq!(read(&disk.after_power_cut(1)), "a\0c");
+        }
     }
 }
