@@ -123,7 +123,7 @@ impl Total {
 
     fn print(&self, name: &str) {
         println!(
-            "{name:<12} {:>5} seeds {:>4} failed {:>8.2} simulated h {:>9} operations {:>8} quorum writes {:>6} errors at one, slowest {:>5} ms, \
+            "{name:<14} {:>5} seeds {:>4} failed {:>8.2} simulated h {:>9} operations {:>8} quorum writes {:>6} errors at one, slowest {:>5} ms, \
              {:>6.1} s, trace {:016x}",
             self.seeds,
             self.failed.len(),

@@ -30,7 +30,7 @@ pub(crate) use file_system::{lock_directory, subdirectory};
 pub(crate) use reset::remove_unused_cluster;
 #[cfg(any(test, feature = "sim"))]
 #[doc(hidden)]
-pub use simulated::SimulatedDisks;
+pub use simulated::{SavedDisk, SimulatedDisks};
 pub(crate) use space::{Counted, Room, Space};
 pub(crate) use state::HUNG;
 pub use state::{Disk, PersistCallback, PersistError, Status};

@@ -32,6 +32,8 @@ fn runs_are_deterministic() {
         Scenario::Strong,
         Scenario::Transactions,
         Scenario::Networks,
+        Scenario::PowerCuts,
+        Scenario::OldDisks,
     ] {
         assert_eq!(run(scenario, 1).hash, run(scenario, 1).hash, "{scenario:?}");
     }
@@ -88,6 +90,11 @@ scenarios! {
     causal_keys_immutable_keys_and_blobs_survive_faults => Objects,
     procedures_lose_no_kind_of_data => Operations,
     partial_meshes_are_relayed => Networks,
+    replicas_agree_after_power_cuts => PowerCuts,
+    a_failed_sync_loses_no_later_write => FailedSyncs,
+    old_and_empty_disks_destroy_no_data => OldDisks,
+    a_copy_of_a_running_node_is_refused => CopiedDisk,
+    a_damaged_replica_is_reported_and_repaired => DamagedReplica,
 }
 
 /// These seeds cover the other modes of the scenario, at both levels.

@@ -15,6 +15,7 @@ use trellis::protocol::resp::value::Value;
 use turmoil::net::TcpStream;
 
 use super::collections::CollectionHistory;
+use super::disks::Ledger;
 use super::history::{Action, Event, History, Response};
 use super::jobs::JobHistory;
 use super::objects::ObjectHistory;
@@ -37,6 +38,7 @@ pub(crate) struct Workload {
     pub(crate) transactions: TransactionHistory,
     pub(crate) kept: KeptHistory,
     pub(crate) pauses: PauseHistory,
+    pub(crate) ledger: Ledger,
     /// Nodes that clients may connect to.
     pub(crate) targets: RefCell<Vec<SocketAddr>>,
     /// Set to stop clients from starting operations.

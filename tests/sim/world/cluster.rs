@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::task::LocalSet;
 use trellis::actors::connection::handles::Handles;
-use trellis::actors::node::{self, World};
+use trellis::actors::node::{self, Node, World};
 use trellis::actors::replication;
 use trellis::actors::runtime::clock::Clock;
 use trellis::actors::store::{AskStats, PeekWhole};
@@ -103,6 +103,9 @@ pub(crate) struct Host {
     pub(crate) left: Cell<bool>,
     /// The node has left and has not been restarted.
     pub(crate) is_gone: Cell<bool>,
+    /// The node may refuse to start, which otherwise fails the run.
+    pub(crate) may_be_refused: Cell<bool>,
+    pub(crate) was_refused: Cell<bool>,
     /// A member down for this long is forgotten.
     pub(crate) forget_after: Option<Duration>,
     /// Number of data arbiters.
@@ -114,6 +117,7 @@ pub(crate) struct Host {
     memory: Option<(u64, Eviction)>,
     volatile: Option<&'static str>,
     has_disk: bool,
+    fsync: Fsync,
     forms_strong_cluster: bool,
     is_outbound_only: bool,
     max_round_trip: Option<Duration>,
@@ -149,6 +153,8 @@ impl Host {
             stopped: Cell::new(false),
             left: Cell::new(false),
             is_gone: Cell::new(false),
+            may_be_refused: Cell::new(false),
+            was_refused: Cell::new(false),
             forget_after: plan.forget_after,
             threads: rng.range(1..plan.threads_max + 1) as usize,
             outbox_bytes_max: plan.outbox_bytes_max,
@@ -156,7 +162,8 @@ impl Host {
             rounds: plan.periodic_repair,
             memory: plan.memory,
             volatile: plan.volatile,
-            has_disk: plan.is_strong || plan.has_objects || plan.has_pauses,
+            has_disk: plan.is_strong || plan.has_objects || plan.has_pauses || plan.disk_faults.is_some(),
+            fsync: plan.fsync,
             forms_strong_cluster: plan.strong_mode == Some(super::strong::Origin::Formed),
             is_outbound_only: plan.outbound_only.contains(&n),
             max_round_trip: plan.distance.map(|(_, bound)| bound),
@@ -232,7 +239,7 @@ impl Host {
         Ok(if self.forms_strong_cluster { services.mode("strong", config)? } else { services })
     }
 
-    async fn run(self: Rc<Self>) -> turmoil::Result {
+    async fn start(&self) -> turmoil::Result<Node> {
         self.starts.set(self.starts.get() + 1);
         self.is_gone.set(false);
         let address = turmoil::lookup(self.name.as_str());
@@ -247,7 +254,7 @@ impl Host {
             (config.memory_bytes_max, config.eviction) = (Some(bytes), eviction);
         }
         if self.has_disk {
-            (config.data_dir, config.fsync) = (Some(self.name.clone().into()), Fsync::Always);
+            (config.data_dir, config.fsync) = (Some(self.name.clone().into()), self.fsync);
         }
         config.weight = self.weight.get();
         self.copies_wanted.set(self.copies.get());
@@ -265,7 +272,17 @@ impl Host {
         };
         let bound = node::bind(&config, world.net).await?;
         let services = self.services(&config)?;
-        let node = node::start_simulated(bound, (&config, services), world, None, super::jobs::receive).await?;
+        Ok(node::start_simulated(bound, (&config, services), world, None, super::jobs::receive).await?)
+    }
+
+    async fn run(self: Rc<Self>) -> turmoil::Result {
+        let node = match self.start().await {
+            Err(_) if self.may_be_refused.get() => {
+                self.was_refused.set(true);
+                return std::future::pending().await;
+            }
+            started => started?,
+        };
         *self.handles.borrow_mut() = Some(node.handles.clone());
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;

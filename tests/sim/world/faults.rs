@@ -168,6 +168,10 @@ impl Run {
         if fresh {
             self.replace_id(n);
         }
+        if self.plan.disk_faults.is_some() {
+            // The node keeps its seeds, which decide what it does with an empty disk.
+            return self.start(n);
+        }
         let host = &self.hosts[n];
         if self.plan.seedless && host.starts.get() > 0 && !host.is_gone.get() && self.cuts.is_empty() {
             // A node that no member can reach during discovery cannot tell that it is not new, so the network is

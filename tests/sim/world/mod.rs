@@ -8,6 +8,7 @@ mod cluster;
 mod collections;
 mod combined;
 mod convergence;
+mod disks;
 mod faults;
 mod history;
 mod jobs;

@@ -158,6 +158,7 @@ impl Run {
             transactions: Default::default(),
             kept: Default::default(),
             pauses: Default::default(),
+            ledger: Default::default(),
             targets: RefCell::default(),
             stopped: Cell::new(false),
             running: Cell::new(0),
@@ -187,7 +188,9 @@ impl Run {
     }
 
     fn run_to_end(mut self) -> Outcome {
-        if self.form() && self.run_schedule() {
+        if let Some(faults) = self.plan.disk_faults {
+            self.run_disk_faults(faults);
+        } else if self.form() && self.run_schedule() {
             if self.plan.has_jobs {
                 self.await_deliveries();
             }
@@ -208,12 +211,14 @@ impl Run {
             operations: events.len()
                 + self.load.collections.operations()
                 + self.load.strong.operations()
+                + self.load.ledger.operations()
                 + self.load.transactions.operations()
                 + self.load.pauses.operations.get()
                 + self.load.objects.operations.get(),
             quorum_writes: events.iter().filter(written).count()
                 + self.load.collections.acknowledged_writes()
                 + self.load.strong.acknowledged_writes()
+                + self.load.ledger.acknowledged_writes()
                 + self.load.transactions.quorum_writes(self.seed)
                 + self.load.pauses.acknowledged_writes.get()
                 + self.load.objects.acknowledged_writes.get(),

@@ -5,9 +5,10 @@ use std::time::Duration;
 use trellis::base::eviction::Eviction;
 use trellis::base::level::Level;
 use trellis::base::limits::{HINTS_BYTES_DEFAULT, OUTBOX_BYTES_MAX};
-use trellis::config::Replication;
+use trellis::config::{Fsync, Replication};
 
 use super::cluster::NODES;
+use super::disks::DiskFaults;
 use super::operations::Procedure;
 use super::rng::SimRng;
 use super::strong::Origin;
@@ -75,10 +76,20 @@ pub(crate) enum Scenario {
     StrongMode,
     /// Freezes, short cuts and corrections of the system clocks, under clients that time out and move on.
     Pauses,
+    /// Some or all voters of a Raft group lose power, also while they write or download a snapshot.
+    PowerCuts,
+    /// A sync of a Raft log fails, and later the power does.
+    FailedSyncs,
+    /// One or two voters return with an older or empty disk, in any order.
+    OldDisks,
+    /// A copy of a voter's disk starts at another address, beside the original.
+    CopiedDisk,
+    /// One replica loses a key, or has an older version of it.
+    DamagedReplica,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 26] = [
+    pub(crate) const ALL: [Self; 31] = [
         Self::Calm,
         Self::Form,
         Self::Crash,
@@ -105,6 +116,11 @@ impl Scenario {
         Self::Networks,
         Self::StrongMode,
         Self::Pauses,
+        Self::PowerCuts,
+        Self::FailedSyncs,
+        Self::OldDisks,
+        Self::CopiedDisk,
+        Self::DamagedReplica,
     ];
 
     /// Returns the name used by `--scenario`.
@@ -258,6 +274,10 @@ pub(crate) struct Plan {
     pub(crate) has_transactions: bool,
     /// Nodes have disks, and the clients of `pauses` run instead of the usual workload.
     pub(crate) has_pauses: bool,
+    /// Nodes have disks, and a script of `disks` replaces the fault schedule and the usual workload.
+    pub(crate) disk_faults: Option<DiskFaults>,
+    /// The setting of the nodes that have disks.
+    pub(crate) fsync: Fsync,
     /// By how much all system clocks are ahead at the start.
     pub(crate) clock_error_ms: i64,
     /// The clients of jobs, objects and the strong keyspace all run, with others for keys that are not evicted.
@@ -322,6 +342,11 @@ impl Plan {
             Scenario::Transactions => plan.transactions(seed, &mut rng),
             Scenario::Operations => plan.operations(&mut rng),
             Scenario::Networks => plan.networks(seed, &mut rng),
+            Scenario::PowerCuts => plan.disk_faults(DiskFaults::PowerCuts, seed, &mut rng),
+            Scenario::FailedSyncs => plan.disk_faults(DiskFaults::FailedSyncs, seed, &mut rng),
+            Scenario::OldDisks => plan.disk_faults(DiskFaults::OldDisks, seed, &mut rng),
+            Scenario::CopiedDisk => plan.disk_faults(DiskFaults::CopiedDisk, seed, &mut rng),
+            Scenario::DamagedReplica => plan.disk_faults(DiskFaults::DamagedReplica, seed, &mut rng),
         }
         plan.faults.push((plan.load_ms, Fault::HealNetwork));
         plan.faults.sort_by_key(|(at, _)| *at);
@@ -373,6 +398,8 @@ impl Plan {
             has_objects: false,
             has_transactions: false,
             has_pauses: false,
+            disk_faults: None,
+            fsync: Fsync::Always,
             clock_error_ms: 0,
             runs_procedures: false,
             outbound_only: Vec::new(),

@@ -187,6 +187,7 @@ impl Run {
         }
         self.run_client(conversion::check(self.load.clone()));
         self.run_client(mode::check_cache(self.load.clone()));
+        self.check_replicas_are_trusted();
         self.failures.extend(checker::violations(&self.load.strong.records.borrow()));
         self.failures.extend(self.load.strong.failures.take());
     }
