@@ -275,13 +275,18 @@ impl Host {
         Ok(node::start_simulated(bound, (&config, services), world, None, super::jobs::receive).await?)
     }
 
+    async fn exit_refused(&self, reason: String) -> turmoil::Result {
+        if !self.may_be_refused.get() {
+            return Err(format!("{}: {reason}", self.name).into());
+        }
+        self.was_refused.set(true);
+        std::future::pending().await
+    }
+
     async fn run(self: Rc<Self>) -> turmoil::Result {
         let node = match self.start().await {
-            Err(_) if self.may_be_refused.get() => {
-                self.was_refused.set(true);
-                return std::future::pending().await;
-            }
-            started => started?,
+            Ok(node) => node,
+            Err(error) => return self.exit_refused(error.to_string()).await,
         };
         *self.handles.borrow_mut() = Some(node.handles.clone());
         loop {
@@ -310,7 +315,13 @@ impl Host {
             if self.wants_status.take() {
                 self.status.set(serde_json::from_str(&node.handles.admin(b"v1/status").await.1).ok());
             }
-            if node.handles.departed.notified().now_or_never().is_some() {
+            let has_ended = node.handles.departed.notified().now_or_never().is_some();
+            if has_ended && let Some(refusal) = node.refusal() {
+                node.stop().await?;
+                return self.exit_refused(refusal).await;
+            } else if has_ended && node.must_restart() {
+                self.restarts.set(true);
+            } else if has_ended {
                 node.stop().await?;
                 self.is_gone.set(true);
                 self.left.set(true);

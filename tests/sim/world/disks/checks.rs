@@ -14,7 +14,7 @@ use crate::world::run::Run;
 
 /// Parts of the problems that a node lists about its replicas.
 pub(super) const DIFFERENCE: &str = "differ";
-pub(super) const SET_ASIDE: &str = "set aside";
+pub(super) const SET_ASIDE: &str = "set aside:";
 /// The receipts whose versions are compared, for each fault. They are the last ones before it.
 const COMPARED_RECEIPTS: usize = 12;
 const STATUS_WITHIN: Duration = Duration::from_secs(3);

@@ -25,8 +25,8 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(8);
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(20);
 const COMMAND_ATTEMPTS_MAX: usize = 20;
 const REPAIR_STEPS_MAX: usize = 5;
-/// Part of the problem that a node lists when it has met a second cluster.
-const TWO_CLUSTERS: &str = "another cluster";
+/// Part of the problem that the nodes of a second cluster list once it has met the first.
+const SECOND_CLUSTER: &str = "has stopped serving";
 
 /// Sends an API request to one node. Returns the body of the reply.
 pub(super) async fn admin(to: SocketAddr, request: &str) -> Option<Json> {
@@ -119,7 +119,7 @@ impl Script<'_> {
     pub(super) fn repair(&mut self, emptied: &[usize], survivor: Option<usize>) -> Checked {
         for _ in 0..REPAIR_STEPS_MAX {
             let Err(statuses) = self.watch(VOTERS, PATIENCE)? else { return Ok(()) };
-            let is_second = |n: &usize| has_problem(&statuses[*n], TWO_CLUSTERS);
+            let is_second = |n: &usize| has_problem(&statuses[*n], SECOND_CLUSTER);
             let second = Vec::from_iter(emptied.iter().copied().filter(is_second));
             if !second.is_empty() {
                 self.move_directories_away(&second);
