@@ -12,6 +12,8 @@ use tokio::time::sleep;
 use super::{BlobError, Blobs, Hash, Result, records};
 use crate::actors::runtime::task::join_all;
 use crate::base::counters::Counter;
+use crate::base::slot::Partition;
+use crate::cluster::view::View;
 use crate::jobs::list::PAGE_MAX;
 use crate::protocol::blob::{ChunkReply, ChunkRequest, Name, State, Upload, UploadId};
 
@@ -117,6 +119,7 @@ impl Blobs {
     async fn sweep_upload(&self, id: UploadId, mut names: Vec<Name>) -> Result<bool> {
         let idle_ms = if self.state.is_simulated { SIMULATED_IDLE_MS } else { IDLE_MS };
         names.retain(|name| !matches!(name, Name::Upload(_)));
+        let view = self.handles.view.load_full();
         match self.upload(id).await? {
             Some(Upload { state: State::Open { .. }, .. }) if injected_bug!(CollectedUpload) => {}
             Some(Upload { state: State::Open { active_ms }, .. })
@@ -134,10 +137,20 @@ impl Blobs {
                 self.swap(id, Some(&upload), Some(&upload)).await?;
             }
             Some(upload) => self.discard(id, &upload).await?,
-            None if names.is_empty() => return Ok(false),
+            None if names.is_empty() || !self.is_absence_final(&view) => return Ok(false),
             None => {}
         }
         run_all(names.into_iter().map(|name| self.set_reference(name, id, false))).await.1.map(|()| true)
+    }
+
+    /// Returns true if a record that a quorum read has not found since `view` does not exist. A member that is still
+    /// joining may have the only copy, and repair brings the records of a blob one partition at a time. A later view
+    /// starts another sweep.
+    fn is_absence_final(&self, view: &View) -> bool {
+        let is_settled = |view: &View| {
+            Partition::all().map(|partition| view.route(partition)).all(|route| route.holders == route.owners)
+        };
+        is_settled(view) && is_settled(&self.handles.view.load())
     }
 
     /// Makes the stored chunks match the records that this node owns.
@@ -152,11 +165,14 @@ impl Blobs {
             self.state.answer(ChunkRequest::Has(*hash)).await;
             self.state.needs_sweep.store(true, Ordering::Relaxed);
         }
-        run_all(stored.keys().filter(|hash| !wanted.contains(hash)).map(|hash| self.release(*hash))).await.1
+        let recorded: BTreeSet<Hash> = names.iter().filter_map(|name| name.chunk()).collect();
+        let unwanted = stored.keys().filter(|hash| !wanted.contains(hash));
+        run_all(unwanted.map(|hash| self.release(*hash, recorded.contains(hash)))).await.1
     }
 
     /// Removes a chunk if nothing refers to it, or after copying it to all its owners.
-    async fn release(&self, hash: Hash) -> Result<()> {
+    async fn release(&self, hash: Hash, has_local_record: bool) -> Result<()> {
+        let before = self.handles.view.load_full();
         let is_needed = !self.references(Name::Chunk(hash)).await?.is_empty();
         if is_needed {
             let view = self.handles.view.load_full();
@@ -170,6 +186,11 @@ impl Blobs {
             if replies.iter().any(|reply| *reply != ChunkReply::Done) {
                 return Err(BlobError::Unavailable(format!("an owner did not store chunk {hash}")));
             }
+        } else if !self.is_absence_final(&before) {
+            return Ok(());
+        } else if has_local_record {
+            // The owners may not have received the record yet. This node drops it once they have.
+            return Err(BlobError::Busy);
         }
         if !self.state.run(move |state| state.chunks.remove_marked(hash)).await?? {
             return Err(BlobError::Busy);
