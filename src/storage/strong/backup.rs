@@ -19,7 +19,7 @@ use crate::storage::execute::OUT_OF_MEMORY;
 use crate::storage::repair::transfer::is_well_formed;
 use crate::storage::table::packed::{ContentBody, Value};
 
-const NOT_EMPTY: &str = "ERR a keyspace with history must be empty; drop it and restore again";
+const NOT_EMPTY: &str = "ERR a keyspace with history must be empty; drop it only if an interrupted restore filled it";
 const INVALID: &str = "ERR an entry is unreadable or belongs to another keyspace";
 
 impl StateMachine {

@@ -70,7 +70,10 @@ fn plan(rule: &Keyspace, group: GroupId, survey: &Survey, allow_empty: bool) -> 
     let Some((node, best)) = survey.best() else { return refuse("no member with --data-dir can host it") };
     let is_empty = best.last_index == 0;
     if is_empty && !allow_empty {
-        return refuse("no replica has survived; use `empty` to restart the shard without its data");
+        return refuse(
+            "no replica has survived on a member; look for one on unmounted volumes, on forgotten nodes and in \
+             set-aside/ before you use `empty`, which restarts the shard without its data",
+        );
     }
     let known = survey.replicas.values().map(|status| &status.epoch).chain(rule.epochs.get(&group.shard));
     let epoch = Epoch { number: known.max().map_or(0, |epoch| epoch.number) + 1, first_voter: best.replica };

@@ -297,5 +297,7 @@ async fn require_empty(cluster: &Cluster) -> Result<(), Failure> {
         Some(keys) => format!("the cluster already has {keys} keys"),
         None => "the cluster's keys cannot be counted".into(),
     };
-    Err(Failure::Request(format!("nothing was migrated: {reason}; empty it with FLUSHALL, or keep them with --merge")))
+    let advice = "keep them with --merge, or use FLUSHALL if they are all from an earlier attempt and the \
+                  source is complete";
+    Err(Failure::Request(format!("nothing was migrated: {reason}; {advice}")))
 }

@@ -156,7 +156,10 @@ impl Replica {
             }
         };
         let Some(new_id) = reply.strip_prefix("+CONTINUE").map(str::trim) else {
-            return Err(connection.lost("the source cannot resume the stream; empty the cluster and migrate again"));
+            return Err(connection.lost(
+                "the source cannot resume the stream; if the source is complete and the cluster holds only this \
+                 attempt, empty the cluster and migrate again",
+            ));
         };
         if !new_id.is_empty() {
             new_id.clone_into(&mut self.replication_id);
