@@ -16,6 +16,8 @@ use crate::config::Fsync;
 use crate::protocol::history::Hash;
 
 pub(crate) const DIRECTORY: &str = "chunks";
+/// Suffix of a corrupt chunk's file. It may be the last copy, so it stays until an intact one is stored.
+pub(super) const CORRUPT: &str = ".corrupt";
 /// Number of locks. Each is held during the I/O for its chunks.
 const STRIPES: usize = 256;
 /// Space for chunks on a node that has neither a data directory nor a memory limit.
@@ -106,7 +108,7 @@ impl ChunkStore {
         }
     }
 
-    /// Reads, verifies and unmarks a chunk. A corrupt copy is removed and reported as `InvalidData`.
+    /// Reads, verifies and unmarks a chunk. A corrupt copy is renamed, and reported as `InvalidData`.
     pub(crate) fn get(&self, hash: Hash) -> io::Result<Option<Bytes>> {
         self.get_into(hash, Vec::new())
     }
@@ -120,6 +122,9 @@ impl ChunkStore {
         ignore_missing(files.open(&hash.to_string()).and_then(|mut file| file.read_to_end(&mut data)).map(drop))?;
         if Hash::of(&data) != hash {
             self.missing().insert(hash, 0);
+            if !data.is_empty() {
+                files.rename(&hash.to_string(), &format!("{hash}{CORRUPT}"))?;
+            }
             self.remove(&mut stripe, hash)?;
             return Err(io::Error::new(io::ErrorKind::InvalidData, format!("chunk {hash} is corrupt")));
         }
@@ -141,6 +146,8 @@ impl ChunkStore {
             let admitted = self.space.as_ref().map(|space| space.admit_upload(data.len() as u64));
             let _admitted = admitted.map(|admitted| admitted.ok_or(io::ErrorKind::StorageFull)).transpose()?;
             self.write(&**files, hash, data).inspect_err(|_| drop(files.remove(&hash.to_string())))?;
+            // There usually is none.
+            let _ = files.remove(&format!("{hash}{CORRUPT}"));
         } else {
             let mut memory = lock(&self.memory);
             let bytes = memory.own().bytes + data.len();

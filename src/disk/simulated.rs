@@ -50,7 +50,8 @@ impl SimulatedDisks {
 
     /// The names of the blob chunks on a disk.
     pub fn chunks(&self, data_dir: &Path) -> Vec<String> {
-        directory(&data_dir.join(super::chunks::DIRECTORY)).and_then(|files| files.names().ok()).unwrap_or_default()
+        let names = directory(&data_dir.join(super::chunks::DIRECTORY)).and_then(|files| files.names().ok());
+        names.into_iter().flatten().filter(|name| !name.ends_with(super::chunks::CORRUPT)).collect()
     }
 
     /// Deletes all data of a stopped node.
