@@ -165,6 +165,15 @@ pub(crate) fn is_witness(view: &View, partition: Partition, member: PeerIx) -> b
             && route.holders.iter().all(|holder| bootstrap(*holder) == bootstrap(member))
 }
 
+/// Returns true if every other member that had data in `before` still runs the process that claimed it. A disk cannot
+/// become older without a restart, so those members still have their writes, and a key that they lack was deleted.
+pub(crate) fn holders_kept_running(before: &View, now: &View) -> bool {
+    let mut had_data =
+        before.others().filter(|(_, peer)| !peer.member.held.partitions.union(&peer.member.lost()).is_empty());
+    had_data
+        .all(|(ix, peer)| now.peer(ix).is_some_and(|later| later.member.incarnation == peer.member.held.incarnation))
+}
+
 /// The GC watermark that the live replicas may set at `now` without the others. It is rounded so that they agree.
 #[doc(hidden)]
 pub fn quorum_up_to(now: UnixMs) -> Version {

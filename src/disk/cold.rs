@@ -178,6 +178,12 @@ impl ColdStore {
         let _ = self.readers.send(ReadRequest::Page(partitions, after, callback));
     }
 
+    /// Runs `work` while no file of the store changes. It waits for a running compaction, and delays reads.
+    pub(super) fn while_paused(&self, work: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+        let _tables = self.shared.tables.write().unwrap_or_else(PoisonError::into_inner);
+        work()
+    }
+
     /// Size of the store's files.
     pub(crate) fn disk_bytes(&self) -> u64 {
         self.shared.disk_bytes.load(Ordering::Relaxed)

@@ -66,7 +66,7 @@ pub(super) const REMOVAL_STEP_BYTES: u64 = 4 * 1024 * 1024;
 const COPY_STEP_BYTES: usize = 256 * 1024;
 
 /// Creates a directory and its missing parents, and syncs their directory entries.
-fn create_dir_synced(directory: &Path) -> io::Result<()> {
+pub(super) fn create_dir_synced(directory: &Path) -> io::Result<()> {
     let directory = std::path::absolute(directory)?;
     let missing: Vec<&Path> = directory.ancestors().take_while(|place| !place.exists()).collect();
     DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&directory)?;
@@ -129,7 +129,7 @@ pub(super) fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     target.sync_names()
 }
 
-fn is_simulated() -> bool {
+pub(super) fn is_simulated() -> bool {
     #[cfg(any(test, feature = "sim"))]
     return super::simulated::is_mounted();
     #[cfg(not(any(test, feature = "sim")))]

@@ -11,6 +11,7 @@ pub(crate) mod missing_chunks;
 pub(crate) mod raft;
 mod reset;
 pub(crate) mod set_aside;
+mod set_aside_lww;
 #[cfg(any(test, feature = "sim"))]
 mod simulated;
 pub(crate) mod small_files;
@@ -28,6 +29,7 @@ pub use directory::{Directory, OpenError};
 pub use file_system::{FileSystem, OsFileSystem, Sink};
 pub(crate) use file_system::{lock_directory, subdirectory};
 pub(crate) use reset::remove_unused_cluster;
+pub(crate) use set_aside_lww::{SetAside, SetAsideCause};
 #[cfg(any(test, feature = "sim"))]
 #[doc(hidden)]
 pub use simulated::{SavedDisk, SimulatedDisks};

@@ -52,6 +52,12 @@ impl SmallFiles {
         self.write(CATALOG, catalog.encoded())
     }
 
+    /// Copies the stored catalog to `catalog.previous`, which only an operator reads.
+    pub(crate) fn keep_catalog(&self) -> io::Result<()> {
+        let stored = self.read(CATALOG).map_err(io::Error::other)?;
+        stored.map_or(Ok(()), |bytes| self.write("catalog.previous", &bytes))
+    }
+
     /// The file exists only if a system clock has ever differed from cluster time.
     pub(crate) fn read_wall_time(&self) -> Result<StoredTime, OpenError> {
         let Some(bytes) = self.read(WALL_TIME)? else { return Ok(StoredTime::default()) };
@@ -110,7 +116,7 @@ impl SmallFiles {
     }
 
     fn damaged(&self, name: &str, error: &dyn std::fmt::Display) -> OpenError {
-        let advice = format!("restore the file from a copy, or remove it and let the other members supply the {name}");
+        let advice = format!("restore the file from a copy, or move it away if another running member has the {name}");
         self.failed(name, io::Error::new(io::ErrorKind::InvalidData, format!("{error}: {advice}")))
     }
 

@@ -5,6 +5,7 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
 
 use super::cold::ColdStore;
+use super::set_aside_lww::SetAside;
 use super::space::{Room, Space};
 use crate::base::hlc::UnixMs;
 use crate::base::mutex::lock;
@@ -35,6 +36,8 @@ pub(super) enum WriterMessage {
     Synced { log: u64, up_to: u64, result: std::io::Result<()> },
     /// A snapshot was installed or failed.
     SnapshotDone { snapshot: u64, result: std::io::Result<()> },
+    /// Keep the files in `set-aside/`, without any later change.
+    SetAside(Box<SetAside>),
     /// Sync all changes, then run the callback.
     Sync(PersistCallback),
     /// Sync all changes and stop.
@@ -125,6 +128,12 @@ impl Disk {
     /// Syncs all queued changes regardless of `--fsync`, then runs the callback.
     pub fn sync(&self, callback: PersistCallback) {
         self.send(WriterMessage::Sync(callback));
+    }
+
+    /// Keeps the data in `set-aside/`, as it is after the queued changes. Until that succeeds, no later change is
+    /// written and the disk counts as failed.
+    pub(crate) fn set_aside(&self, request: SetAside) {
+        self.send(WriterMessage::SetAside(Box::new(request)));
     }
 
     /// Asks for a snapshot, which starts once none is in progress and the disk has room for it.

@@ -409,3 +409,44 @@ fn files_are_private_and_lost_found_is_ignored() {
     std::fs::create_dir(path.join("lost+found")).unwrap();
     assert!(Directory::open(Arc::new(file_system)).is_ok());
 }
+
+#[test]
+fn data_is_set_aside_with_its_offloaded_values_before_any_later_change_is_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = |path: &Path| Directory::open(lock_directory(path).unwrap().unwrap()).unwrap();
+    let (now, cold) = (Arc::new(AtomicU64::new(1_000_000)), ColdStore::open(dir.path()).unwrap());
+    let (clock, version) = (now.clone(), Version { time: 1, origin: 1 });
+    let clock = Box::new(move || clock.load(Ordering::Relaxed));
+    let config = WriterConfig { fsync: Fsync::Always, stores: 1, now: clock, cold: Some(cold.clone()) };
+    let disk = open(dir.path()).begin(config, node()).unwrap();
+    let mut node = TestNode { disk, now, made: 0, acknowledged: 0, snapshot: 0 };
+    let large = bytes::Bytes::from(vec![7; 4_096]);
+    cold.insert([("cold".into(), version, large.clone())]);
+    cold.persist().unwrap();
+    assert!(node.count() && node.count());
+    // A file in place of the directory makes the first attempt fail.
+    let (obstacle, cause) = (dir.path().join(set_aside::DIRECTORY), SetAsideCause::Forgotten(1));
+    std::fs::write(&obstacle, "").unwrap();
+    node.disk.set_aside(SetAside { cause, data_dir: dir.path().into(), catalog: Arc::default(), wall_ms: 0 });
+    assert!((0..10).all(|_| !node.count()));
+    std::fs::remove_file(&obstacle).unwrap();
+    assert!((0..100_000).any(|_| node.count()));
+    cold.delete(vec![("cold".into(), version)]);
+    cold.persist().unwrap();
+    let (folder, mut changes) = (set_aside::list(dir.path()).unwrap().remove(0).0, 0);
+    open(&folder).replay(|_| changes += 1).unwrap();
+    assert_eq!(changes, 2);
+    assert_eq!(ColdStore::open(&folder).unwrap().read(b"cold", version).unwrap(), Some(large));
+}
+
+#[test]
+fn a_corrupt_chunk_stays_until_an_intact_copy_is_stored() {
+    let (files, hash) = (FaultyFileSystem::default(), crate::protocol::history::Hash::of(b"chunk"));
+    let store = chunks::ChunkStore::open(Some(Arc::new(files.clone())), Fsync::Always, None, Arc::default()).unwrap();
+    store.put(hash, b"chunk").unwrap();
+    files.edit(&hash.to_string(), |bytes| bytes[0] ^= 1);
+    assert!(store.get(hash).is_err() && store.is_empty());
+    assert_eq!(files.names().unwrap(), [format!("{hash}.corrupt")]);
+    store.put(hash, b"chunk").unwrap();
+    assert_eq!(files.names().unwrap(), [hash.to_string()]);
+}

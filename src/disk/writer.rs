@@ -17,6 +17,7 @@ use std::time::Duration;
 use super::cold::ColdStore;
 use super::directory::{Directory, LogPosition, NODE, OpenError, UNFINISHED, data_name, log_name};
 use super::file_system::{FileSystem, Sink};
+use super::set_aside_lww::{SetAside, SetAsideCause};
 use super::space::{Counted, Room, Space};
 use super::state::{Disk, PersistCallback, PersistError, State, WriterMessage};
 use super::syncer::{Job, do_jobs};
@@ -95,6 +96,12 @@ pub(super) struct Writer {
     snapshot: Option<Snapshot>,
     /// The next log number. Numbers are never reused, since a failed creation may have left a file.
     next: u64,
+    /// The number of the latest snapshot that was attempted.
+    last_snapshot: u64,
+    /// The causes for which the files have been set aside.
+    set_aside_for: Vec<SetAsideCause>,
+    /// A request that has failed. The log stays broken until it succeeds, so that no file changes.
+    set_aside: Option<Box<SetAside>>,
     /// Earliest start of the next snapshot.
     snapshot_at_ms: UnixMs,
     next_sync_ms: UnixMs,
@@ -155,6 +162,9 @@ impl Directory {
             syncing_since_ms: None,
             snapshot: None,
             next: self.next + 1,
+            last_snapshot: 0,
+            set_aside_for: Vec::new(),
+            set_aside: None,
             snapshot_at_ms: 0,
             next_sync_ms: 0,
             next_time_ms: 0,
@@ -259,6 +269,7 @@ impl Writer {
                 self.publish_unsynced();
             }
             WriterMessage::SnapshotDone { snapshot, result } => self.on_snapshot_done(snapshot, result),
+            WriterMessage::SetAside(request) => self.on_set_aside(request),
             WriterMessage::Sync(callback) => {
                 self.write();
                 if !self.broken
@@ -452,8 +463,35 @@ impl Writer {
         assert!(to.send(job).is_ok(), "the other threads end after this one");
     }
 
-    /// Starts a new log and requests a snapshot from the shards.
-    fn begin_snapshot(&mut self) -> io::Result<()> {
+    fn on_set_aside(&mut self, request: Box<SetAside>) {
+        if self.set_aside_for.contains(&request.cause) {
+            return;
+        }
+        self.set_aside_for.push(request.cause);
+        self.write();
+        self.set_aside.get_or_insert(request);
+        // The kept files are links, so later changes need another log.
+        let kept = if self.broken {
+            self.keep_files()
+        } else {
+            self.sync().and_then(|()| self.keep_files()).and_then(|()| self.begin_log())
+        };
+        if let Err(error) = kept {
+            self.fail(&error);
+        }
+    }
+
+    /// Carries out the pending request to set the files aside, if any.
+    fn keep_files(&mut self) -> io::Result<()> {
+        if let Some(request) = &self.set_aside {
+            let kept = request.keep(&*self.fs, self.log.number, self.config.cold.as_ref());
+            kept.map_err(|error| io::Error::new(error.kind(), format!("cannot set the data aside: {error}")))?;
+        }
+        self.set_aside = None;
+        Ok(())
+    }
+
+    fn begin_log(&mut self) -> io::Result<()> {
         let number = self.next;
         self.next += 1;
         self.space.prepare_write(0);
@@ -465,6 +503,15 @@ impl Writer {
             self.unsynced.push(before.sink);
         }
         self.broken = false;
+        Ok(())
+    }
+
+    /// Starts a new log and requests a snapshot from the shards.
+    fn begin_snapshot(&mut self) -> io::Result<()> {
+        let number = self.next;
+        self.last_snapshot = number;
+        self.keep_files()?;
+        self.begin_log()?;
         let (sink, nonce) = (self.fs.create(&format!("{}{UNFINISHED}", data_name(number)))?, rand::random());
         sink.append(&FileHead::of(Kind::Data, nonce).encode())?;
         let (stores, counted) = (self.config.stores, self.space.begin_snapshot());
@@ -547,7 +594,7 @@ impl Writer {
         self.snapshot_at_ms = self.now() + RETRY_AFTER_MS;
         self.snapshot = None;
         // The file may not exist. Startup removes any leftover.
-        let _ = self.fs.remove(&format!("{}{UNFINISHED}", data_name(self.next - 1)));
+        let _ = self.fs.remove(&format!("{}{UNFINISHED}", data_name(self.last_snapshot)));
     }
 
     /// Updates the node record. It describes the data that the node holds, so the log is synced first.

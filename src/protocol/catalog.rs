@@ -45,7 +45,7 @@ pub(crate) struct Change {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CatalogVersion {
     /// The bootstrap ID of the cluster that made the last change.
-    bootstrap: u64,
+    pub(crate) bootstrap: u64,
     /// The time of the last change in Unix milliseconds, raised above that of the previous one.
     sequence: u64,
     checksum: u64,

@@ -51,6 +51,7 @@ mod local_reads;
 mod members;
 mod memcached;
 mod memcached_binary;
+mod older_disks_lww;
 mod options;
 mod ordered_types;
 mod paths;

@@ -69,9 +69,13 @@ impl DataArbiters<'_> {
         let mut stores = Vec::new();
         for ((placement, core), links) in self.placements.iter().zip(cores).zip(links.iter().cloned()) {
             let (clock, view, disk) = (self.world.clock, self.view.clone(), self.disk.cloned());
+            let (data_dir, catalog) = (self.config.data_dir.clone(), self.live.catalog.clone());
             let (leases, chunks) = (Leases::new(derive_seed(self.world, 101)), blobs.chunks.clone());
             stores.push(placement.start(move |ctx| {
-                StoreActor::new(core, leases, clock, view, links).with_chunks(chunks).with_disk(disk, ctx.address())
+                StoreActor::new(core, leases, clock, view, links)
+                    .with_chunks(chunks)
+                    .with_data_dir(data_dir, catalog)
+                    .with_disk(disk, ctx.address())
             }));
         }
         let weak: Vec<_> = stores.iter().map(Addr::downgrade).collect();

@@ -38,6 +38,8 @@ struct State {
     current: ArcSwap<Catalog>,
     /// Its lock also orders the replacements of `current`.
     listeners: Mutex<Vec<Listener>>,
+    /// The latest catalog that one of another bootstrap has replaced.
+    displaced: Mutex<Option<Arc<Catalog>>>,
     file: Option<SmallFiles>,
     is_simulated: bool,
     /// Held while the file is written.
@@ -58,6 +60,8 @@ struct State {
 struct Written {
     version: CatalogVersion,
     error: Option<String>,
+    /// This process has replaced the file.
+    is_replaced: bool,
 }
 
 impl std::fmt::Debug for SharedCatalog {
@@ -72,7 +76,7 @@ impl SharedCatalog {
         let file = config.data_dir.as_deref().map(SmallFiles::new);
         let catalog = file.as_ref().map(SmallFiles::read_catalog).transpose()?.unwrap_or_default();
         Ok(Self(Arc::new(State {
-            written: Mutex::new(Written { version: catalog.version(), error: None }),
+            written: Mutex::new(Written { version: catalog.version(), ..Written::default() }),
             current: ArcSwap::from_pointee(catalog),
             file,
             is_simulated: !matches!(net, Net::Os),
@@ -98,8 +102,17 @@ impl SharedCatalog {
         if catalog.version().supersedes(self.load().version(), bootstrap) {
             // The listeners come first, so that no thread sees a catalog without the state that they derive from it.
             listeners.iter().for_each(|listener| listener(&catalog));
+            if catalog.version().bootstrap != self.load().version().bootstrap {
+                *lock(&self.0.displaced) = Some(self.load());
+            }
             self.0.current.store(catalog);
         }
+    }
+
+    /// The catalog of a bootstrap that has lost, even if the winner's has just replaced it.
+    pub(crate) fn of_bootstrap(&self, bootstrap: u64) -> Arc<Catalog> {
+        let current = self.load();
+        lock(&self.0.displaced).clone().filter(|old| old.version().bootstrap == bootstrap).unwrap_or(current)
     }
 
     /// The version in the file, or the current one if there is no data directory.
@@ -123,10 +136,13 @@ impl SharedCatalog {
         let write = move || {
             // The write continues if the caller gives up.
             let _writing = writing;
-            let result = file.write_catalog(&catalog);
+            // Members with older disks may have changed an earlier version while this node was down.
+            let is_replaced = lock(&state.written).is_replaced;
+            let kept = if is_replaced { Ok(()) } else { file.keep_catalog() };
+            let result = kept.and_then(|()| file.write_catalog(&catalog));
             let mut written = lock(&state.written);
             match result {
-                Ok(()) => *written = Written { version: catalog.version(), error: None },
+                Ok(()) => *written = Written { version: catalog.version(), error: None, is_replaced: true },
                 Err(error) => {
                     if written.error.replace(error.to_string()).is_none() {
                         tracing::warn!(%error, "cannot write the catalog of users and function libraries");

@@ -68,6 +68,7 @@ mod persistence;
 mod quorum;
 mod repair;
 pub(crate) mod scripts;
+mod set_aside;
 pub mod shards;
 #[cfg(test)]
 mod tests;
@@ -126,6 +127,7 @@ pub struct StoreActor {
     message_sink: Option<scripts::MessageSink>,
     /// Persistence state, if there is a data directory.
     persistence: Option<Persistence>,
+    set_aside: Option<set_aside::SetAsideState>,
     /// The disk has failed, so writes are rejected.
     read_only: bool,
     /// Is told of each record of a blob chunk, so that it can fetch the chunk.
@@ -186,6 +188,7 @@ impl StoreActor {
             event_sink: None,
             message_sink: None,
             persistence: None,
+            set_aside: None,
             read_only: false,
             chunks: None,
             cold_gc: ColdGc::default(),
@@ -466,6 +469,7 @@ handlers!(
     }
 
     fn handle(self: &mut StoreActor, ViewChanged(view): ViewChanged, ctx: &mut Context<Self>) {
+        self.set_aside_if_in_doubt(&view);
         self.check_bootstrap(&view, ctx);
         self.apply_view(&view);
     }

@@ -40,7 +40,7 @@ const PAGE_PAUSE_MS: u64 = 2;
 /// The persistence state of one store. Changes from all queued messages form one commit batch, because waking the log
 /// writer costs more than a write.
 pub(super) struct Persistence {
-    disk: Disk,
+    pub(super) disk: Disk,
     /// The store for offloaded values, if any.
     pub(super) cold: Option<ColdStore>,
     me: Addr<StoreActor>,

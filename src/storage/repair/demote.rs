@@ -18,6 +18,14 @@ pub(crate) struct Offloaded {
 }
 
 impl Store {
+    /// Returns true if there is a key, or a record such as a job or blob. A cluster writes its catalog by itself.
+    pub(crate) fn has_data(&self) -> bool {
+        let is_data =
+            |key: &[u8]| [Kind::Flush, Kind::Catalog].iter().all(|kind| system_key::name(*kind, key).is_none());
+        let segments = self.partitions().flat_map(|partition| self.table(partition).segments());
+        segments.flat_map(|segment| segment.iter_all()).any(|(entry, is_value)| is_value && is_data(entry.key()))
+    }
+
     /// Drops a partition's tombstones and flush, and gives its values versions below those of all regular writes.
     /// Returns the entries that the caller must read from disk and merge.
     pub(crate) fn demote(&mut self, partition: Partition, now: UnixMs) -> Vec<Offloaded> {
