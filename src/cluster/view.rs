@@ -544,8 +544,7 @@ impl ViewBuilder {
                 })
             })
             .collect();
-        let me = PeerIx(0);
-        let superseded = membership.superseded().into_iter().map(|id| self.numbers[id]).collect();
+        let (me, superseded) = (PeerIx(0), membership.superseded().into_iter().map(|id| self.numbers[id]).collect());
         let mut view = View {
             epoch: membership.epoch(),
             me,

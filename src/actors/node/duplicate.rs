@@ -7,8 +7,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::disk::Recovered;
-use super::identity::CannotJoin;
-use super::{DiskError, StartError, time};
+use super::{CannotJoin, DiskError, StartError, time};
 use crate::actors::control::duplicates::{ANSWER_MAX, PROCESS_PAGE, Process, read_page};
 use crate::actors::paths::Dialer;
 use crate::actors::runtime::task::join_all;

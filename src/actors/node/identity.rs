@@ -9,7 +9,7 @@ use ring::hmac;
 
 use super::disk::Recovered;
 use super::duplicate::{self, Addresses};
-use super::{StartError, World, time};
+use super::{CannotJoin, StartError, World, time};
 use crate::actors::paths::Dialer;
 use crate::actors::ring::{feature_table, known_incarnation};
 use crate::actors::runtime::auth::Authenticator;
@@ -103,17 +103,6 @@ async fn check_releases(
             let knows_id = |table: &FeatureTable| table.has_member(&dialer.identity.node);
             Ok(tables.iter().filter(|(_, table, ..)| table.as_ref().is_some_and(knows_id)).map(|seed| seed.3).collect())
         }
-    }
-}
-
-/// The cause in [`StartError::Listen`], because that released enum cannot gain a variant.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct CannotJoin(pub(super) String);
-
-impl CannotJoin {
-    pub(super) fn caused(error: &io::Error) -> bool {
-        error.get_ref().is_some_and(|cause| cause.is::<Self>())
     }
 }
 

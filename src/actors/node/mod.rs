@@ -27,7 +27,6 @@ use actix::Arbiter;
 use futures_util::future::LocalBoxFuture;
 use tokio::task::JoinHandle;
 
-use self::identity::CannotJoin;
 use self::scheduler::{NewTransport, RunningScheduler};
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::auth::BadSecrets;
@@ -86,6 +85,17 @@ pub enum StartError {
     /// A certificate is invalid.
     #[error(transparent)]
     Tls(#[from] BadTls),
+}
+
+/// The cause in [`StartError::Listen`], because that released enum cannot gain a variant.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct CannotJoin(String);
+
+impl CannotJoin {
+    fn caused(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|cause| cause.is::<Self>())
+    }
 }
 
 /// The environment of a node, real or simulated.
