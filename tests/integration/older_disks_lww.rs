@@ -129,21 +129,3 @@ fn a_forgotten_node_sets_its_data_aside_only_if_another_member_has_restarted() {
     }
     assert_eq!(keys_in(&folder(&dir, &a, "it was forgotten")), KEYS);
 }
-
-#[test]
-fn backups_of_a_cluster_that_has_lost_most_keys_spare_the_last_full_one() {
-    let (dir, node) = (tempfile::tempdir().unwrap(), Node::start(&["0"]));
-    let back_up = || {
-        assert!(cli(&node.main, &format!("backup --keep 1 {}", dir.path().display())).status.success());
-        BTreeSet::from_iter(std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()))
-    };
-    fill(&node);
-    let full = back_up();
-    for (write, backups) in [("MSET a 1 b 1 c 1", 2), ("SET a 1", 3), ("SET a 1", 3)] {
-        assert_eq!(Client::of(&node.main).pipeline(&["FLUSHALL", write]), ["+OK", "+OK"]);
-        let kept = back_up();
-        assert!(kept.is_superset(&full) && kept.len() == backups, "{kept:?}");
-    }
-    fill(&node);
-    assert_eq!(back_up().len(), 1);
-}

@@ -214,14 +214,6 @@ pub(crate) fn is_last_part(block: &[Entry]) -> Option<bool> {
     block.first().filter(|entry| entry.marks.cas.is_some()).and_then(|entry| dump::is_last_part(&entry.value))
 }
 
-/// The number of keys and records in a backup according to its manifest, or 0 if that is unreadable.
-pub(crate) fn entry_count(dir: &Path) -> u64 {
-    let mut bytes = Vec::new();
-    let read =
-        File::open(dir.join(MANIFEST)).and_then(|file| file.take(FILE_HEAD_BYTES as u64).read_to_end(&mut bytes));
-    read.ok().and_then(|_| FileHead::decode(&bytes).ok()).map_or(0, |summary| summary.follows)
-}
-
 /// Reads a verified backup.
 pub(crate) struct Reader {
     path: PathBuf,

@@ -18,7 +18,6 @@ use std::time::Duration;
 use jiff::Timestamp;
 use nix::sys::statvfs::statvfs;
 
-use super::super::archive::entry_count;
 use super::super::terminal;
 
 const NO_KEYS: &str = "-no-keys";
@@ -31,7 +30,7 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The options of `backup` that add to a series.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SeriesOptions {
-    /// Add a dated, verified backup to DIR instead, then remove all but the newest N and much larger ones
+    /// Add a dated, verified backup to DIR instead, then remove all but the newest N
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     pub(super) keep: Option<u16>,
     /// The data directory of the node that runs this command, and the free bytes that it needs
@@ -81,7 +80,7 @@ impl Series {
         let mut series = Self { dir: std::path::absolute(dir)?, cluster: cluster.into(), keep, name: String::new() };
         series.names(&[PARTIAL, DELETED])?.iter().for_each(|name| series.remove(name));
         let taken = series.names(&["", NO_KEYS])?;
-        series.prune(&taken, keep, true, 0);
+        series.prune(&taken, keep, true);
         for second in (now_ms / 1_000).cast_signed().. {
             let time = Timestamp::from_second(second).map_err(io::Error::other)?;
             series.name = format!("{cluster}-{}", time.strftime(TIME_FORMAT));
@@ -104,23 +103,15 @@ impl Series {
         // The new backup is the newest, even if the clock was set back.
         let mut older = self.names(&["", NO_KEYS])?;
         older.retain(|other| *other != name);
-        self.prune(&older, self.keep.saturating_sub(1), !has_keys, entry_count(&self.dir.join(&name)));
+        self.prune(&older, self.keep.saturating_sub(1), !has_keys);
         Ok(self.dir.join(name))
     }
 
-    /// Removes all but the newest `keep` of `names`. A cluster that has lost its data must not delete what would
-    /// restore it. So the newest with keys can be spared, and so is the newest with more than twice `entries`, the
-    /// newest with more than twice as many as that one, and so on.
-    fn prune(&self, names: &[String], keep: usize, spares_keys: bool, mut entries: u64) {
+    /// Removes all but the newest `keep` of `names`. The newest with keys can be spared, so that a cluster that has
+    /// lost its data does not delete what would restore it.
+    fn prune(&self, names: &[String], keep: usize, spares_keys: bool) {
         let spared = names.iter().rfind(|name| spares_keys && !name.ends_with(NO_KEYS));
-        for (newer, name) in names.iter().rev().enumerate() {
-            let count = entry_count(&self.dir.join(name));
-            if count > entries.saturating_mul(2) {
-                entries = count;
-            } else if newer >= keep && Some(name) != spared {
-                self.remove(name);
-            }
-        }
+        names.iter().rev().skip(keep).filter(|name| Some(*name) != spared).for_each(|name| self.remove(name));
     }
 
     /// This cluster's entries that have one of the suffixes, oldest first.
