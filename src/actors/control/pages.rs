@@ -81,7 +81,7 @@ async fn status(handles: &Handles, report: &Report) -> Value {
     let checked = handles.check_health(report).await;
     let (HealthReport { health, groups: local, chunks, .. }, main_shard) = (&checked, checked.main_shard(&report.view));
     let mut members = members(&report.view);
-    for member in &mut members {
+    for member in members.iter_mut().filter(|member| member["role"].is_string()) {
         let replicas = main_shard.and_then(Survey::leader).into_iter().flat_map(|leader| &leader.members);
         member["lag"] = json!(replicas.filter(|it| member["id"] == it.node.as_str()).filter_map(|it| it.lag).min());
     }
@@ -168,7 +168,7 @@ fn member(view: &View, ix: PeerIx, peer: &Peer) -> Value {
         waits_for(view, ix).into_iter().map(|(id, partitions)| json!({ "id": id.as_str(), "partitions": partitions }));
     let (path, rtt) = reach::path_and_rtt(view, ix);
     let relay = if let Some(Path::Relayed(relay)) = path { view.member_at(relay) } else { None };
-    json!({
+    let mut member = json!({
         "id": peer.member.id.as_str(),
         "address": peer.member.address,
         "admin": peer.member.admin,
@@ -177,14 +177,17 @@ fn member(view: &View, ix: PeerIx, peer: &Peer) -> Value {
         "relay": relay.map(NodeId::as_str),
         "rtt_ms": rtt.map(|rtt| rtt.as_micros() as f64 / 1_000.0),
         "state": state(peer),
-        "role": view.role_of(&peer.member),
         "leaving": peer.member.state == MemberState::Leaving,
         "zone": peer.member.zone,
         "weight": peer.member.weight,
         "partitions": peer.partitions,
         "holds": peer.member.held_now().count(),
         "waits_for": waits_for.collect::<Vec<_>>(),
-    })
+    });
+    if let Some(role) = view.role_of(&peer.member) {
+        member["role"] = role.into();
+    }
+    member
 }
 
 fn state(peer: &Peer) -> &'static str {
