@@ -3,7 +3,7 @@
 //!
 //! Each module imports only those before it: [`runtime`], `paths`, [`ring`], [`gossip`], [`replication`], [`store`],
 //! `strong`, [`router`], [`repair`], [`pubsub`], [`connection`], `scheduler`, `blobs`, `catalog`, [`control`],
-//! [`node`].
+//! `offline`, [`node`].
 
 /// Implements `Handler` for each function, from the types of its actor, message and result. The context is optional.
 macro_rules! handlers {
@@ -40,6 +40,8 @@ mod deprecated;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod gossip;
 pub mod node;
+#[doc(hidden)]
+pub mod offline;
 pub(crate) mod paths;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod pubsub;

@@ -22,7 +22,7 @@ use crate::base::mutex::lock;
 use crate::base::slot::Partition;
 
 /// Name of the cold store's subdirectory.
-pub(super) const COLD: &str = "cold";
+pub(crate) const COLD: &str = "cold";
 /// A batch is written when this many values, or [`TABLE_BYTES`], are queued. Until then the log makes them durable.
 const BATCH_VALUES: usize = 32 * 1_024;
 /// The writer slows down when it has added this share of the store during one compaction.

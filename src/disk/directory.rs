@@ -10,18 +10,21 @@
 //!
 //! A log ends at its first invalid block. If that block may never have been synced, the log is truncated there and
 //! later logs are removed, leaving a consistent prefix. If the block is recorded as synced, the file is corrupt and the
-//! node refuses to start rather than lose data.
+//! node refuses to start rather than lose data. It then changes nothing.
 
 use std::io::{self, Read};
 use std::sync::Arc;
 
 use super::cold::COLD;
+use super::damage::Damage;
 use super::file_system::{FileSystem, LOCK};
 use crate::base::hlc::UnixMs;
-use crate::protocol::journal::{BLOCK_HEAD_BYTES, BadFile, BlockHead, Change, FILE_HEAD_BYTES, FileHead, NodeRecord};
+use crate::protocol::journal::{
+    BLOCK_HEAD_BYTES, BadFile, BlockHead, Change, FILE_HEAD_BYTES, FileHead, Kind, NodeRecord,
+};
 use crate::protocol::native::decode_payload;
 
-pub(super) const NODE: &str = "node";
+pub(crate) const NODE: &str = "node";
 /// Suffix of files that are still being written.
 pub(super) const UNFINISHED: &str = ".new";
 /// Ignored, so that the root of a file system can be a data directory.
@@ -53,7 +56,7 @@ pub enum OpenError {
     },
     /// Synced data is missing or corrupt.
     #[error(
-        "data-dir {place}: {name} is damaged at byte {at}: restore the directory from a copy, or start with an empty one and let the other members fill it"
+        "data-dir {place}: {name} is damaged at byte {at}: keep the directory and run `trellis-cli disk check` on it; start with an empty one only if the other members have all data"
     )]
     Damaged {
         /// The directory.
@@ -75,9 +78,13 @@ pub enum OpenError {
 
 /// A file to replay, and its valid length.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Part {
-    name: String,
-    length: u64,
+pub(crate) struct Part {
+    pub(crate) name: String,
+    pub(crate) length: u64,
+    /// Nothing follows the valid length.
+    pub(crate) is_whole: bool,
+    /// The latest timestamp in it.
+    pub(crate) last_ms: UnixMs,
 }
 
 /// A byte offset in the log with this number.
@@ -90,7 +97,18 @@ pub(super) struct LogPosition {
 /// A validated data directory.
 pub struct Directory {
     pub(super) fs: Arc<dyn FileSystem>,
-    parts: Vec<Part>,
+    /// The snapshot, unless it is damaged, and the logs up to the first damage.
+    pub(crate) parts: Vec<Part>,
+    /// The number of the snapshot.
+    pub(super) data: Option<u64>,
+    /// Empty unless the directory was only inspected.
+    pub(crate) damage: Damages,
+    /// Unfinished files, and logs without changes.
+    leftovers: Vec<String>,
+    /// Logs that follow an incomplete one.
+    unreachable_logs: Vec<String>,
+    /// The position that the node record requires.
+    pub(super) required: LogPosition,
     /// The stored node record, if any.
     pub node: Option<NodeRecord>,
     /// The bytes that followed the node record when it was saved.
@@ -99,6 +117,8 @@ pub struct Directory {
     pub(crate) uses_format_4: bool,
     pub(crate) uses_format_6: bool,
     pub(super) is_strong_mode: bool,
+    /// The format of the node record, which covers all files, or 0.
+    pub(crate) format: u32,
     /// The latest timestamp in the logs and snapshot.
     pub last_ms: UnixMs,
     /// The number of the next log.
@@ -107,7 +127,21 @@ pub struct Directory {
     pub(super) last_log: LogPosition,
 }
 
-/// A log that has a header.
+/// The first damage in each kind of file.
+#[derive(Default)]
+pub(crate) struct Damages {
+    pub(crate) node: Option<Damage>,
+    pub(crate) snapshot: Option<Damage>,
+    pub(crate) log: Option<Damage>,
+}
+
+impl Damages {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Damage> {
+        [&self.node, &self.snapshot, &self.log].into_iter().flatten()
+    }
+}
+
+/// A log that has a header, which may be damaged.
 struct ScannedLog {
     number: u64,
     head: FileHead,
@@ -118,6 +152,8 @@ struct ScannedLog {
 #[derive(Default)]
 struct Extent {
     head: Option<FileHead>,
+    bad_head: Option<Damage>,
+    format: u32,
     is_format_4: bool,
     uses_format_6: bool,
     is_strong_mode: bool,
@@ -130,12 +166,29 @@ struct Extent {
     synced: u64,
 }
 
+impl Extent {
+    fn damage(&self, name: &str) -> Damage {
+        self.bad_head.clone().unwrap_or_else(|| Damage::new(name, self.valid_len))
+    }
+}
+
 impl Directory {
     /// Verifies every file to be replayed and truncates incomplete writes.
     ///
     /// # Errors
     /// See [`OpenError`].
     pub fn open(fs: Arc<dyn FileSystem>) -> Result<Self, OpenError> {
+        let directory = Self::inspect(fs)?;
+        match directory.damage.iter().next() {
+            Some(damage) if damage.is_foreign => return Err(directory.unreadable(&damage.file, BadFile::Foreign)),
+            Some(damage) => return Err(directory.damaged(&damage.file, damage.at)),
+            None => directory.clean_up().map_err(|error| directory.io(error))?,
+        }
+        Ok(directory)
+    }
+
+    /// Verifies every file to be replayed, and changes nothing. Damage is recorded, and is not an error.
+    pub(crate) fn inspect(fs: Arc<dyn FileSystem>) -> Result<Self, OpenError> {
         let place = fs.place();
         let io = |error| OpenError::Io { place: place.clone(), error };
         let mut names = fs.names().map_err(io)?;
@@ -146,9 +199,6 @@ impl Directory {
         let is_in_use = names.iter().any(|name| name != LOCK && is_ours(name));
         if let Some(name) = names.iter().find(|name| !is_in_use && !is_ours(name) && !unfinished(name)) {
             return Err(OpenError::Foreign { place, name: name.clone() });
-        }
-        for name in names.iter().filter(unfinished) {
-            fs.remove(name).map_err(io)?;
         }
         let numbered = |kind: &str| {
             let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name, kind)).collect();
@@ -161,26 +211,54 @@ impl Directory {
         let mut directory = Self {
             fs,
             parts: Vec::new(),
+            data,
+            damage: Damages::default(),
+            leftovers: names.iter().filter(unfinished).cloned().collect(),
+            unreachable_logs: Vec::new(),
+            required: LogPosition::default(),
             node: None,
             node_extension: Vec::new(),
             uses_format_4: false,
             uses_format_6: false,
             is_strong_mode: false,
+            format: 0,
             last_ms: 0,
             next: last + 1,
             last_log: LogPosition::default(),
         };
-        let mut needed = LogPosition::default();
         if names.iter().any(|name| name == NODE) {
-            let (node, head) = directory.read_node()?;
-            (directory.node, needed) = (Some(node), LogPosition { log: head.follows, offset: head.before_synced });
+            directory.read_node()?;
         }
         if let Some(number) = data {
             directory.add_snapshot(&data_name(number))?;
         }
-        directory.add_logs(&logs, data)?;
-        directory.check_required_log(needed, data)?;
+        directory.damage.log = directory.add_logs(&logs)?.or_else(|| directory.check_required_log());
         Ok(directory)
+    }
+
+    /// Removes what a crash has left incomplete.
+    fn clean_up(&self) -> io::Result<()> {
+        // Remove the newest first, so that a crash leaves a valid prefix.
+        for name in self.unreachable_logs.iter().rev() {
+            tracing::warn!(file = name, "log removed: the preceding log is incomplete");
+            self.fs.remove(name).and_then(|()| self.fs.sync_names())?;
+        }
+        for name in &self.leftovers {
+            self.fs.remove(name).and_then(|()| self.fs.sync_names())?;
+        }
+        for Part { name, length, is_whole, .. } in self.logs() {
+            if !is_whole {
+                tracing::warn!(file = name, at = length, "log truncated at an incomplete block");
+            }
+            // This also syncs intact logs, which the next log's header will record as synced.
+            self.fs.cut(name, *length)?;
+        }
+        Ok(())
+    }
+
+    /// The logs to replay.
+    pub(crate) fn logs(&self) -> &[Part] {
+        &self.parts[usize::from(self.data_bytes() > 0)..]
     }
 
     pub(crate) fn io(&self, error: io::Error) -> OpenError {
@@ -195,30 +273,42 @@ impl Directory {
         OpenError::Unreadable { place: self.fs.place(), name: name.to_owned(), why }
     }
 
-    fn read_node(&mut self) -> Result<(NodeRecord, FileHead), OpenError> {
+    fn read_node(&mut self) -> Result<(), OpenError> {
         let mut blocks = Vec::new();
         let extent = self.scan(NODE, |content| blocks.push(content.to_vec()))?;
         let record = blocks.pop().and_then(|last| decode_payload(&last).ok());
+        // The file is renamed only after a sync, so a crash cannot leave it incomplete.
+        let Some((record, head)) = record.zip(extent.head).filter(|_| extent.whole) else {
+            self.damage.node = Some(extent.damage(NODE));
+            return Ok(());
+        };
+        (self.node, self.required) = (Some(record), LogPosition { log: head.follows, offset: head.before_synced });
         (self.node_extension, self.uses_format_4) = (blocks.pop().unwrap_or_default(), extent.is_format_4);
         (self.is_strong_mode, self.uses_format_6) = (extent.is_strong_mode, extent.uses_format_6);
-        // The file is renamed only after a sync, so a crash cannot leave it incomplete.
-        record.zip(extent.head).filter(|_| extent.whole).ok_or_else(|| self.damaged(NODE, extent.valid_len))
+        self.format = extent.format;
+        Ok(())
     }
 
-    /// Checks that the log has at least `offset` bytes, or that a later snapshot replaces it.
-    fn check_required_log(&self, LogPosition { log, offset }: LogPosition, data: Option<u64>) -> Result<(), OpenError> {
-        let name = log_name(log);
+    /// Checks that the logs reach the position in the node record, or that a later snapshot replaces it.
+    fn check_required_log(&self) -> Option<Damage> {
+        let (name, LogPosition { log, offset }) = (log_name(self.required.log), self.required);
         let available = self.parts.iter().find(|part| part.name == name).map_or(0, |part| part.length);
-        if available >= offset || data > Some(log) { Ok(()) } else { Err(self.damaged(&name, available)) }
+        (available < offset && self.data <= Some(log)).then(|| Damage::new(&name, available))
+    }
+
+    fn add_part(&mut self, name: &str, extent: &Extent) {
+        self.last_ms = self.last_ms.max(extent.last_ms);
+        let &Extent { valid_len: length, whole: is_whole, last_ms, .. } = extent;
+        self.parts.push(Part { name: name.to_owned(), length, is_whole, last_ms });
     }
 
     fn add_snapshot(&mut self, name: &str) -> Result<(), OpenError> {
         let extent = self.scan(name, |_| {})?;
-        if !extent.whole || extent.head.is_none() {
-            return Err(self.damaged(name, extent.valid_len));
+        if extent.whole {
+            self.add_part(name, &extent);
+        } else {
+            self.damage.snapshot = Some(extent.damage(name));
         }
-        self.last_ms = self.last_ms.max(extent.last_ms);
-        self.parts.push(Part { name: name.to_owned(), length: extent.valid_len });
         Ok(())
     }
 
@@ -230,6 +320,9 @@ impl Directory {
             let is_empty = extent.valid_len <= FILE_HEAD_BYTES as u64;
             let skipped = begun.last().is_some_and(|next| next.head.follows != number);
             match extent.head {
+                None if extent.bad_head.is_some() => {
+                    begun.push(ScannedLog { number, head: FileHead::of(Kind::Log, 0), extent });
+                }
                 Some(head) if !(is_empty && skipped) => begun.push(ScannedLog { number, head, extent }),
                 _ => others.push(log_name(number)),
             }
@@ -238,75 +331,74 @@ impl Directory {
         Ok((begun, others))
     }
 
-    /// Selects the contiguous sequence of logs that starts at snapshot `data`, or at the initial log if there is none.
-    fn add_logs(&mut self, logs: &[u64], data: Option<u64>) -> Result<(), OpenError> {
-        let (begun, mut superfluous) = self.scan_logs(logs)?;
-        let mut taken = Vec::new();
+    /// Selects the contiguous sequence of logs that starts at the snapshot, or at the initial log if there is none.
+    /// Returns the damage that ends it, if any.
+    fn add_logs(&mut self, logs: &[u64]) -> Result<Option<Damage>, OpenError> {
+        let (begun, empty) = self.scan_logs(logs)?;
+        self.leftovers.extend(empty);
         // Number and valid length of the previous log.
         let mut last: Option<(u64, u64)> = None;
-        let mut contiguous = true;
+        // The end of the first incomplete log, and whether a header has declared that changes are missing.
+        let (mut incomplete, mut has_gap) = (None, false);
         for ScannedLog { number, head, extent } in begun {
+            if extent.bad_head.is_some() {
+                return Ok(extent.bad_head);
+            }
             let name = log_name(number);
-            let is_first = last.is_none() && data.map_or(head.follows == 0, |data| data == number);
+            let is_first = last.is_none() && self.data.map_or(head.follows == 0, |data| data == number);
             let available = last.filter(|(before, _)| *before == head.follows).map_or(0, |(_, valid_len)| valid_len);
+            let previous_end = || Damage::new(&log_name(head.follows), available);
             if !is_first && head.before_synced > available {
-                return Err(self.damaged(&log_name(head.follows), available));
+                return Ok(Some(previous_end()));
+            } else if !is_first && (available == 0 || head.before > available) {
+                incomplete.get_or_insert_with(previous_end);
+                has_gap |= head.before == FileHead::GAP;
+            }
+            last = Some((number, extent.valid_len));
+            if incomplete.is_none() {
+                self.last_log = LogPosition { log: number, offset: extent.valid_len };
+                self.add_part(&name, &extent);
+            } else if !has_gap && extent.synced > FILE_HEAD_BYTES as u64 {
+                // A log is synced only after the earlier ones, so those were complete.
+                return Ok(incomplete);
+            } else {
+                self.unreachable_logs.push(name.clone());
             }
             if extent.synced > extent.valid_len {
-                return Err(self.damaged(&name, extent.valid_len));
-            }
-            contiguous &= is_first || available > 0 && head.before <= available;
-            last = Some((number, extent.valid_len));
-            if contiguous {
-                self.last_ms = self.last_ms.max(extent.last_ms);
-                self.last_log = LogPosition { log: number, offset: extent.valid_len };
-                self.parts.push(Part { name: name.clone(), length: extent.valid_len });
-                taken.push((name, extent));
-            } else {
-                tracing::warn!(file = name, "log removed: the preceding log is incomplete");
-                superfluous.push(name);
+                return Ok(Some(extent.damage(&name)));
             }
         }
-        if let Some(number) = data.filter(|_| taken.is_empty()) {
-            // A log is created before its snapshot, so it must exist.
-            return Err(self.damaged(&log_name(number), 0));
-        }
-        // Remove the newest first, so that a crash leaves a valid prefix.
-        for name in superfluous.iter().rev() {
-            self.fs.remove(name).and_then(|()| self.fs.sync_names()).map_err(|error| self.io(error))?;
-        }
-        for (name, extent) in &taken {
-            if !extent.whole {
-                tracing::warn!(file = name, at = extent.valid_len, "log truncated at an incomplete block");
-            }
-            // This also syncs intact logs, which the next log's header will record as synced.
-            self.fs.cut(name, extent.valid_len).map_err(|error| self.io(error))?;
-        }
-        Ok(())
+        // A log is created before its snapshot, so it must exist.
+        Ok(self.data.filter(|_| self.logs().is_empty()).map(|number| Damage::new(&log_name(number), 0)))
     }
 
     /// Reads a file's valid blocks, then searches any remainder for a higher synced length.
     fn scan(&self, name: &str, mut each: impl FnMut(&[u8])) -> Result<Extent, OpenError> {
-        let mut file = self.fs.open(name).map_err(|error| self.io(error))?;
+        let failed = |error: io::Error| self.io(io::Error::new(error.kind(), format!("{name}: {error}")));
+        let bad_head =
+            |is_foreign| Extent { bad_head: Some(Damage { is_foreign, ..Damage::new(name, 0) }), ..Extent::default() };
+        let mut file = self.fs.open(name).map_err(failed)?;
         let mut bytes = Vec::new();
-        file.by_ref().take(FILE_HEAD_BYTES as u64).read_to_end(&mut bytes).map_err(|error| self.io(error))?;
+        file.by_ref().take(FILE_HEAD_BYTES as u64).read_to_end(&mut bytes).map_err(failed)?;
         let head = match FileHead::decode(&bytes) {
             Ok(head) => head,
             Err(BadFile::Torn) => {
                 // Nothing is appended before the header is on disk.
-                let has_more = file.by_ref().take(1).read_to_end(&mut bytes).map_err(|error| self.io(error))? > 0;
-                return if has_more { Err(self.damaged(name, 0)) } else { Ok(Extent::default()) };
+                let has_more = file.by_ref().take(1).read_to_end(&mut bytes).map_err(failed)? > 0;
+                return Ok(if has_more { bad_head(false) } else { Extent::default() });
             }
+            Err(BadFile::Foreign) => return Ok(bad_head(true)),
             Err(why) => return Err(self.unreadable(name, why)),
         };
         let mut extent = Extent { head: Some(head), valid_len: FILE_HEAD_BYTES as u64, ..Extent::default() };
+        extent.format = FileHead::format(&bytes);
         extent.is_format_4 = FileHead::is_format_4(&bytes);
         extent.uses_format_6 = FileHead::uses_format_6(&bytes);
         extent.is_strong_mode = FileHead::is_strong_mode(&bytes);
         let mut content = Vec::new();
         loop {
             let mut bytes = Vec::with_capacity(BLOCK_HEAD_BYTES);
-            file.by_ref().take(BLOCK_HEAD_BYTES as u64).read_to_end(&mut bytes).map_err(|error| self.io(error))?;
+            file.by_ref().take(BLOCK_HEAD_BYTES as u64).read_to_end(&mut bytes).map_err(failed)?;
             if bytes.is_empty() {
                 extent.whole = true;
                 return Ok(extent);
@@ -314,7 +406,7 @@ impl Directory {
             content.clear();
             let block = bytes.first_chunk().and_then(|bytes| BlockHead::decode(bytes, head.nonce));
             if let Some(block) = block {
-                file.by_ref().take(block.length).read_to_end(&mut content).map_err(|error| self.io(error))?;
+                file.by_ref().take(block.length).read_to_end(&mut content).map_err(failed)?;
                 if block.is_valid(&content) {
                     each(&content);
                     extent.valid_len += BLOCK_HEAD_BYTES as u64 + block.length;
@@ -324,7 +416,7 @@ impl Directory {
                 }
             }
             bytes.extend_from_slice(&content);
-            file.read_to_end(&mut bytes).map_err(|error| self.io(error))?;
+            file.read_to_end(&mut bytes).map_err(failed)?;
             extent.synced = extent.synced.max(synced_after(&bytes, head.nonce));
             return Ok(extent);
         }

@@ -57,7 +57,7 @@ pub struct OsFileSystem {
 }
 
 /// Name of the lock file.
-pub(super) const LOCK: &str = "lock";
+pub(crate) const LOCK: &str = "lock";
 /// Only the owner may access data files, regardless of the umask.
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;

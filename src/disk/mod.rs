@@ -2,6 +2,8 @@
 
 pub(crate) mod chunks;
 mod cold;
+pub(crate) mod cold_copy;
+pub(crate) mod damage;
 mod deprecated;
 mod directory;
 #[cfg(any(test, feature = "sim"))]
@@ -9,6 +11,7 @@ pub(crate) mod faulty_fs;
 mod file_system;
 pub(crate) mod missing_chunks;
 pub(crate) mod raft;
+mod repair;
 mod reset;
 pub(crate) mod set_aside;
 mod set_aside_lww;
@@ -24,10 +27,12 @@ pub(crate) mod tests;
 mod watchdog;
 mod writer;
 
+pub(crate) use cold::COLD;
 pub use cold::ColdStore;
+pub(crate) use directory::NODE;
 pub use directory::{Directory, OpenError};
 pub use file_system::{FileSystem, OsFileSystem, Sink};
-pub(crate) use file_system::{lock_directory, subdirectory};
+pub(crate) use file_system::{LOCK, lock_directory, subdirectory};
 pub(crate) use reset::remove_unused_cluster;
 pub(crate) use set_aside_lww::{SetAside, SetAsideCause};
 #[cfg(any(test, feature = "sim"))]

@@ -11,9 +11,9 @@ use super::{FileSystem, OpenError, raft, subdirectory};
 use crate::protocol::catalog::{CATALOG_BYTES_MAX, Catalog};
 use crate::protocol::datagram::WallSetting;
 
-const CATALOG: &str = "catalog";
-const WALL_TIME: &str = "wall-time";
-const JOINING: &str = "joining";
+pub(crate) const CATALOG: &str = "catalog";
+pub(crate) const WALL_TIME: &str = "wall-time";
+pub(crate) const JOINING: &str = "joining";
 const COPIED: &str = "copied";
 
 /// Left by a node that has emptied its directory to join an older cluster.

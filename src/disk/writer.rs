@@ -190,7 +190,7 @@ impl Directory {
 }
 
 /// Atomically replaces the node file. It records the synced log position, so that recovery can detect missing data.
-fn write_node(
+pub(super) fn write_node(
     fs: &dyn FileSystem,
     node: &[u8],
     now: UnixMs,

@@ -113,6 +113,11 @@ impl FileHead {
         self.encode_with(false)
     }
 
+    /// The format version of a valid encoded header.
+    pub(crate) fn format(bytes: &[u8]) -> u32 {
+        read_u32(bytes, 8)
+    }
+
     /// Returns true if an encoded header has format 4 or a later one.
     pub(crate) fn is_format_4(bytes: &[u8]) -> bool {
         bytes.len() >= 12 && read_u32(bytes, 8) >= FORMAT_4

@@ -17,7 +17,7 @@ fn start(dir: &Path, more: &[&str]) -> Node {
 }
 
 /// Sends inline commands, and returns the lines of the replies without array and string headers.
-fn call(node: &Node, commands: &str) -> String {
+pub(crate) fn call(node: &Node, commands: &str) -> String {
     let mut client = Client::of(&node.main);
     client.raw.write(format!("{commands}\nPING\n"));
     let lines = std::iter::repeat_with(|| client.raw.line()).take_while(|line| line != "+PONG");

@@ -41,7 +41,7 @@ fn fill(node: &Node) {
 }
 
 #[track_caller]
-fn assert_filled(node: &Node) {
+pub(crate) fn assert_filled(node: &Node) {
     assert_eq!(Client::of(&node.main).pipeline(&READS.map(|(read, _)| read)), READS.map(|(_, reply)| reply));
 }
 

@@ -23,6 +23,7 @@ mod cross_partition;
 mod dashboard;
 mod databases;
 mod delivery;
+mod disk_commands;
 mod durable;
 mod durable_types;
 mod eviction;

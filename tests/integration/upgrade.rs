@@ -36,7 +36,7 @@ fn number(node: &Node, command: &str) -> u64 {
     reply.trim_start_matches(':').parse().unwrap_or_else(|_| panic!("{command}: {reply}"))
 }
 
-fn assert_complete(node: &Node) {
+pub(crate) fn assert_complete(node: &Node) {
     assert_eq!(number(node, "DBSIZE"), contents().len() as u64);
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(async {
         let client = Client::connect([&node.main]).await.expect("the node answers");

@@ -5,7 +5,7 @@
 mod backup;
 mod change;
 mod members;
-mod record;
+pub(crate) mod record;
 mod repair;
 mod settings;
 

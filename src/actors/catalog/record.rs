@@ -16,7 +16,7 @@ use crate::base::system_key::{self, Kind};
 use crate::jobs::op::SystemOp;
 use crate::protocol::catalog::Catalog;
 
-pub(super) fn key() -> Bytes {
+pub(crate) fn key() -> Bytes {
     system_key::new(Kind::Catalog, Slot(0), b"")
 }
 

@@ -42,7 +42,7 @@ pub(crate) fn read_snapshot(snapshot: &mut BlockReader, machine: &mut StateMachi
 }
 
 /// Writes the data as a snapshot at the log's applied position, and the later entries as its log.
-pub(super) fn replace_files(files: &mut ReplicaFiles, log: &Log, machine: &mut StateMachine) -> io::Result<()> {
+pub(crate) fn replace_files(files: &mut ReplicaFiles, log: &Log, machine: &mut StateMachine) -> io::Result<()> {
     let new = files.create_files()?;
     new.snapshot.append(&encode_payload(&log.applied))?;
     let (mut block, mut cursor) = machine.begin_snapshot();

@@ -9,7 +9,7 @@ mod events;
 mod group;
 mod health;
 mod lifecycle;
-mod loading;
+pub(crate) mod loading;
 mod machine;
 mod memory;
 mod report;

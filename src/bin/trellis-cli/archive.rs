@@ -21,7 +21,8 @@ use trellis::base::entry::{BodyRef, EntryRef};
 use trellis::base::hlc::{UnixMs, Version};
 use trellis::base::metadata::ItemMetadata;
 use trellis::client::Item;
-use trellis::protocol::backup::{Record, Section, is_catalog};
+use trellis::client::blob::BlobHash;
+use trellis::protocol::backup::{Record, Section, blob_record, is_catalog};
 use trellis::protocol::journal::{
     BLOCK_HEAD_BYTES, BlockHead, Change, FILE_HEAD_BYTES, FileHead, Kind, close_block, open_block,
 };
@@ -156,6 +157,18 @@ impl Writer {
         self.append_block(block, records.len(), 0)
     }
 
+    /// Appends a blob that consists of these files. An error discards the backup.
+    pub(crate) fn add_blob(self, hash: BlobHash, chunks: &[PathBuf]) -> io::Result<Self> {
+        let blobs = self.dir.join(BLOBS);
+        fs::create_dir_all(&blobs).map_err(|error| path_error(&blobs, error))?;
+        let path = blobs.join(hash.to_string());
+        let mut file = create(&path)?;
+        let copied = chunks.iter().try_for_each(|chunk| io::copy(&mut File::open(chunk)?, &mut file).map(drop));
+        let synced = copied.and_then(|()| file.sync_all()).and_then(|()| File::open(&blobs)?.sync_all());
+        synced.map_err(|error| path_error(&path, error))?;
+        self.add_records(&[blob_record(hash)])
+    }
+
     /// Appends a block of `count` encoded entries. An error discards the backup.
     pub(crate) fn add_encoded(mut self, entries: &[u8], count: usize) -> io::Result<Self> {
         self.uses_format_4 = true;
@@ -185,7 +198,10 @@ impl Writer {
         };
         let written = file.write_all(&head).and_then(|()| file.sync_all());
         written.and_then(|()| fs::rename(&unfinished, &manifest)).map_err(|error| path_error(&manifest, error))?;
-        File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(|error| path_error(&self.dir, error))
+        File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(|error| path_error(&self.dir, error))?;
+        // The directory may be new. Its parent may be writable without being readable.
+        let parent = self.dir.join("..");
+        File::open(&parent).map_or(Ok(()), |dir| dir.sync_all()).map_err(|error| path_error(&parent, error))
     }
 }
 

@@ -14,6 +14,7 @@ mod changes;
 mod cluster;
 mod commands;
 mod connect_options;
+mod disk;
 mod export;
 mod history;
 mod import;

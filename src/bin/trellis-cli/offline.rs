@@ -13,6 +13,7 @@ use trellis::options::text::Text;
 use trellis::options::{parse_redacted, secrets};
 
 use super::certs::Certs;
+use super::disk::Disk;
 use super::history::{self, Trust};
 use super::init::Init;
 use super::signing::SigningKey;
@@ -40,6 +41,9 @@ enum Command {
         #[arg(long)]
         server: bool,
     },
+    /// Check, repair or back up the data directory of a stopped node
+    #[command(subcommand)]
+    Disk(Disk),
     /// Write a node's configuration from redis.conf and sentinel.conf
     ///
     /// Writes trellis.toml, the files that it names, and users.acl for `users import`. Lists what it could not carry
@@ -101,6 +105,7 @@ impl Offline {
             Command::Init(init) => init.run(),
             Command::Certs(certs) => certs.run(),
             Command::Completions { shell, server } => manuals::completions(shell, server),
+            Command::Disk(command) => command.run(),
             Command::ImportConfig(command) => command.run(),
             Command::Man { dir } => manuals::man_pages(&dir),
             Command::Keygen { file, show } => {

@@ -103,15 +103,32 @@ impl ReplicaFiles {
         BlockWriter::create(&*self.files, &self.group, head)
     }
 
+    /// Finds the current files. Returns true if they are followed by the log of an interrupted [`Self::install`].
+    fn locate(&mut self) -> io::Result<bool> {
+        self.first = self.numbers("snapshot")?.pop().unwrap_or(0);
+        self.last = self.numbers("log")?.pop().unwrap_or(0).max(self.first);
+        let is_interrupted =
+            self.last > self.first && self.open(self.last, "log").is_ok_and(|log| log.head.before == FileHead::GAP);
+        self.last -= u64::from(is_interrupted);
+        Ok(is_interrupted)
+    }
+
+    /// The names of the snapshot and of the logs after it, which may be missing. Empty without a snapshot.
+    pub(crate) fn current_names(&mut self) -> io::Result<Vec<String>> {
+        self.locate()?;
+        let logs = (self.first..=self.last).map(|number| self.name(number, "log"));
+        Ok(if self.first == 0 {
+            Vec::new()
+        } else {
+            [self.name(self.first, "snapshot")].into_iter().chain(logs).collect()
+        })
+    }
+
     /// Finds the current files, and opens the snapshot if there is one.
     pub(crate) fn recover(&mut self) -> io::Result<Option<BlockReader>> {
         self.remove_below(u64::MAX, "tmp")?;
-        self.first = self.numbers("snapshot")?.pop().unwrap_or(0);
-        self.last = self.numbers("log")?.pop().unwrap_or(0).max(self.first);
-        if self.last > self.first && self.open(self.last, "log").is_ok_and(|log| log.head.before == FileHead::GAP) {
-            // `install` was interrupted, so the earlier files are still current.
-            self.files.remove(&self.name(self.last, "log"))?;
-            self.last -= 1;
+        if self.locate()? {
+            self.files.remove(&self.name(self.last + 1, "log"))?;
         }
         (self.first > 0).then(|| self.open(self.first, "snapshot")).transpose()
     }

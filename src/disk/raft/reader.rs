@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 
 use crate::disk::FileSystem;
-use crate::protocol::journal::{BLOCK_HEAD_BYTES, BlockHead, FILE_HEAD_BYTES, FileHead};
+use crate::protocol::journal::{BLOCK_HEAD_BYTES, BadFile, BlockHead, FILE_HEAD_BYTES, FileHead};
 
 pub(crate) fn damaged(name: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{name} is damaged; see `trellis-cli disk check`"))
@@ -14,15 +14,18 @@ pub(crate) struct BlockReader {
     file: Box<dyn Read + Send>,
     pub(super) head: FileHead,
     /// The end of the last valid block.
-    pub(super) offset: u64,
-    pub(super) is_torn: bool,
+    pub(crate) offset: u64,
+    pub(crate) is_torn: bool,
 }
 
 impl BlockReader {
-    pub(super) fn open(files: &dyn FileSystem, name: String) -> io::Result<Self> {
+    pub(crate) fn open(files: &dyn FileSystem, name: String) -> io::Result<Self> {
         let (mut file, mut head) = (files.open(&name)?, Vec::new());
         file.by_ref().take(FILE_HEAD_BYTES as u64).read_to_end(&mut head)?;
-        let head = FileHead::decode(&head).map_err(|error| io::Error::other(format!("{name}: {error}")))?;
+        let head = FileHead::decode(&head).map_err(|error| match error {
+            BadFile::Torn | BadFile::Foreign => damaged(&name),
+            BadFile::Other(_) => io::Error::other(format!("{name}: {error}")),
+        })?;
         Ok(Self { name, file, head, offset: FILE_HEAD_BYTES as u64, is_torn: false })
     }
 
@@ -38,7 +41,7 @@ impl BlockReader {
     }
 
     /// Returns `None` at the end of the file or at a torn write. Damage to data that was synced is an error.
-    pub(super) fn next_block(&mut self) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn next_block(&mut self) -> io::Result<Option<Vec<u8>>> {
         let head_at = |bytes: &[u8]| BlockHead::decode(bytes.first_chunk()?, self.head.nonce);
         let (mut head, mut content) = (Vec::with_capacity(BLOCK_HEAD_BYTES), Vec::new());
         self.file.by_ref().take(BLOCK_HEAD_BYTES as u64).read_to_end(&mut head)?;

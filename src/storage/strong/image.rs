@@ -27,7 +27,7 @@ const PART_BYTES: usize = 8 << 20;
 
 /// One shard of a strong keyspace at one point in time.
 pub struct ShardImage {
-    store: Store,
+    pub(crate) store: Store,
     snapshot: Vec<u8>,
     changes: Vec<u8>,
 }
@@ -43,7 +43,11 @@ pub enum ImageBlock {
 impl ShardImage {
     /// `hash_seed` must be random.
     pub fn new(hash_seed: u64) -> Self {
-        let store = StateMachine::new(GroupId { keyspace: 0, shard: 0 }, VALUE_BYTES_MAX, hash_seed, 0).store;
+        Self::of(StateMachine::new(GroupId { keyspace: 0, shard: 0 }, VALUE_BYTES_MAX, hash_seed, 0).store)
+    }
+
+    /// The image of a store that was read from a data directory.
+    pub(crate) fn of(store: Store) -> Self {
         Self { store, snapshot: Vec::new(), changes: Vec::new() }
     }
 
@@ -118,8 +122,15 @@ impl ShardImage {
         is_verbatim: bool,
     ) -> impl Iterator<Item = Result<ImageBlock, &'static str>> {
         let segments = self.store.tables.iter().flat_map(|table| table.segments());
-        let mut entries =
-            segments.flat_map(|segment| segment.iter_all()).filter(move |(entry, _)| selects(entry.key()));
+        let entries = segments.flat_map(|segment| segment.iter_all()).map(|(entry, _)| entry);
+        self.encode(Box::new(entries.filter(move |entry| selects(entry.key()))), is_verbatim)
+    }
+
+    pub(super) fn encode<'a>(
+        &'a self,
+        mut entries: Box<dyn Iterator<Item = PackedRef<'a>> + 'a>,
+        is_verbatim: bool,
+    ) -> impl Iterator<Item = Result<ImageBlock, &'static str>> {
         // The parts of a collection that is too large for one payload. Each is a block of its own.
         let mut parts: Option<(PackedRef<'_>, Box<dyn Iterator<Item = Bytes>>)> = None;
         let mut next_block = move || {
@@ -135,7 +146,7 @@ impl ShardImage {
                     }
                     parts = None;
                 }
-                let Some((stored, _)) = entries.next() else { break };
+                let Some(stored) = entries.next() else { break };
                 if let Some(collection) = stored.large_collection().filter(|it| it.memory() > dump::WHOLE_BYTES_MAX) {
                     parts = Some((stored, Box::new(dump::pack_parts(collection.view(), self.store.wall))));
                 } else if let Some(mut entry) = self.entry(stored.key()) {

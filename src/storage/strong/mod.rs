@@ -11,6 +11,7 @@ mod eviction;
 mod execute;
 mod hooks;
 pub(super) mod image;
+mod image_keys;
 mod listing;
 mod memory;
 mod sessions;

@@ -128,7 +128,7 @@ pub(super) fn check_update(old: &Keyspace, new: &Keyspace) -> Result<()> {
     changed.map_or(Ok(()), conflict)
 }
 
-pub(super) fn to_json(rule: &Keyspace) -> Value {
+pub(crate) fn to_json(rule: &Keyspace) -> Value {
     warn_about_pattern(json!({
         "name": rule.name,
         "state": if rule.is_active { "active" } else if rule.is_converting { "converting" } else { "pending" },

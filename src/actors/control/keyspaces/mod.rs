@@ -16,7 +16,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 pub(crate) use self::abandoned::resolve_abandoned;
-use self::definition::to_json;
+pub(crate) use self::definition::to_json;
 pub(super) use self::members::key_state;
 pub(crate) use self::mode::follow_mode;
 pub(super) use self::mode::mode_problem;
