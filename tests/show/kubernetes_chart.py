@@ -18,6 +18,7 @@ import sys
 import tempfile
 import threading
 import time
+import tomllib
 import traceback
 from pathlib import Path
 
@@ -32,14 +33,16 @@ sys.path.insert(0, str(ROOT / "tests" / "clients"))
 
 from checked import passed, same
 from kubernetes_control_plane import MACHINES, ControlPlane
-from kubernetes_kubelet import ASSIGNED_USER, Kubelet, http_get
+from kubernetes_kubelet import ASSIGNED_USER, Kubelet, Pod, http_get
 
 from cluster import eventually
 
 CHART = "deploy/helm/trellis"
 TOOLS = ["ip", "openssl", "helm", "kubectl", "etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"]
-PARTS = ["values", "guide", "sync", "maintenance"]
+PARTS = ["values", "guide", "sync", "maintenance", "strong"]
 STEP_SECONDS_MAX = 400
+# Three times as long as leaderless nodes wait before they form a cluster with a majority of their seeds.
+FORMING_SECONDS = 30
 LOGIN = "--password-file /etc/trellis/auth/password --tls-ca /etc/trellis/tls/ca.crt"
 # `kubectl exec POD -- COMMAND` needs a real kubelet.
 KUBECTL = 'kubectl() { if [ "$1" = exec ]; then sh "pods/exec-${2#pod/}" "${@:4}"; else command kubectl "$@"; fi; }\n'
@@ -70,6 +73,7 @@ VALID_VALUES = [
     # `helm upgrade --reuse-values` supplies no defaults for values that the installed chart lacks.
     {**TLS, **dict.fromkeys([*POLICY_VALUES, "backup"])},
     {**TLS, **POLICY_VALUES},
+    {**TLS, "mode": "strong", "replicas": 200, "config": {"replication-factor": "all"}},
     {
         **TLS,
         "fullnameOverride": "no",
@@ -197,6 +201,37 @@ def check_policy_values():
     same(warnings.count('would violate PodSecurity "restricted'), 3, warnings)
 
 
+def check_seeds():
+    def rendered(mode, replicas):
+        objects = {item["kind"]: item for item in render({**TLS, "mode": mode, "replicas": replicas})}
+        seeds = tomllib.loads(objects["ConfigMap"]["data"]["trellis.toml"])["seeds"]
+        return seeds, objects["StatefulSet"]["spec"]["template"]
+
+    service = "trellis-nodes.default.svc.cluster.local:5000"
+    same(rendered("lww", 3)[0], [service], "the seeds in lww mode")
+    template = rendered("strong", 3)[1]
+    for replicas, named in {1: 1, 2: 2, 5: 5, 200: 64}.items():
+        seeds = [f"trellis-{ordinal}.{service}" for ordinal in range(named)]
+        same(rendered("strong", replicas), (seeds, template), f"the seeds and the unchanged pods of {replicas} nodes")
+
+
+def check_notes():
+    five, third = "replication-factor to 5", "Add a third voter"
+    for values, expected in {
+        "mode=strong,replicas=3": [],
+        "mode=strong,replicas=5": [five],
+        "mode=strong,replicas=6,config.replication-factor=5": [],
+        "mode=strong,replicas=5,config.replication-factor=all": [],
+        "mode=strong,replicas=2": [third],
+        "mode=strong,replicas=3,config.replication-factor=2": [third],
+        "replicas=5": [],
+        "replicas=2,keyspaces[0].name=q": [],
+        "replicas=2,keyspaces[0].name=q,keyspaces[0].mode=strong": [third],
+    }.items():
+        notes = shell(f"helm install trellis {CHART} --dry-run=client --set '{values}'").split("\nNOTES:")[1]
+        same([advice for advice in (five, third) if advice in notes], expected, f"{values}: {notes}")
+
+
 class Load:
     """Writes to an ordinary and a strong keyspace through the service and through Sentinel, as the user `shop`."""
 
@@ -211,6 +246,8 @@ class Load:
         }
         self.replica = self.sentinel.slave_for("mymaster", **options)
         self.acknowledged, self.errors = {name: [] for name in self.clients}, []
+        # Held during each write, and to pause the writer.
+        self.locks = {name: threading.Lock() for name in self.clients}
         for name in self.clients:
             threading.Thread(target=self.write, args=[name], daemon=True).start()
 
@@ -218,8 +255,9 @@ class Load:
         for number in itertools.count():
             key = f"{('shop', 'bull')[number % 2]}:{name}:{number}"
             try:
-                self.clients[name].set(key, key)
-                self.acknowledged[name].append(key)
+                with self.locks[name]:
+                    self.clients[name].set(key, key)
+                    self.acknowledged[name].append(key)
             except redis.RedisError as error:
                 self.errors.append(error)
                 time.sleep(0.5)
@@ -365,8 +403,7 @@ class Scenario:
             }
 
         eventually(lambda: conditions() & {"Complete", "Failed"}, f"{name} ends", STEP_SECONDS_MAX, 1)
-        pod = [pod for pod in list(self.kubelet.pods.values()) if pod.name.startswith(name)][-1]
-        result = "Complete" in conditions(), (pod.folder / "log").read_text()
+        result = "Complete" in conditions(), self.kubelet.job_log(name)
         shell(f"kubectl delete job {name}")
         return result
 
@@ -391,6 +428,8 @@ class Scenario:
             same(message in output, True, f"{values}: {output}")
         check_memory_limits()
         check_policy_values()
+        check_seeds()
+        check_notes()
 
     def run_sync(self):
         """Strong mode with an assigned user, applied as Argo CD does."""
@@ -428,6 +467,111 @@ class Scenario:
         # A member that stopped with its data is not forgotten.
         shell("kubectl scale statefulset trellis --replicas 2; kubectl wait pod/trellis-2 --for=delete --timeout 2m")
         self.check_hook(five | {"replicas": 2}, "post-upgrade", refusal="trellis-2 was not drained")
+
+    def status(self, name):
+        """The status of the pod's node, or nothing while it does not answer."""
+        try:
+            return self.admin(self.kubelet.pod(name), "/v1/status")
+        except (IndexError, OSError):
+            return {}
+
+    def check_voters(self, step, count):
+        def has_voters():
+            status = self.status("trellis-0")
+            roles = sorted(member["role"] for member in status["members"] if member["state"] != "left")
+            return (roles, status["failures_tolerated"]) == (["leader"] + ["voter"] * (count - 1), (count - 1) // 2)
+
+        self.check(step, count)
+        eventually(has_voters, f"{step}: {count} nodes vote", 120, 1)
+
+    def check_new_address(self, step, name, stop):
+        old = self.kubelet.pod(name)
+        stop(old)
+        eventually(lambda: self.kubelet.pod(name).address != old.address, f"{step}: a new address", 120, 0.5)
+        shell(f"kubectl wait pod/{name} --for=condition=Ready --timeout=3m")
+        self.check_voters(step, 3)
+
+    def check_forms_nothing(self):
+        """The first two pods wait for the third, and say so."""
+        names = ["trellis-0", "trellis-1"]
+
+        def has_met_the_other(name):
+            return "waits for a seed of its own" in (self.status(name).get("not_ready") or "")
+
+        eventually(lambda: all(map(has_met_the_other, names)), "the empty nodes meet", 120, 1)
+        time.sleep(FORMING_SECONDS)
+        for status in map(self.status, names):
+            same((status["mode"], status["leader"], status["groups"]), ("strong", None, []), f"no cluster: {status}")
+            reason = status["not_ready"]
+            same("trellis-2." in reason and "trellis-cli form" in reason, True, reason)
+
+    def check_empty_volumes(self, helm):
+        """Two of three volumes are lost, and the pod with the third starts last."""
+        with self.load.locks["service"], self.load.locks["sentinel"]:
+            # Each pod serves for another 10 s, in which the third receives the last writes.
+            shell("helm uninstall trellis --cascade foreground --wait --timeout 5m")
+        shell("kubectl delete pvc data-trellis-0 data-trellis-1")
+        self.kubelet.pending.add("trellis-2")
+        shell(f"helm install {helm}")
+        self.check_forms_nothing()
+        self.kubelet.pending.clear()
+
+        def advises_recovery(name):
+            return any("keyspace recover" in problem for problem in self.status(name).get("problems", []))
+
+        eventually(lambda: all(advises_recovery(f"trellis-{ordinal}") for ordinal in range(3)), "the advice", 120, 1)
+        # A node refuses this while it pauses its clients at startup.
+        shell(f"until kubectl exec trellis-2 -- trellis-cli {LOGIN} keyspace recover @default --yes; do sleep 1; done")
+        self.check_voters("two empty volumes", 3)
+
+    def check_pod_that_never_starts(self):
+        """A new cluster is formed without its third pod, which can then be removed. Two voters remain."""
+        helm = f"small {CHART} --set mode=strong,auth.secretName=trellis,config.insecure=true,config.cluster-name=small"
+        cli = "kubectl exec small-0 -- trellis-cli --password-file /etc/trellis/auth/password --cluster-name small"
+        self.kubelet.pending.add("small-2")
+        shell(f"helm install {helm}")
+        shell(f"until {cli} status --json >/dev/null; do sleep 1; done")
+        shell(f"helm upgrade {helm},replicas=2", check=False)
+        log = self.kubelet.job_log("small-drain")
+        same("trellis-cli form" in log, True, log)
+        shell(f"{cli} form; kubectl wait pod/small-0 pod/small-1 --for=condition=Ready --timeout=3m")
+        shell(f"{cli} set key value")
+        same("Add a third voter" in shell(f"helm upgrade {helm},replicas=2 --wait"), True, "the notes")
+
+        def status():
+            return json.loads(shell(f"{cli} status --json"))
+
+        eventually(lambda: {member["role"] for member in status()["members"]} == {"leader", "voter"}, "voters", 120, 1)
+        same(status()["safe_to_stop"], False, "one of two voters is safe to stop")
+        shell(f"helm upgrade {helm},replicas=1 --wait")
+        same(shell(f"{cli} get key").strip(), "value", "the key on the remaining node")
+
+    def run_strong(self):
+        """New addresses, scaling, lost volumes and pending pods in strong mode."""
+        values = {**TLS, "mode": "strong", "auth": {"usersFile": True}, "sentinel": {"enabled": True}}
+        # When all pods stop, the last ones are not safe to stop.
+        values |= {"config": {"replication-factor": 5}, "timeouts": {"safeToStopSeconds": 20}}
+        helm = f"trellis {CHART} -f {values_file(values)}"
+        self.follow("Create the secrets")
+        shell(f"helm install {helm} --wait")
+        self.load = Load()
+        self.check_voters("install", 3)
+
+        self.check_new_address("deleted pod", "trellis-0", lambda pod: shell(f"kubectl delete pod {pod.name}"))
+        self.check_new_address("killed leader", self.status("trellis-0")["leader"], Pod.crash)
+
+        self.stops.clear()
+        shell(f"helm upgrade {helm} --set replicas=5 --wait")
+        self.check_voters("scale up", 5)
+        shell(f"helm upgrade {helm} --set replicas=3 --wait")
+        self.check_voters("scale down", 3)
+        self.check_stops([3, 4], has_data=False)
+
+        shell(f"helm uninstall trellis --cascade foreground --wait --timeout 5m; helm install {helm} --wait")
+        self.check_voters("new addresses for all", 3)
+        self.check_empty_volumes(helm)
+        shell("helm uninstall trellis --cascade foreground --wait --timeout 5m")
+        self.check_pod_that_never_starts()
 
     def run_maintenance(self):
         """Backups, a new password and a new certificate."""

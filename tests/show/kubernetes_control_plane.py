@@ -117,6 +117,6 @@ class ControlPlane:
             metadata = {"name": name, "labels": {"kubernetes.io/hostname": name, ZONE: zone}}
             status = {"capacity": {"cpu": "4", "memory": "8Gi", "pods": "10"}}
             self.call("POST", "/api/v1/nodes", {"metadata": metadata, "status": status})
-        for number, access in enumerate(["ReadWriteOnce"] * 8 + ["ReadWriteMany"]):
+        for number, access in enumerate(["ReadWriteOnce"] * 10 + ["ReadWriteMany"]):
             spec = {"capacity": {"storage": "20Gi"}, "accessModes": [access], "hostPath": {"path": "/unused"}}
             self.call("POST", "/api/v1/persistentvolumes", {"metadata": {"name": f"volume-{number}"}, "spec": spec})

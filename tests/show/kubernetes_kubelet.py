@@ -85,6 +85,7 @@ class Pod:
         self.user, self.secrets = ASSIGNED_USER | self.spec["securityContext"], kubelet.secrets
         self.address, self.folder = f"10.88.0.{number}", kubelet.folder / f"{number}-{self.name}"
         self.deleted, self.process, self.pid = threading.Event(), None, None
+        self.has_crashed = False
         self.folder.mkdir()
         self.update_hosts([])
 
@@ -158,7 +159,7 @@ class Pod:
         script = "\n".join(["echo", *setup, "mount -o remount,bind,ro /", 'exec "$@" >&2'])
         command = [expand(word, self.environment()) for word in self.container["command"]]
         namespaces = ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc"]
-        with open(self.folder / "log", "w") as log:
+        with open(self.folder / "log", "a") as log:
             self.process = subprocess.Popen(
                 [*namespaces, "sh", "-ec", script, "pod", *self.as_user(), *command],
                 stdin=subprocess.PIPE,
@@ -183,15 +184,25 @@ class Pod:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         tls = (context, None) if request["scheme"] == "HTTPS" else None
         try:
-            return http_get(self.address, port, request["path"], tls, timeout=probe["timeoutSeconds"])[0] == 200
-        except OSError:
-            return False
+            status, body = http_get(self.address, port, request["path"], tls, timeout=probe["timeoutSeconds"])
+        except OSError as error:
+            status, body = None, error
+        if status != 200:
+            with open(self.folder / "log", "a") as log:
+                print(f"{kind} failed: {body}", file=log)
+        return status == 200
 
     def report(self, phase, is_ready=False):
         now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         ready = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": now}
         status = {"phase": phase, "podIP": self.address, "podIPs": [{"ip": self.address}], "conditions": [ready]}
         self.api.call("PATCH", f"{PODS}/{self.name}/status", {"status": status})
+
+    def crash(self):
+        """Kills the node and removes the pod, as after the loss of its machine."""
+        self.has_crashed = True
+        os.kill(self.pid, signal.SIGKILL)
+        self.deleted.set()
 
     def serve(self):
         """Probes the node until the pod is deleted, and then stops it. A restart would be a failure of the test."""
@@ -200,7 +211,7 @@ class Pod:
         for elapsed in itertools.count(0, period):
             if self.deleted.wait(period):
                 break
-            assert self.process.poll() is None, f"{self.name} exited with {self.process.returncode}"
+            assert self.process.poll() is None or self.has_crashed, f"{self.name} exited with {self.process.returncode}"
             if self.secrets != self.kubelet.secrets:
                 self.secrets = self.kubelet.secrets
                 for volume in self.spec["volumes"]:
@@ -214,6 +225,8 @@ class Pod:
             is_ready = "readinessProbe" in failures and failures["readinessProbe"] < tolerated
             if is_ready != was_ready:
                 self.report("Running", was_ready := is_ready)
+        if self.has_crashed:
+            return
         deadline = time.monotonic() + self.spec["terminationGracePeriodSeconds"]
         hook = subprocess.run([*self.inside(), *self.container["lifecycle"]["preStop"]["exec"]["command"]], check=False)
         self.kubelet.before_stop(self, hook.returncode)
@@ -221,13 +234,16 @@ class Pod:
         assert self.process.wait(deadline - time.monotonic()) == 0, f"{self.name} did not stop cleanly"
 
     def live(self):
-        self.start()
-        self.report("Running")
-        if self.spec["restartPolicy"] == "Never":
-            self.report("Succeeded" if self.process.wait() == 0 else "Failed")
-            self.deleted.wait()
-        else:
-            self.serve()
+        while self.name in self.kubelet.pending and not self.deleted.wait(TICK_SECONDS):
+            pass
+        if not self.deleted.is_set():
+            self.start()
+            self.report("Running")
+            if self.spec["restartPolicy"] == "Never":
+                self.report("Succeeded" if self.process.wait() == 0 else "Failed")
+                self.deleted.wait()
+            else:
+                self.serve()
         # The API server deletes a finished pod by itself.
         with contextlib.suppress(urllib.error.HTTPError):
             options = {"gracePeriodSeconds": 0, "preconditions": {"uid": self.manifest["metadata"]["uid"]}}
@@ -240,6 +256,8 @@ class Kubelet:
     def __init__(self, api, folder, programs, before_stop):
         self.api, self.folder, self.programs, self.before_stop = api, folder, programs, before_stop
         self.pods, self.secrets = {}, []
+        # The names of pods that stay pending, as if their volumes could not be attached.
+        self.pending = set()
         folder.mkdir()
         write_hosts(folder / "hosts", [])
         run("ip link add name pods address 02:00:00:00:00:01 type bridge")
@@ -250,6 +268,11 @@ class Kubelet:
     def pod(self, name):
         """The latest pod of that name."""
         return [pod for pod in list(self.pods.values()) if pod.name == name][-1]
+
+    def job_log(self, job):
+        """The output of the job's latest pod."""
+        pod = [pod for pod in list(self.pods.values()) if pod.name.startswith(job)][-1]
+        return (pod.folder / "log").read_text()
 
     def names(self):
         for endpoints in self.api.get("endpointslices", "apis/discovery.k8s.io/v1")["items"]:

@@ -7,7 +7,8 @@ fullnameOverride: ""
 replicas: 3
 
 # The mode of a new cluster: `lww` for a cache, or `strong` for queues, locks and replacing Redis with Sentinel.
-# A strong cluster holds what one node holds, and evicts only if config.eviction is set.
+# A strong cluster holds what one node holds, and evicts only if config.eviction is set. With five or more replicas,
+# set config.replication-factor to 5, so that five nodes vote and two may fail.
 # If this is empty, a new cluster is `lww`, and an existing one may have either mode. Changing it converts nothing: see
 # docs/reference/STRONG-MODE.md.
 mode: ""
@@ -112,7 +113,7 @@ spread:
 timeouts:
   # How long a node may take to load its data.
   startupSeconds: 600
-  # How long a terminating pod waits until its node is safe to stop.
+  # How long a terminating pod waits until its node is safe to stop. One of two voters always waits this long.
   safeToStopSeconds: 300
   # How long each hook of a scale-down may take. Helm's --timeout also applies.
   scaleDownSeconds: 3600

@@ -61,6 +61,7 @@ elif [ "$1" = drain ]; then
     if ! find_members; then
         # The change may be what repairs the cluster.
         if keeps_all_pods; then exit 0; fi
+        # This includes a strong cluster that waits to form, because a pending pod's volume may have the only data.
         echo 'Pods cannot be removed until a node is ready.' >&2
         exit 1
     fi

@@ -52,6 +52,29 @@ sentinel-port = 26379
 {{- end }}
 {{- end }}
 
+{{/*
+In strong mode the seeds name each pod. The service omits a pending pod, so empty nodes would form a cluster without
+waiting for the one that has the data. Gossip uses at most 64 seeds, and further pods join through those.
+
+A node starts a cluster alone only if its seed resolves to itself at startup, as its pod's own name does.
+*/}}
+{{- define "trellis.seeds" -}}
+{{- $service := print (include "trellis.domain" .) ":5000" -}}
+{{- $seeds := list -}}
+{{- if or (eq (.Values.mode | default "") "strong") (eq (int .Values.replicas) 1) -}}
+{{- range until (min .Values.replicas 64 | int) -}}
+{{- $seeds = append $seeds (printf "%s-%d.%s" (include "trellis.name" $) . $service) -}}
+{{- end -}}
+{{- end -}}
+{{- $seeds | default (list $service) | toJson -}}
+{{- end }}
+
+{{/* The number of voters of each Raft group. */}}
+{{- define "trellis.voters" -}}
+{{- $factor := dig "replication-factor" 3 (.Values.config | default dict) | toString | lower -}}
+{{- min .Values.replicas 7 (eq $factor "all" | ternary 7 $factor) -}}
+{{- end }}
+
 {{- define "trellis.table" -}}
 {{- range $key, $value := . }}
 {{ toJson $key }} = {{ toJson $value }}

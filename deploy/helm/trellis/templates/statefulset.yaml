@@ -20,7 +20,7 @@ metadata:
 spec:
   serviceName: {{ include "trellis.name" . }}-nodes
   replicas: {{ .Values.replicas }}
-  # With ordered startup, a first pod that cannot resolve its seed yet would wait for ever to join a cluster.
+  # With ordered startup, the first pod would wait for ever for its seeds, which start only once it is ready.
   # Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   selector: {{ toJson $pods }}
