@@ -128,3 +128,27 @@ groups:
         expr: max_over_time(trellis_group_disk_failed[1m]) == 1
         labels: {severity: critical}
         annotations: {summary: "A disk error has stopped a replica of {{ $labels.keyspace }} on {{ $labels.instance }}"}
+      - alert: TrellisNoFailureTolerated
+        # It is also 0 while one of three voters restarts, and always in a cluster of one node.
+        expr: >-
+          max by (job) (trellis_failures_tolerated) == 0
+          and on (job) sum by (job, instance) (trellis_members) > 1
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "The strong cluster stops serving if one more voter fails"}
+      - alert: TrellisReplicasDiffer
+        # A replica that differs from a majority is copied again, and TrellisFilesSetAside then reports it.
+        expr: trellis_replicas_differing > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "The replicas of {{ $value }} shards on {{ $labels.instance }} hold different data"}
+      - alert: TrellisFilesSetAside
+        expr: trellis_set_aside_folders > 0
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has set aside files, which may hold lost writes"}
+      - alert: TrellisTwoClusters
+        # An empty cluster joins the older one by itself.
+        expr: trellis_other_clusters > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has met another cluster of the same name"}
