@@ -6,7 +6,8 @@
 //! HOST/                                       what deploy/install.sh installs on that host
 //! ```
 
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, File};
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,8 @@ const SHARED_FILES: [&str; 3] = ["ca.pem", "password", "cluster.key"];
 const PORT: u16 = 5000;
 const SENTINEL_PORT: i64 = 26_379;
 const REPLICA_PORT: i64 = 26_380;
+/// A new strong cluster of at least so many hosts gets so many voters, and then tolerates two failures.
+const VOTERS: u8 = 5;
 /// The unit creates this directory.
 const BACKUP_DIR: &str = "/var/lib/trellis-backups";
 
@@ -166,6 +169,9 @@ impl Init {
             ("mode".to_owned(), "lww".into()),
         ]);
         table.extend(self.chosen());
+        if is_strong(&table) && self.hosts.len() >= usize::from(VOTERS) {
+            table.insert("replication-factor".to_owned(), VOTERS.into());
+        }
         let backup_dir = table.remove("backup-dir").unwrap_or(BACKUP_DIR.into());
         let text = format!(
             "{table}\n\
@@ -177,7 +183,11 @@ impl Init {
              previous-password-file = \"previous-password\"\ncluster-key-file = \"cluster.key\"\n\
              tls-cert = \"node.pem\"\ntls-key = \"node-key.pem\"\ntls-ca = \"ca.pem\"\n"
         );
-        write_missing(&dir.join(SHARED_SETTINGS), &text).map(|_| text)
+        // A later run takes `cluster.toml` as proof that the secrets exist.
+        sync_dir(dir)?;
+        write_missing(&dir.join(SHARED_SETTINGS), &text)?;
+        sync_dir(dir)?;
+        Ok(text)
     }
 
     /// Parses `cluster.toml`, and fails if an option contradicts it.
@@ -214,6 +224,7 @@ impl Init {
         for (name, text) in files {
             is_changed |= write_missing(&folder.join(name), &text)?;
         }
+        sync_dir(&folder)?;
         Ok(is_changed)
     }
 
@@ -236,6 +247,9 @@ impl Init {
             text += &format!("  scp -r {dir}/{name} {server} {cli} root@{}:\n", host.bracketed());
             text += &format!("  ssh root@{name} sh {name}/install.sh\n");
         }
+        if is_strong(settings) && written.len() > 1 {
+            text += "\nA new strong cluster forms once all its nodes have started.\n";
+        }
         let port = settings.get("port").and_then(Value::as_integer).unwrap_or(PORT.into());
         text += &format!(
             "\nCheck the cluster. Clients need the same CA certificate and password:\n\n  \
@@ -251,8 +265,26 @@ impl Init {
     }
 }
 
+fn is_strong(settings: &Table) -> bool {
+    settings.get("mode").and_then(Value::as_str) == Some("strong")
+}
+
+/// Creates the directory and its missing parents, and syncs their entries.
 fn create_dir(path: &Path) -> Result<(), Failure> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|error| file_error(path, error))
+    let absolute = std::path::absolute(path).map_err(|error| file_error(path, error))?;
+    let missing = absolute.ancestors().take_while(|dir| !dir.exists()).count();
+    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|error| file_error(path, error))?;
+    // The entry of an existing directory may be just as new.
+    absolute.ancestors().skip(1).take(missing.max(1)).try_for_each(sync_dir)
+}
+
+/// Makes the directory's entries durable. Each file's content is synced when it is written.
+fn sync_dir(path: &Path) -> Result<(), Failure> {
+    match File::open(path) {
+        // A directory may be writable without being readable.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
+        opened => opened.and_then(|dir| dir.sync_all()).map_err(|error| file_error(path, error)),
+    }
 }
 
 /// Returns false if the file exists.
