@@ -22,6 +22,7 @@ import { checkJobs, checkRoutes } from "./dashboard_jobs.mjs";
 import { checkBlobs, checkKeys } from "./dashboard_keys.mjs";
 import { MARKUP, SCRIPT_KEY, drive } from "./dashboard_page.mjs";
 import { checkRights } from "./dashboard_rights.mjs";
+import { checkStrongMode } from "./dashboard_strong.mjs";
 
 const { chromium } = createRequire(import.meta.url)("playwright-core");
 const [screenshots, server] = [process.argv[2], process.env.TRELLIS_BIN];
@@ -42,6 +43,17 @@ async function startCluster(child) {
         if (url) return { nodes, url };
     }
     throw new Error("trellis dev did not start");
+}
+
+async function withStrongCluster(use) {
+    const child = spawn(server, ["dev", "--port", "0", "--mode", "strong"], { stdio: ["ignore", "pipe", "ignore"] });
+    const exited = once(child, "exit");
+    try {
+        await use(await startCluster(child));
+    } finally {
+        child.kill("SIGINT");
+        await exited;
+    }
 }
 
 function fill(address) {
@@ -192,6 +204,7 @@ try {
     });
     await check(page, cluster, receiver);
     await checkFaults(drive(page, screenshots), server, folder);
+    await withStrongCluster((strong) => checkStrongMode(drive(page, screenshots), strong));
     assert.deepEqual(problems, []);
     console.log(`dashboard checks passed; screenshots are in ${screenshots}`);
 } finally {

@@ -9,10 +9,10 @@ const SPARSE_PAGES_MAX = 20;
 /**
  * @typedef {{id: string, address: string, admin: ?string, state: string, leaving: boolean, zone: ?string,
  *   weight: number, partitions: number, holds: number, outbound_only: boolean, path: ?string, relay: ?string,
- *   rtt_ms: ?number}} Member
+ *   rtt_ms: ?number, role?: ?string, lag?: ?number}} Member
  * @typedef {{time: ?number, node: string, path: ?string, error: ?string}} Backup
  * @typedef {{node_id: string, cluster: string, version: string, uptime_ms: number, not_ready: ?string,
- *   mode: string, leader: ?string, problems: string[], last_backup?: ?Backup,
+ *   mode: string, leader: ?string, failures_tolerated?: ?number, problems: string[], last_backup?: ?Backup,
  *   members: Member[], keys: number, hints_pending: number, under_replicated_partitions: number,
  *   blobs: {chunks: number, missing_chunks: number, lost: string[]},
  *   rebalance: ?{partitions_left: number, partitions_moved: number, left_ms: ?number}}} Status

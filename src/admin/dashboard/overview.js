@@ -8,6 +8,7 @@ import { NO_MAJORITY, problemList } from "./problems.js";
 import { Forbidden } from "./rights.js";
 
 const COLUMNS = ["Node", "State", "Address", "Zone", "Path", "Round trip", "Partitions", "Keys", "Memory", "Dashboard"];
+const STRONG_COLUMNS = COLUMNS.flatMap((name) => (name === "Partitions" ? ["Role", "Lag"] : name));
 /** Each poll repeats the newest points, which a slow member may have been missing from. */
 const OVERLAP_MS = 10_000;
 const POINTS_MAX = 150;
@@ -42,8 +43,8 @@ function usage(figures) {
     return [typeof figures?.keys === "number" ? count(figures.keys) : "–", memory];
 }
 
-/** @param {import("./api.js").Member} member @param {string} ownId @param {Figures} [figures] */
-function memberRow(member, ownId, figures) {
+/** @param {import("./api.js").Member} member @param {import("./api.js").Status} status @param {Figures} [figures] */
+function memberRow(member, { node_id: ownId, mode }, figures) {
     const state = member.state === "alive" && member.leaving ? "leaving" : member.state;
     const link = member.admin ? el("a", { href: `${location.protocol}//${member.admin}/` }, member.admin) : "off";
     const dashboard = member.id === ownId ? "this node" : link;
@@ -51,7 +52,9 @@ function memberRow(member, ownId, figures) {
     const path = member.relay ? `relayed by ${member.relay}` : (member.path ?? "none");
     const rtt = member.rtt_ms === null ? "–" : duration(member.rtt_ms);
     const reach = member.id === ownId ? ["–", "–"] : [path, rtt];
-    const load = [count(member.partitions), ...usage(figures)];
+    const lag = typeof member.lag === "number" ? count(member.lag) : "–";
+    const share = mode === "strong" ? [member.role ?? "–", lag] : [count(member.partitions)];
+    const load = [...share, ...usage(figures)];
     return [member.id, badge(state), address, member.zone ?? "–", ...reach, ...load, dashboard];
 }
 
@@ -60,6 +63,19 @@ function leaderTile({ leader, members, problems }) {
     const isAlive = members.some(({ id, state }) => id === leader && state === "alive");
     const canServe = leader && isAlive && !problems.some((problem) => NO_MAJORITY.test(problem));
     return canServe ? tile("Leader", leader) : tile("Leader", "none", "bad");
+}
+
+/** In strong mode, the ring's counts appear only while it has work to do. @param {import("./api.js").Status} status */
+function replicationTiles(status) {
+    const { failures_tolerated: tolerated, under_replicated_partitions: lacking, hints_pending: hints } = status;
+    const isStrong = status.mode === "strong";
+    // Until a strong cluster has formed, it has no leader and every partition counts as lacking.
+    const isLacking = lacking > 0 && status.leader !== null;
+    return [
+        typeof tolerated === "number" ? tile("Failures tolerated", count(tolerated), tolerated ? "good" : "warn") : "",
+        isLacking || !isStrong ? tile("Under-replicated", count(lacking), lacking ? "warn" : "good") : "",
+        hints || !isStrong ? tile("Hints on this node", count(hints)) : "",
+    ];
 }
 
 /** @param {?import("./api.js").Backup | undefined} backup @param {number} nowMs */
@@ -87,9 +103,8 @@ async function publicSummary() {
 function summary(status, cluster) {
     const members = status.members.filter((member) => member.state !== "left");
     const alive = members.filter((member) => member.state === "alive").length;
-    const lacking = status.under_replicated_partitions;
     const byId = new Map(cluster?.members.map((member) => [member.id, member]));
-    const rows = status.members.map((member) => memberRow(member, status.node_id, byId.get(member.id)));
+    const rows = status.members.map((member) => memberRow(member, status, byId.get(member.id)));
     return [
         el(
             "div",
@@ -97,12 +112,11 @@ function summary(status, cluster) {
             tile("Mode", status.mode),
             status.mode === "strong" ? leaderTile(status) : "",
             tile("Members alive", `${alive} of ${members.length}`, alive < members.length ? "bad" : "good"),
-            tile("Under-replicated", count(lacking), lacking ? "warn" : "good"),
-            tile("Hints on this node", count(status.hints_pending)),
+            ...replicationTiles(status),
             tile("Uptime of this node", duration(status.uptime_ms)),
         ),
         backupLine(status.last_backup, cluster?.now_ms ?? Date.now()),
-        card("Members", table("Members", COLUMNS, rows)),
+        card("Members", table("Members", status.mode === "strong" ? STRONG_COLUMNS : COLUMNS, rows)),
     ];
 }
 

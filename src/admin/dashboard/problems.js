@@ -10,6 +10,17 @@ export const NO_MAJORITY = /^the cluster has no majority/;
 
 /** The first pattern that matches a message gives its title and advice. @type {[RegExp, string, string][]} */
 const KINDS = [
+    [
+        /^set aside: /,
+        "Files were set aside",
+        "They may hold acknowledged writes that the cluster lacks. Check them before you remove them.",
+    ],
+    [/^another cluster is named /, "Two clusters have the same name", "Their clients may see different data."],
+    [
+        /^shard .*the replicas differ/,
+        "Replicas differ",
+        "Unless the differing replica is copied again, a change of leader can change what clients read.",
+    ],
     [/^backup: /, "The latest backup failed", "Check that the backup directory is writable and has free space."],
     [
         NO_MAJORITY,
@@ -59,7 +70,7 @@ const KINDS = [
 /** @param {Problem} problem */
 function item({ message, nodes }) {
     const source = nodes.length ? el("span", { class: "muted" }, ` (reported by ${nodes.join(", ")})`) : "";
-    return el("li", {}, ...withCode(visible(message.replace(/^(disk|backup): /, ""))), source);
+    return el("li", {}, ...withCode(visible(message.replace(/^(disk|backup|set aside): /, ""))), source);
 }
 
 /** @param {string} title @param {string} advice @param {Problem[]} problems */

@@ -9,6 +9,9 @@ const PARTITIONS = 1024;
 /** The number of `member-N` classes. */
 const COLOURS = 8;
 const COPIES_DRAWN_MAX = 3;
+const STRONG_NOTE =
+    "In strong mode, every voter has all ordinary keys, and the overview shows the roles. " +
+    "The ring places only leaderless keyspaces, jobs and blobs.";
 
 /**
  * @typedef {{epoch: number, members: import("./api.js").Member[],
@@ -85,6 +88,7 @@ export function ring(root) {
         const owners = table("Owners", ["Node", "State", "Weight", "Share", "Complete partitions"], rows);
         update(
             root,
+            ...(status.mode === "strong" ? [note(STRONG_NOTE)] : []),
             el(
                 "div",
                 { class: "split" },

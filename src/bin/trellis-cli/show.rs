@@ -12,6 +12,11 @@ use trellis::base::slot::PARTITIONS;
 
 /// Formats `/v1/status` and the cluster's key count.
 pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
+    let is_strong = page["mode"] == "strong";
+    // In strong mode the ring holds none of the ordinary keys, so its counts appear only while it has work to do.
+    let is_forming = is_strong && page["leader"].is_null();
+    let has_work = |count: &Json| !is_forming && count.as_u64().is_some_and(|count| count > 0);
+    let ring_count = |name: &str| (!is_strong || has_work(&page[name])).then(|| text(&page[name]));
     let mut out = String::new();
     let mut fact = |name: &str, value: String| {
         let _ = writeln!(out, "{name:<18}{value}");
@@ -26,7 +31,9 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
     list(&page["problems"]).iter().for_each(|problem| fact("problem", text(problem)));
     list(&page["warnings"]).iter().for_each(|warning| fact("warning", text(warning)));
     fact("up", page["uptime_ms"].as_u64().map_or("-".into(), uptime));
-    fact("ring epoch", text(&page["ring_epoch"]));
+    if !is_strong {
+        fact("ring epoch", text(&page["ring_epoch"]));
+    }
     fact("keys", format!("{} in the cluster, {} here", text(&keys.into()), text(&page["keys"])));
     fact("memory", format!("{} bytes", text(&page["memory_bytes"])));
     if let Some(free) = page["disk"]["free_bytes"].as_u64() {
@@ -36,14 +43,26 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
         let [node, path] = ["node", "path"].map(|name| text(&page["last_backup"][name]));
         fact("last backup", format!("{time} on {node}: {path}"));
     }
-    fact("hints", format!("{} pending", text(&page["hints_pending"])));
-    fact("syncing", format!("{} partitions", text(&page["partitions_syncing"])));
-    if let Some(left) = page["rebalance"]["partitions_left"].as_u64() {
+    if let Some(hints) = ring_count("hints_pending") {
+        fact("hints", format!("{hints} pending"));
+    }
+    if let Some(syncing) = ring_count("partitions_syncing") {
+        fact("syncing", format!("{syncing} partitions"));
+    }
+    if !is_forming && let Some(left) = page["rebalance"]["partitions_left"].as_u64() {
         let moved = text(&page["rebalance"]["partitions_moved"]);
         let takes = page["rebalance"]["left_ms"].as_u64().map_or("not known yet".into(), uptime);
         fact("moving", format!("{left} partitions, {moved} have moved, time left {takes}"));
     }
-    fact("under-replicated", format!("{} partitions", text(&page["under_replicated_partitions"])));
+    if let Some(lacking) = ring_count("under_replicated_partitions") {
+        fact("under-replicated", format!("{lacking} partitions"));
+    }
+    match page["failures_tolerated"].as_u64() {
+        None => {}
+        Some(0) => fact("tolerates", "no failure".into()),
+        Some(1) => fact("tolerates", "1 failure".into()),
+        Some(failures) => fact("tolerates", format!("{failures} failures")),
+    }
     fact(
         "safe to stop",
         match (page["safe_to_stop"].as_bool(), page["not_safe_to_stop"].as_str()) {
@@ -52,25 +71,28 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
             _ => "-".into(),
         },
     );
-    let mut table =
-        table(&["MEMBER", "ADDRESS", "ADMIN", "STATE", "ZONE", "WEIGHT", "PARTITIONS", "OWNS", "PATH", "RTT"], 5);
+    format!("{out}\n{}{}", members(page, is_strong), groups(page))
+}
+
+/// Formats the members in `/v1/status`, with their roles in strong mode, and otherwise their shares of the ring.
+fn members(page: &Json, is_strong: bool) -> String {
+    let of_mode: &[&str] = if is_strong { &["ROLE", "LAG"] } else { &["WEIGHT", "PARTITIONS", "OWNS"] };
+    let header = [&["MEMBER", "ADDRESS", "ADMIN", "STATE", "ZONE"], of_mode, &["PATH", "RTT"]].concat();
+    let mut table = table(&header, if is_strong { 6 } else { 5 });
     for member in list(&page["members"]) {
-        let partitions = &member["partitions"];
-        let owns = partitions.as_u64().map_or("-".into(), |held| percent(held, u64::from(PARTITIONS)));
-        table.add_row([
-            text(&member["id"]),
-            if member["outbound_only"] == true { "outbound-only".into() } else { text(&member["address"]) },
-            text(&member["admin"]),
-            state(member),
-            text(&member["zone"]),
-            text(&member["weight"]),
-            text(partitions),
-            owns,
-            text(&member["path"]),
-            member["rtt_ms"].as_f64().map_or("-".into(), |ms| format!("{ms:.1}ms")),
-        ]);
+        let address = if member["outbound_only"] == true { "outbound-only".into() } else { text(&member["address"]) };
+        let mut row = vec![text(&member["id"]), address, text(&member["admin"]), state(member), text(&member["zone"])];
+        if is_strong {
+            row.extend([text(&member["role"]), text(&member["lag"])]);
+        } else {
+            let partitions = &member["partitions"];
+            let owns = partitions.as_u64().map_or("-".into(), |held| percent(held, u64::from(PARTITIONS)));
+            row.extend([text(&member["weight"]), text(partitions), owns]);
+        }
+        row.extend([text(&member["path"]), member["rtt_ms"].as_f64().map_or("-".into(), |ms| format!("{ms:.1}ms"))]);
+        table.add_row(row);
     }
-    format!("{out}\n{}{}", lines(&table), groups(page))
+    lines(&table)
 }
 
 /// Formats `/v1/settings`, or only one of its settings.
@@ -281,6 +303,16 @@ mod tests {
         let shown = words(shares(&json!([])));
         assert_eq!(shown, "ring epoch - MEMBER ADDRESS STATE ZONE WEIGHT PARTITIONS FIRST FOR SHARE");
         assert_eq!(words(replicas(&json!("x"))), "slot -, partition - REPLICA ADDRESS STATE HOLDS");
+    }
+
+    #[test]
+    fn strong_status_needs_no_roles_and_shows_only_pending_ring_work() {
+        let member = json!({ "id": "a", "address": "h:1", "state": "alive", "weight": 1, "partitions": 1024 });
+        let page = json!({ "mode": "strong", "leader": "a", "hints_pending": 7, "partitions_syncing": 0, "members": [member] });
+        let shown = status(&page, None).split_whitespace().collect::<Vec<_>>().join(" ");
+        let end =
+            "hints 7 pending safe to stop - MEMBER ADDRESS ADMIN STATE ZONE ROLE LAG PATH RTT a h:1 - alive - - - - -";
+        assert!(shown.ends_with(end), "{shown}");
     }
 
     #[test]
