@@ -299,7 +299,8 @@ impl Statuses {
             Fitness::Failed => view.roles().is_none(),
             _ => true,
         };
-        let master = instance(master_peer, None, can_serve && !lacks_majority(view, level) && !view.is_stopped());
+        let is_in_cluster = !view.is_stopped() && view.missing_seeds.is_empty();
+        let master = instance(master_peer, None, can_serve && !lacks_majority(view, level) && is_in_cluster);
         let (mut replicas, mut sentinels) = (Vec::new(), Vec::new());
         for (ix, peer) in public_members(view) {
             let fitness = self.fitness(view, ix, peer);

@@ -374,6 +374,8 @@ fn deploy_files_use_existing_metrics_and_options() {
     let mut metrics: BTreeSet<&str> = samples.keys().filter_map(|series| series.split('{').next()).collect();
     // It needs TLS. tests/clients/check_routine.py checks it.
     metrics.insert("trellis_certificate_expiry_timestamp_seconds");
+    // It needs strong mode.
+    metrics.insert("trellis_failures_tolerated");
     let help = crate::running::program(assert_cmd::cargo::cargo_bin!("trellis")).arg("--help").output();
     let help = stdout_of(&help.expect("it starts"));
     let settings: Vec<&str> = words(&help, "--").map(|flag| &flag[2..]).chain(["seeds"]).collect();

@@ -15,6 +15,7 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::paths::Dialer;
 use crate::actors::runtime::ending::Ending;
 use crate::base::id::NodeId;
+use crate::cluster::membership::Member;
 use crate::net::client::{Client, ClientError};
 use crate::protocol::native::{Answer, Ask};
 
@@ -86,9 +87,8 @@ pub(crate) async fn defend_id(handles: Handles, own_address: String) {
     let other = loop {
         sleep(CHECK_EVERY).await;
         let record = handles.view.load().find(&handles.identity.node).map(|(_, me)| me.member.clone());
-        let is_other = |member: &crate::cluster::membership::Member| {
-            member.incarnation > handles.identity.incarnation && member.address != own_address
-        };
+        let is_other =
+            |member: &Member| member.incarnation > handles.identity.incarnation && member.address != own_address;
         let Some(record) = record.filter(|member| is_other(member) && !handles.census.drain.has_begun()) else {
             continue;
         };

@@ -48,7 +48,11 @@ fn a_node_moves_once_its_process_is_gone_and_members_then_vouch_for_it() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn a_copy_yields_when_the_paused_original_resumes() {
-    let machines = Machines::strong(&["a", "b", "c"], &[]);
+    let mut machines = Machines::strong(&["a", "b", "c"], &[]);
+    // The node restarts with its arguments, so they must name its port.
+    machines.stop("c");
+    machines.start("c", &[]);
+    machines.await_whole();
     machines.write("a", "order", 3);
     machines.copy_disk("c", "copy");
     machines.nodes["c"].signal("STOP");

@@ -24,7 +24,7 @@ fn a_log_whose_sync_has_failed_is_replaced() {
     machines.await_reply("a", "SET again 1", "+OK");
     // The failed pages would read as zeros after a restart of the machine.
     assert!(!log.exists());
-    assert_eq!(machines.status("a")["disk"]["errors"], 1);
+    assert!(machines.nodes["a"].http("GET", "/metrics").1.contains("\ntrellis_disk_errors_total 1\n"));
     machines.write("a", "late", 2);
     machines.kill(&["a"]);
     machines.start("a", &[]);
@@ -34,9 +34,9 @@ fn a_log_whose_sync_has_failed_is_replaced() {
 #[test]
 fn the_status_counts_unsynced_bytes_and_save_syncs_them() {
     let machines = with_faulty_syncs("os");
-    assert_eq!(machines.ask("a", "SETRANGE large 1000000 x"), ":1000001");
+    assert_eq!(machines.ask("a", &format!("SET large {}", "x".repeat(50_000))), "+OK");
     let unsynced = || machines.status("a")["disk"]["unsynced_bytes"].as_u64().unwrap();
-    assert!(unsynced() > 1_000_000);
+    assert!(unsynced() > 50_000);
     assert_eq!(machines.ask("a", "SAVE"), "+OK");
     assert!(unsynced() < 1_000);
 

@@ -55,7 +55,10 @@ pub(crate) async fn admit<'a>(
         handles.note(Counter::Busy);
         return Err(BUSY.into());
     };
-    wait_until_ready(handles, method != "GET").await?;
+    // A node that has lost the other members' data is paused for a while after it starts.
+    if !matches!(endpoint, Endpoint::Recovery(_)) {
+        wait_until_ready(handles, method != "GET").await?;
+    }
     if matches!((method, endpoint), ("PUT", Endpoint::Route(_))) && body_bytes > ROUTE_BYTES_MAX {
         return Err(Error::too_large("body", ROUTE_BYTES_MAX, "bytes"));
     }
