@@ -55,6 +55,11 @@ impl WallOffset {
     }
 }
 
+/// Formats a wall time to the second, for messages.
+pub(crate) fn format_time(wall_ms: UnixMs) -> String {
+    jiff::Timestamp::from_second((wall_ms / 1_000).cast_signed()).unwrap_or_default().to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

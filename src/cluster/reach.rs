@@ -106,7 +106,8 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
     let fragile = fragile.map(|voters| format!("the cluster tolerates no failure: it has {voters} of 3 voters"));
     let unused = view.unused_voters().map(|(voters, possible)| {
         format!(
-            "only {voters} members vote, so {} may fail; with --replication-factor {possible} on every node, {} could",
+            "only {voters} members vote, so the number of failures tolerated is {}; --replication-factor {possible} on \
+             every node would raise it to {}",
             voters.saturating_sub(1) / 2,
             possible / 2
         )

@@ -190,7 +190,7 @@ pub struct View {
     pub me: PeerIx,
     /// Whether this node has contacted most of its seeds.
     pub seeds_met: bool,
-    /// The seeds without which this node forms no strong cluster, as text for the operator.
+    /// The seeds that must still answer before this node forms a strong cluster, as text for the operator.
     pub(crate) missing_seeds: Vec<String>,
     /// How many times this incarnation was forgotten. Each time invalidates its claims.
     pub lapses: u32,

@@ -112,7 +112,7 @@ pub struct Services {
     /// Refuse key requests until the node has joined a cluster and knows its keyspaces.
     pub require_join: bool,
     /// Use a data directory that was refused as a copy, unless the node that it was copied from still answers.
-    pub allows_copied_data_dir: bool,
+    pub allow_copied_data_dir: bool,
     /// The default for RESP and memcached connections.
     pub read_from: ReadFrom,
     /// The default for RESP and memcached connections.
@@ -218,7 +218,7 @@ impl Services {
             io_threads: settings.io_threads.map_or(Ok(0), |text| number("io-threads", &text, 0..=128))?,
             sentinel,
             require_join,
-            allows_copied_data_dir: switch("allow-copied-data-dir", settings.allow_copied_data_dir.as_deref())?,
+            allow_copied_data_dir: switch("allow-copied-data-dir", settings.allow_copied_data_dir.as_deref())?,
             read_from,
             pipeline_order,
             has_short_cas,

@@ -146,7 +146,7 @@ impl ChunkStore {
             let admitted = self.space.as_ref().map(|space| space.admit_upload(data.len() as u64));
             let _admitted = admitted.map(|admitted| admitted.ok_or(io::ErrorKind::StorageFull)).transpose()?;
             self.write(&**files, hash, data).inspect_err(|_| drop(files.remove(&hash.to_string())))?;
-            // There usually is none.
+            // There is usually no corrupt copy to remove.
             let _ = files.remove(&format!("{hash}{CORRUPT}"));
         } else {
             let mut memory = lock(&self.memory);

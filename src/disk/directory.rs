@@ -488,6 +488,11 @@ pub(super) fn number_of(name: &str, kind: &str) -> Option<u64> {
     name.strip_prefix(kind)?.strip_prefix('-').filter(|digits| digits.len() == 10)?.parse().ok()
 }
 
+/// The number of a snapshot or log.
+pub(super) fn data_or_log_number(name: &str) -> Option<u64> {
+    number_of(name, "data").or_else(|| number_of(name, "log"))
+}
+
 fn is_ours(name: &str) -> bool {
-    [NODE, LOCK, COLD].contains(&name) || number_of(name, "data").is_some() || number_of(name, "log").is_some()
+    [NODE, LOCK, COLD].contains(&name) || data_or_log_number(name).is_some()
 }

@@ -33,8 +33,8 @@ pub(crate) use directory::NODE;
 pub use directory::{Directory, OpenError};
 pub use file_system::{FileSystem, OsFileSystem, Sink};
 pub(crate) use file_system::{LOCK, lock_directory, subdirectory};
-pub(crate) use reset::remove_unused_cluster;
-pub(crate) use set_aside_lww::{SetAside, SetAsideCause};
+pub(crate) use reset::reset_data_dir;
+pub(crate) use set_aside_lww::{LwwSetAsideCause, SetAside};
 #[cfg(any(test, feature = "sim"))]
 #[doc(hidden)]
 pub use simulated::{SavedDisk, SimulatedDisks};

@@ -5,7 +5,7 @@
 use std::io;
 
 use super::damage::DamagedFile;
-use super::directory::{Directory, LogPosition, UNFINISHED, log_name, number_of};
+use super::directory::{Directory, LogPosition, UNFINISHED, data_or_log_number, log_name, number_of};
 use super::writer::write_node;
 use crate::protocol::journal::{Contents, FileHead, Kind, NodeRecord, close_block, open_block};
 use crate::protocol::native::encode_payload;
@@ -14,7 +14,7 @@ impl Directory {
     /// The snapshots and then the logs, oldest first, whether or not they are replayed.
     pub(crate) fn data_files(&self) -> io::Result<Vec<String>> {
         let mut names = self.fs.names()?;
-        names.retain(|name| number_of(name, "data").or(number_of(name, "log")).is_some());
+        names.retain(|name| data_or_log_number(name).is_some());
         names.sort();
         Ok(names)
     }

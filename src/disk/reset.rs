@@ -3,18 +3,18 @@
 use std::io;
 use std::path::Path;
 
-use super::directory::{NODE, number_of};
+use super::directory::{NODE, data_or_log_number};
 use super::raft::{self, ReplicaFiles};
 use super::subdirectory;
 
 /// Removes the Raft replicas, the node record and the logs. The caller holds the directory's lock. Blocks.
-pub(crate) fn remove_unused_cluster(data_dir: &Path) -> io::Result<()> {
+pub(crate) fn reset_data_dir(data_dir: &Path) -> io::Result<()> {
     let (files, replicas) = (subdirectory(data_dir.to_owned()), subdirectory(data_dir.join(raft::DIRECTORY)));
     for group in raft::stored_groups(&*replicas)? {
         ReplicaFiles::new(replicas.clone(), group).remove_all()?;
     }
     let mut names = files.names()?;
-    names.retain(|name| name == NODE || number_of(name, "log").or(number_of(name, "data")).is_some());
+    names.retain(|name| name == NODE || data_or_log_number(name).is_some());
     // The node record goes first, and then the newest log, so that what remains can be opened.
     names.sort_unstable();
     names.iter().rev().try_for_each(|name| files.remove(name))?;

@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::cold::{COLD, ColdStore};
-use super::directory::number_of;
+use super::directory::{data_or_log_number, number_of};
 use super::file_system::{FileSystem, create_dir_synced, is_simulated};
 use super::small_files::SmallFiles;
 use super::{chunks, set_aside};
 use crate::base::hlc::UnixMs;
+use crate::base::wall::format_time;
 use crate::protocol::catalog::Catalog;
 
 /// The directories whose files are never changed in place.
@@ -19,7 +20,7 @@ const IMMUTABLE: [&str; 3] = [chunks::DIRECTORY, "tables", "blobs"];
 
 /// An event after which other members may replace data that only this node has.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SetAsideCause {
+pub(crate) enum LwwSetAsideCause {
     /// Another bootstrap has won over the one with this ID.
     LostBootstrap(u64),
     /// The node has been forgotten for the nth time, by members that may have lost writes.
@@ -28,7 +29,7 @@ pub(crate) enum SetAsideCause {
 
 /// A request to the log writer. Each shard sends one for the same cause, and only the first counts.
 pub(crate) struct SetAside {
-    pub(crate) cause: SetAsideCause,
+    pub(crate) cause: LwwSetAsideCause,
     pub(crate) data_dir: PathBuf,
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) wall_ms: UnixMs,
@@ -37,10 +38,12 @@ pub(crate) struct SetAside {
 impl SetAside {
     /// Keeps the files up to the log `last`, which must not be written again. A repeated call uses the same folder.
     pub(super) fn keep(&self, files: &dyn FileSystem, last: u64, cold: Option<&ColdStore>) -> io::Result<()> {
-        let time = jiff::Timestamp::from_second((self.wall_ms / 1_000).cast_signed()).unwrap_or_default();
+        let time = format_time(self.wall_ms);
         let cause = match self.cause {
-            SetAsideCause::LostBootstrap(_) => "it joined a cluster that was started separately",
-            SetAsideCause::Forgotten(_) => "it was forgotten while other members restarted, possibly with older disks",
+            LwwSetAsideCause::LostBootstrap(_) => "it joined a cluster that was started separately",
+            LwwSetAsideCause::Forgotten(_) => {
+                "it was forgotten while other members restarted, possibly with older disks"
+            }
         };
         let reason = format!("this node's `lww` data as of {time}, because {cause}");
         let name = format!("lww-{}-{last}", self.wall_ms);
@@ -64,8 +67,7 @@ impl SetAside {
 fn current_files(files: &dyn FileSystem, last: u64) -> io::Result<Vec<PathBuf>> {
     let names = files.names()?;
     let first = names.iter().filter_map(|name| number_of(name, "data")).max().unwrap_or(0);
-    let number = |name: &str| number_of(name, "data").or_else(|| number_of(name, "log"));
-    let is_current = |name: &&String| number(name).is_some_and(|number| (first..=last).contains(&number));
+    let is_current = |name: &&String| data_or_log_number(name).is_some_and(|number| (first..=last).contains(&number));
     Ok(names.iter().filter(is_current).map(PathBuf::from).collect())
 }
 

@@ -116,7 +116,7 @@ impl SmallFiles {
     }
 
     fn damaged(&self, name: &str, error: &dyn std::fmt::Display) -> OpenError {
-        let advice = format!("restore the file from a copy, or move it away if another running member has the {name}");
+        let advice = "restore the file from a copy, or run `trellis-cli disk repair`, which says what would be lost";
         self.failed(name, io::Error::new(io::ErrorKind::InvalidData, format!("{error}: {advice}")))
     }
 

@@ -425,7 +425,7 @@ fn data_is_set_aside_with_its_offloaded_values_before_any_later_change_is_writte
     cold.persist().unwrap();
     assert!(node.count() && node.count());
     // A file in place of the directory makes the first attempt fail.
-    let (obstacle, cause) = (dir.path().join(set_aside::DIRECTORY), SetAsideCause::Forgotten(1));
+    let (obstacle, cause) = (dir.path().join(set_aside::DIRECTORY), LwwSetAsideCause::Forgotten(1));
     std::fs::write(&obstacle, "").unwrap();
     node.disk.set_aside(SetAside { cause, data_dir: dir.path().into(), catalog: Arc::default(), wall_ms: 0 });
     assert!((0..10).all(|_| !node.count()));

@@ -17,7 +17,7 @@ use std::time::Duration;
 use super::cold::ColdStore;
 use super::directory::{Directory, LogPosition, NODE, OpenError, UNFINISHED, data_name, log_name};
 use super::file_system::{FileSystem, Sink};
-use super::set_aside_lww::{SetAside, SetAsideCause};
+use super::set_aside_lww::{LwwSetAsideCause, SetAside};
 use super::space::{Counted, Room, Space};
 use super::state::{Disk, PersistCallback, PersistError, State, WriterMessage};
 use super::syncer::{Job, do_jobs};
@@ -99,7 +99,7 @@ pub(super) struct Writer {
     /// The number of the latest snapshot that was attempted.
     last_snapshot: u64,
     /// The causes for which the files have been set aside.
-    set_aside_for: Vec<SetAsideCause>,
+    set_aside_for: Vec<LwwSetAsideCause>,
     /// A request that has failed. The log stays broken until it succeeds, so that no file changes.
     set_aside: Option<Box<SetAside>>,
     /// Earliest start of the next snapshot.

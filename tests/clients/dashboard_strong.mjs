@@ -8,7 +8,7 @@ import { MARKUP } from "./dashboard_page.mjs";
 // By the title under which each appears.
 const PROBLEMS = {
     "Files were set aside": `set aside: /data/set-aside/${MARKUP} holds a replica`,
-    "Two clusters have the same name": `another cluster is named \`trellis\`: that of ${MARKUP}`,
+    "Two clusters have the same name": `another cluster is named \`trellis\`: the one at ${MARKUP}`,
     "Replicas differ": `shard 0 of keyspace \`@default\`: the replicas differ at log entry 7; ${MARKUP}`,
 };
 

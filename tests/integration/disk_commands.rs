@@ -263,7 +263,7 @@ fn a_leaderless_member_with_a_damaged_snapshot_copies_the_other() {
     until("the snapshot", || Path::new(&dir).join("data-0000000002").exists().then_some(()));
     stop(second);
     damage(&largest(&dir, "data-"), 50);
-    assert_has(&succeed(disk(&format!("repair {dir} --yes"))), "the other members must supply them");
+    assert_has(&succeed(disk(&format!("repair {dir} --yes"))), "the other members must supply the data");
     assert_has(&succeed(disk(&format!("check {dir}"))), ": 0 of ");
     let second = lab.start("b", &[]);
     await_copy(&second);

@@ -93,7 +93,7 @@ pub(crate) async fn defend_id(handles: Handles, own_address: String) {
             continue;
         };
         let request = format!("POST {YIELD_ACTION}{}/{own_address}", handles.clock.uptime().as_millis());
-        match ask_namesake(&dialer, &record.address, &request).await.and_then(|page| page["yields"].as_bool()) {
+        match ask_duplicate(&dialer, &record.address, &request).await.and_then(|page| page["yields"].as_bool()) {
             Some(true) => break record.address,
             Some(false) => return handles.end(Ending::Yield(record.address)),
             None => {}
@@ -101,14 +101,14 @@ pub(crate) async fn defend_id(handles: Handles, own_address: String) {
     };
     tracing::warn!(address = other, "a later process with this node's ID yields; restarting to take the ID back");
     let until = handles.clock.monotonic() + STOP_MAX;
-    while ask_namesake(&dialer, &other, PROCESS_PAGE).await.is_some() && !handles.clock.is_past(until) {
+    while ask_duplicate(&dialer, &other, PROCESS_PAGE).await.is_some() && !handles.clock.is_past(until) {
         sleep(CHECK_EVERY).await;
     }
     handles.end(Ending::Restart);
 }
 
 /// Sends a request to the process at `address`, if that has this node's ID.
-async fn ask_namesake(dialer: &Dialer, address: &str, request: &str) -> Option<Value> {
+async fn ask_duplicate(dialer: &Dialer, address: &str, request: &str) -> Option<Value> {
     let ask = async {
         let any = SocketAddr::from(([0, 0, 0, 0], 0));
         let mut client =

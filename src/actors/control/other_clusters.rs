@@ -118,7 +118,7 @@ pub(crate) async fn watch_other_clusters(handles: Handles) {
 async fn meet(handles: &Handles, ours: &Summary, theirs: &Summary, address: SocketAddr) {
     let members = Vec::from_iter(theirs.addresses()).join(", ");
     let problem = format!(
-        "another cluster is named `{}`: that of {members} {}, and this one {}; {HOW_TO_KEEP}",
+        "another cluster is named `{}`: the one at {members} {}, and this one {}; {HOW_TO_KEEP}",
         handles.identity.cluster,
         theirs.describe(),
         ours.describe()
@@ -190,7 +190,7 @@ pub(super) async fn form(handles: &Handles) -> (u16, Value) {
     });
     match timeout(FORM_MAX, formed).await {
         Ok(Ok(())) => (200, json!({ "formed": true })),
-        _ => (504, error("timeout", "the cluster is still forming; it needs every member that has been met")),
+        _ => (504, error("timeout", "the cluster is still forming; every member that this node knows must answer")),
     }
 }
 

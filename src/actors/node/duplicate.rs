@@ -20,7 +20,7 @@ use crate::net::client::{Client, ClientError};
 /// How long to wait for a process whose port accepts a connection, because it may be busy or paused.
 const PAUSED_MAX: Duration = Duration::from_secs(5);
 const HOW_TO_USE_A_COPY: &str = "make another cluster from a copy with `trellis-cli disk backup`; if the other process \
-    is gone for good and this directory is to replace it, start with --allow-copied-data-dir";
+    is permanently gone and this directory is to replace it, start with --allow-copied-data-dir";
 
 /// Where a starting node is.
 pub(super) struct Addresses<'a> {
@@ -51,7 +51,7 @@ pub(super) async fn check(
         None => StartError::Listen { what: "the cluster".into(), error: io::Error::other(CannotJoin(in_use(address))) },
     };
     let refused = files.as_ref().map(SmallFiles::read_copied).transpose().map_err(DiskError::Open)?.flatten();
-    if let Some(address) = refused.as_ref().filter(|_| !services.allows_copied_data_dir) {
+    if let Some(address) = refused.as_ref().filter(|_| !services.allow_copied_data_dir) {
         return Err(refuse(address));
     }
     let stored_address = stored.filter(|me| !me.is_outbound_only()).map(|me| me.address.as_str());

@@ -83,7 +83,7 @@ fn prepare_next_start(data_dir: &Path, ending: &Ending) -> io::Result<()> {
         Ending::Yield(address) => SmallFiles::new(data_dir).write_copied(Some(address)).map_err(io::Error::other),
         Ending::Join(joining) => {
             SmallFiles::new(data_dir).write_joining(joining)?;
-            crate::disk::remove_unused_cluster(data_dir)
+            crate::disk::reset_data_dir(data_dir)
         }
     }
 }

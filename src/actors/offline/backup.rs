@@ -24,7 +24,6 @@ use crate::storage::{ImageBlock, ShardImage};
 const BATCH_BYTES: usize = 8 << 20;
 
 /// A part of a backup.
-#[non_exhaustive]
 pub enum BackupPart {
     /// One block of encoded entries, and their number.
     Entries(Vec<u8>, usize),

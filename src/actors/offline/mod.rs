@@ -19,7 +19,7 @@ use crate::actors::ring;
 use crate::actors::runtime::clock::Clock;
 use crate::base::hlc::UnixMs;
 use crate::base::id::NodeId;
-use crate::base::wall::WallOffset;
+use crate::base::wall::{WallOffset, format_time};
 use crate::cluster::membership::{Member, Membership};
 use crate::disk::damage::{Damage, DamagedFile};
 use crate::disk::small_files::{CATALOG, JOINING, SmallFiles, WALL_TIME};
@@ -52,8 +52,7 @@ impl Context {
     }
 
     fn time(&self, cluster_ms: UnixMs) -> String {
-        let time = jiff::Timestamp::from_second((self.wall.to_wall(cluster_ms) / 1_000) as i64);
-        time.unwrap_or_default().to_string()
+        format_time(self.wall.to_wall(cluster_ms))
     }
 }
 

@@ -44,7 +44,7 @@ impl StoredReplica {
         let mut lines = Vec::from_iter(self.snapshot_damage.as_ref().map(|_| lost_pages(self.lost_snapshot_bytes)));
         if self.log_damage.is_some() {
             let (kept, lost) = (self.last_index, self.last_written_index.saturating_sub(self.last_index));
-            let count = if lost > 0 { format!(", which are at least {lost}") } else { String::new() };
+            let count = if lost > 0 { format!(" (at least {lost} entries)") } else { String::new() };
             let (keys, written_ms) = (self.machine.store.len(), self.machine.store.next_stamp(0).unix_ms());
             let time = if written_ms > 0 { format!(", as of {}", context.time(written_ms)) } else { String::new() };
             lines.push(format!("the log entries after {kept} are lost{count}; about {keys} keys are kept{time}"));
@@ -86,7 +86,7 @@ impl StoredData {
 
     fn leaderless_losses(&self) -> Vec<String> {
         if self.leaderless_starts_empty() {
-            return vec![format!("this node loses all of them, and the other members must supply them; {SALVAGE}")];
+            return vec![format!("this node loses its copy, and the other members must supply the data; {SALVAGE}")];
         }
         let (leaderless, directory) = (&self.leaderless, &self.leaderless.directory);
         let mut lines =
@@ -106,7 +106,7 @@ impl StoredData {
             lines.push(format!("the values of {} keys cannot be read, and are lost", leaderless.lost_keys));
         }
         if !lines.is_empty() && !self.context.is_set_aside && self.context.others().next().is_some() {
-            lines.push("other members supply what they have copies of".into());
+            lines.push("other members supply the lost data if they have it".into());
         }
         lines
     }

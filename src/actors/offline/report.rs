@@ -86,7 +86,9 @@ impl StoredData {
             if !replica.is_backed_up(context) {
                 lines.push(format!("{title} is dropped or not active yet, so its keys are left out"));
             } else if replica.complete_at > Some(replica.last_index) {
-                lines.push(format!("the log of {title} ends too early for its snapshot, so transactions may be torn"));
+                lines.push(format!(
+                    "the log of {title} ends too early for its snapshot, so transactions may not be whole"
+                ));
             }
         }
         lines

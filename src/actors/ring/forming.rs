@@ -40,7 +40,7 @@ impl Forming {
 }
 
 impl RingActor {
-    fn knows_no_cluster(&self) -> bool {
+    pub(super) fn knows_no_cluster(&self) -> bool {
         self.membership.iter().all(|member| member.held.partitions.is_empty())
     }
 

@@ -25,8 +25,7 @@ impl<T: 'static> Message for ChangeRules<T> {
 impl RingActor {
     /// Call this before a claim. The first claim of a strong cluster comes with its rule, so no node serves without it.
     pub(super) fn begin_forming_if_first(&mut self) {
-        let is_first = self.membership.iter().all(|member| member.held.partitions.is_empty());
-        if self.forming.mode == Mode::Strong && is_first && self.rules.is_empty() {
+        if self.forming.mode == Mode::Strong && self.knows_no_cluster() && self.rules.is_empty() {
             let mut rules = RuleTable::default();
             rules.begin_forming();
             self.merge_rules(&rules);

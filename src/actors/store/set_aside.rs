@@ -7,7 +7,7 @@ use super::StoreActor;
 use crate::actors::runtime::catalog::SharedCatalog;
 use crate::cluster::view::View;
 use crate::cluster::watermark::holders_kept_running;
-use crate::disk::{SetAside, SetAsideCause};
+use crate::disk::{LwwSetAsideCause, SetAside};
 use crate::protocol::catalog::Section;
 
 /// What a store with a data directory needs to set its files aside.
@@ -33,15 +33,15 @@ impl StoreActor {
         let is_forgotten = std::mem::replace(&mut state.lapses, view.lapses) < view.lapses;
         let (cause, catalog) = match view.lost_bootstrap {
             Some(lost) if self.lost_bootstrap != Some(lost) => {
-                (SetAsideCause::LostBootstrap(lost), state.catalog.of_bootstrap(lost))
+                (LwwSetAsideCause::LostBootstrap(lost), state.catalog.of_bootstrap(lost))
             }
             // A store that started after the node had rejoined has no earlier view to compare.
             _ if is_forgotten && (before.lapses >= view.lapses || !holders_kept_running(&before, view)) => {
-                (SetAsideCause::Forgotten(view.lapses), state.catalog.load())
+                (LwwSetAsideCause::Forgotten(view.lapses), state.catalog.load())
             }
             _ => return,
         };
-        let loses_catalog = matches!(cause, SetAsideCause::LostBootstrap(_))
+        let loses_catalog = matches!(cause, LwwSetAsideCause::LostBootstrap(_))
             && (catalog.revision(Section::Users) != 0 || catalog.revision(Section::Libraries) != 0);
         if loses_catalog || self.core.has_data() {
             persistence.post(&mut self.core);

@@ -46,7 +46,8 @@ impl LocalGroup {
         };
         Some(format!(
             "there is no leader, and the disks of {} are empty, older or repaired; bring back the latest disks or, if a \
-             majority of them is lost for good, run `trellis-cli keyspace recover {}` to continue with the data of `{best}`",
+             majority of them is permanently lost, run `trellis-cli keyspace recover {}` to continue \
+             with the data of `{best}`",
             lost.join(", "),
             self.keyspace,
         ))
@@ -59,7 +60,7 @@ impl LocalGroup {
             (_, Some(node)) => format!("`{node}` has not caught up"),
             _ if self.survey.keeps_majority_without(me) => return None,
             (2, None) => TWO_VOTERS.to_owned(),
-            (_, None) => "the other voters are no majority".to_owned(),
+            (_, None) => "the other voters do not form a majority".to_owned(),
         };
         Some(self.problem(&reason))
     }

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::Groups;
 use super::group::{Group, Input};
 use crate::actors::runtime::task::join_all;
+use crate::base::wall::format_time;
 use crate::cluster::raft::{Doubt, SetAsideCause};
 use crate::disk::{self, Status, set_aside};
 use crate::protocol::keyspace::GroupId;
@@ -85,7 +86,7 @@ impl Groups {
         while let Some(data_dir) = self.data_dir.clone() {
             if let Ok(folders) = self.blocking(move || set_aside::list(&data_dir)).await {
                 let describe = |(path, reason): (std::path::PathBuf, String)| {
-                    let advice = "`trellis-cli disk backup` reads the folder; remove it when you no longer need it";
+                    let advice = "save it with `trellis-cli disk backup` before you remove it";
                     format!("set aside: {} holds {reason}; {advice}", path.display())
                 };
                 self.running.set_aside.store(Arc::new(folders.into_iter().map(describe).collect()));
@@ -159,7 +160,7 @@ impl Group {
             SetAsideCause::Superseded => "the shard was recovered from another replica",
         };
         let keys: usize = self.machine.key_counts().databases.iter().map(|count| count.keys).sum();
-        let time = jiff::Timestamp::from_second((self.groups.clock.wall_ms() / 1_000) as i64).unwrap_or_default();
+        let time = format_time(self.groups.clock.wall_ms());
         format!("{keys} keys of {} as of {time}, because {cause}", self.groups.shard_name(self.id))
     }
 }

@@ -185,7 +185,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         share: Share,
     },
-    /// Form a new cluster without the seeds that have not answered, or resume one that has stopped for an older one
+    /// Form a new cluster without the seeds that have not answered, or resume one that stopped when it met an older one
     ///
     /// Make sure first that the missing seeds have no data, or that the older cluster is stopped for good.
     Form,

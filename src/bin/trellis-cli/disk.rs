@@ -18,7 +18,7 @@ pub(crate) enum Disk {
         /// A data directory, or a folder in its set-aside/
         dir: PathBuf,
     },
-    /// Set damaged files aside, and keep what precedes the damage
+    /// Set damaged files aside, and keep the data that is still usable
     ///
     /// Says what would be lost, and asks first.
     Repair {
@@ -123,7 +123,6 @@ fn back_up(dir: &Path, out: &Path) -> Result<(), Failure> {
                 warnings.push(warning);
                 to
             }
-            _ => return Err(io::ErrorKind::Unsupported.into()),
         });
         Ok(())
     };

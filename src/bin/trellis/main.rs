@@ -306,7 +306,7 @@ fn announce(config: &Config, node: &Node, admin_port: Option<u16>, grpc: Option<
     std::thread::Builder::new().name("ready line".into()).spawn(print_ready).map(drop)
 }
 
-/// Waits for a signal, a panic or the node's own request to stop. Returns the exit code, or `None` for the last.
+/// Waits for a signal, a panic or the node's own request to stop. Returns the exit code, or `None` for that request.
 async fn wait(fault: &Notify, node: &Node) -> Option<ExitCode> {
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
     else {

@@ -11,13 +11,15 @@ use crate::protocol::strong::message::{Body, Comparison};
 /// The interval between comparisons, which is also how long one waits for a slow follower.
 const EVERY_SECONDS: u64 = 10;
 
+type Digests = Vec<(ReplicaId, u64)>;
+
 #[derive(Default)]
 pub(super) struct Comparisons {
     /// Since the last comparison began.
     seconds: u64,
     is_due: bool,
     /// The leader's open comparison: its term and index, and the digests so far.
-    open: Option<(u64, u64, Vec<(ReplicaId, u64)>)>,
+    open: Option<(u64, u64, Digests)>,
     /// The term and index at which a follower owes its digest.
     requested: Option<(u64, u64)>,
     /// The index of this replica's latest digest.

@@ -54,7 +54,7 @@ pub(crate) enum Reset {
     Reload,
     /// It must replace its files with the downloaded snapshot. With a cause, it keeps the old ones.
     Install(HardState, Option<SetAsideCause>),
-    /// It is no member any more. With a cause, it keeps its files.
+    /// It is no longer a member. With a cause, it sets its files aside.
     Removed(Option<SetAsideCause>),
     /// The group was recovered from another replica.
     Superseded,

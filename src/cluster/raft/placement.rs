@@ -71,7 +71,7 @@ fn possible_voters(view: &View) -> impl Iterator<Item = (PeerIx, &Peer)> {
     view.current_members().filter(|(_, peer)| peer.member.durable && peer.partitions > 0)
 }
 
-/// Returns true if the node is no voter of the group, or a running member can replace it.
+/// Returns true if the node is not a voter of the group, or a running member can replace it.
 pub(crate) fn keeps_voters_without(view: &View, group: GroupId, node: &NodeId) -> bool {
     let wanted = wanted_nodes(view, group);
     !wanted.contains(node) || possible_voters(view).any(|(ix, it)| view.is_alive(ix) && !wanted.contains(&it.member.id))

@@ -1,5 +1,6 @@
 //! Judges the health of a group from the status of its replicas.
 
+use super::trust::is_joint_majority;
 use crate::base::id::NodeId;
 use crate::base::vec_map::VecMap;
 use crate::protocol::keyspace::ReplicaId;
@@ -35,12 +36,8 @@ impl Survey {
 
     /// Returns true if the replicas that answered can elect a leader.
     pub(crate) fn has_majority(&self) -> bool {
-        let can_vote =
-            |id: &&ReplicaId| self.replicas.values().any(|status| status.replica == **id && !status.is_fenced);
-        let is_majority = |voters: &[ReplicaId]| 2 * voters.iter().filter(can_vote).count() > voters.len();
-        self.best().is_some_and(|(_, best)| {
-            is_majority(&best.voters) && (best.outgoing.is_empty() || is_majority(&best.outgoing))
-        })
+        let can_vote = |id: &ReplicaId| self.replicas.values().any(|status| status.replica == *id && !status.is_fenced);
+        self.best().is_some_and(|(_, best)| is_joint_majority(&best.voters, &best.outgoing, &can_vote))
     }
 
     /// The nodes that answer, but no longer have the voter that the best replica knows on them.
@@ -74,13 +71,12 @@ impl Survey {
     /// Returns true if there is a leader, and a majority of voters that answer and have all committed entries.
     pub(crate) fn can_commit(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
-        let can_append = |id: &&ReplicaId| {
-            let lag = leader.members.iter().find(|member| member.replica == **id).and_then(|member| member.lag);
+        let can_append = |id: &ReplicaId| {
+            let lag = leader.members.iter().find(|member| member.replica == *id).and_then(|member| member.lag);
             lag.is_some_and(|lag| lag <= leader.last_index - leader.commit_index)
-                && self.replicas.values().any(|status| status.replica == **id)
+                && self.replicas.values().any(|status| status.replica == *id)
         };
-        let is_majority = |voters: &[ReplicaId]| 2 * voters.iter().filter(can_append).count() > voters.len();
-        is_majority(&leader.voters) && (leader.outgoing.is_empty() || is_majority(&leader.outgoing))
+        is_joint_majority(&leader.voters, &leader.outgoing, &can_append)
     }
 
     /// Returns true if the node's replica votes and has nearly all of the leader's log.

@@ -52,7 +52,10 @@ impl Replica {
         }
         self.node.mut_store().trim(self.replicated, kept_bytes);
         self.rewind_for_snapshot();
-        self.commit_at_tick = self.node.raft.raft_log.committed;
+        let committed = self.node.raft.raft_log.committed;
+        if std::mem::replace(&mut self.commit_at_tick, committed) == committed {
+            self.store_commit();
+        }
         Ok(())
     }
 

@@ -16,7 +16,7 @@ use crate::protocol::strong::message::{Body, ReplicaReport};
 /// Why a replica must copy a leader before it may lead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Doubt {
-    /// This node knows of later voters, and of entries that the replica has lost.
+    /// The named node knows of later voters, and of entries that this replica has lost.
     Outdated(NodeId),
     /// The end of its log was damaged, and has been removed.
     Repaired,
@@ -60,9 +60,18 @@ impl Trust {
     }
 }
 
+/// Returns true if `counts` holds for a majority of the voters, and of the outgoing voters during a change.
+pub(super) fn is_joint_majority(
+    voters: &[ReplicaId],
+    outgoing: &[ReplicaId],
+    counts: &dyn Fn(&ReplicaId) -> bool,
+) -> bool {
+    let holds = |ids: &[ReplicaId]| 2 * ids.iter().filter(|id| counts(id)).count() > ids.len();
+    holds(voters) && (outgoing.is_empty() || holds(outgoing))
+}
+
 fn is_majority(members: &Members, supports: &dyn Fn(&ReplicaId) -> bool) -> bool {
-    let holds = |voters: &[ReplicaId]| 2 * voters.iter().filter(|id| supports(id)).count() > voters.len();
-    holds(&members.voters) && (members.outgoing.is_empty() || holds(&members.outgoing))
+    is_joint_majority(&members.voters, &members.outgoing, supports)
 }
 
 fn have_same_voters(a: &Members, b: &Members) -> bool {

@@ -45,7 +45,7 @@ fn one_of_two_voters_is_not_safe_to_stop() {
 fn five_members_with_three_voters_are_told_that_more_could_vote() {
     let machines = Machines::strong(&["a", "b", "c", "d", "e"], &[]);
     for id in ["a", "e"] {
-        machines.await_text(id, "warnings", "with --replication-factor 5 on every node, 2 could");
+        machines.await_text(id, "warnings", "--replication-factor 5 on every node would raise it to 2");
         let status = machines.status(id);
         assert_eq!(roles(&status), ["leader", "spare", "spare", "voter", "voter"]);
         assert_eq!(status["failures_tolerated"], 1);
