@@ -23,6 +23,7 @@
 //! - [`config::Config`] and [`config::Services`] hold the settings. Set [`config::Config::seeds`] to join a cluster.
 //! - [`actors::node::World`] supplies the network, the clock and a random seed.
 //! - [`actors::node::Node`] is the running node. Pass a clone of its `handles` to [`admin::serve`] for the HTTP API.
+//!   Stop it when `handles.departed` is notified, and start it again if [`actors::node::Node::must_restart`] says so.
 //!
 //! The `raft` crate generates code with a bundled `protoc`, which it lacks for some platforms, such as macOS on ARM.
 //! Trellis replaces that generator, but Cargo reads `[patch]` only in the root manifest. Add these lines to yours:

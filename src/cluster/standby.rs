@@ -24,8 +24,10 @@ pub(crate) struct Standby {
     is_current: AtomicBool,
     /// Peers that have reported that they are behind too.
     peers_behind: ArcSwap<BTreeSet<PeerIx>>,
-    /// The whole cluster has stopped serving. Routers read this for every batch.
+    /// The whole cluster, or this process, has stopped serving. Routers read this for every batch.
     is_stopped: AtomicBool,
+    /// This process has yielded its node ID to an earlier one.
+    has_yielded: AtomicBool,
 }
 
 impl Standby {
@@ -50,7 +52,13 @@ impl Standby {
     }
 
     pub(super) fn set_stopped(&self, is_stopped: bool) {
-        self.is_stopped.store(is_stopped, Ordering::Relaxed);
+        self.is_stopped.store(is_stopped || self.has_yielded.load(Ordering::Relaxed), Ordering::Relaxed);
+    }
+
+    /// Refuses all further requests, even if the program that embeds the node does not stop it.
+    pub(crate) fn yield_id(&self) {
+        self.has_yielded.store(true, Ordering::Relaxed);
+        self.set_stopped(true);
     }
 
     #[inline]

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Upgrades a three-node quick-start cluster node by node under quorum writes, with and without data directories.
+"""Upgrades a three-node quick-start cluster node by node under quorum writes: in memory, on disk and in strong mode.
 
 Each node restarts by its original command, so the first has no seed. Two nodes are upgraded and rolled back, then all
 three are upgraded. After each restart both versions of trellis-cli are run against every node. Any lost acknowledged
-write or increment fails the run.
+write or increment fails the run, and in strong mode so does an error reply or a remaining problem.
 
 The first node is upgraded last by default.
 """
@@ -43,18 +43,22 @@ class Writer:
 
     def __init__(self, node):
         self.node, self.sent, self.written, self.increments, self.wrong = node, 0, [], 0, []
+        self.errors = []
         # The lowest and highest value that each counter may have.
         self.bounds = {f"counter:{node.port}:{n}": (0, 0) for n in range(COUNTERS)}
 
     def run(self, stopped):
         while not stopped.wait(0.01):
-            with contextlib.suppress(OSError, Refusal), quorum(self.node) as connection:
-                while not stopped.wait(0.005):
-                    self.sent += 1
-                    key = b"key:%d:%d" % (self.node.port, self.sent)
-                    connection.ask("SET", key, key)
-                    self.written.append(key)
-                    self.increment(connection, f"counter:{self.node.port}:{self.sent % COUNTERS}")
+            try:
+                with contextlib.suppress(OSError), quorum(self.node) as connection:
+                    while not stopped.wait(0.005):
+                        self.sent += 1
+                        key = b"key:%d:%d" % (self.node.port, self.sent)
+                        connection.ask("SET", key, key)
+                        self.written.append(key)
+                        self.increment(connection, f"counter:{self.node.port}:{self.sent % COUNTERS}")
+            except Refusal as refusal:
+                self.errors.append(str(refusal))
 
     def increment(self, connection, key):
         low, high = self.bounds[key]
@@ -111,14 +115,14 @@ def restart_all(nodes, writers, binaries, order):
                 check_cli(binary, node)
 
 
-def upgrade(binaries, order, on_disk):
-    say("with data directories" if on_disk else "memory only")
+def upgrade(binaries, order, on_disk, mode):
+    say(f"{mode}, with data directories" if on_disk else f"{mode}, memory only")
     nodes, stopped = [], threading.Event()
     os.environ["TRELLIS_BIN"] = binaries["old"]
     with tempfile.TemporaryDirectory() as directory, ThreadPoolExecutor(3) as pool:
         try:
             for index in range(3):
-                flags = ["--data-dir", f"{directory}/{index}"] if on_disk else []
+                flags = ["--data-dir", f"{directory}/{index}", "--mode", mode] if on_disk else []
                 nodes.append(Node([first.address for first in nodes[:1]], flags, free_port()))
             wait_until_safe(nodes)
             writers = [Writer(node) for node in nodes]
@@ -129,6 +133,8 @@ def upgrade(binaries, order, on_disk):
                 task.result()
                 for node in nodes:
                     writer.verify(node)
+            errors = [error for writer in writers for error in writer.errors]
+            errors += [problem for node in nodes for problem in node.status(10)["problems"]]
         finally:
             stopped.set()
             for node in nodes:
@@ -137,6 +143,8 @@ def upgrade(binaries, order, on_disk):
     say("  acknowledged writes", sum(len(writer.written) for writer in writers))
     say("  acknowledged increments", sum(writer.increments for writer in writers))
     say("  lost or wrong", "; ".join([str(len(wrong)), *wrong[:5]]), "0", not wrong)
+    if mode == "strong":
+        say("  error replies and problems", "; ".join([str(len(errors)), *errors[:5]]), "0", not errors)
 
 
 def main():
@@ -147,8 +155,8 @@ def main():
     options = parser.parse_args()
     binaries, order = {"old": options.old, "new": options.new}, options.order
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    for on_disk in (False, True):
-        stage.part(upgrade, binaries, order, on_disk)
+    for on_disk, mode in [(False, "lww"), (True, "lww"), (True, "strong")]:
+        stage.part(upgrade, binaries, order, on_disk, mode)
     stage.finish()
 
 

@@ -124,6 +124,9 @@ async fn ask_duplicate(dialer: &Dialer, address: &str, request: &str) -> Option<
 impl Handles {
     /// Asks the program that runs the node to stop it.
     pub(super) fn end(&self, ending: Ending) {
+        if matches!(ending, Ending::Yield(_)) {
+            self.view.load().standby.yield_id();
+        }
         if self.census.ending.set(ending).is_ok() {
             self.departed.notify_one();
         }

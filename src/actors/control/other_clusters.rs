@@ -131,7 +131,9 @@ async fn meet(handles: &Handles, ours: &Summary, theirs: &Summary, address: Sock
         }
         met.push(OtherCluster { id: theirs.id, met_at: now, problem });
     }
-    if ours.age_ms >= theirs.age_ms || !ours.is_part_of(theirs) {
+    // Clusters in `lww` mode are meant to merge, and only their strong keyspaces keep them apart.
+    let is_lww = ours.id.1.or(theirs.id.1).is_none();
+    if ours.age_ms >= theirs.age_ms || !(ours.is_part_of(theirs) || is_lww && has_stored_nothing(handles).await) {
         return;
     }
     mark(handles, Mark::Stopped).await;
@@ -213,7 +215,9 @@ impl Handles {
     /// Why the node serves no cluster: it waits to form one, or its cluster has stopped.
     pub(super) fn not_in_cluster(&self) -> Option<String> {
         let view = self.view.load();
-        if view.is_stopped() {
+        if let Some(Ending::Yield(address)) = self.census.ending.get() {
+            return Some(format!("an earlier process at {address} has this node's ID"));
+        } else if view.is_stopped() {
             return Some(STOPPED.into());
         }
         (!view.missing_seeds.is_empty()).then(|| {
@@ -227,7 +231,7 @@ impl Handles {
 
     pub(super) fn cluster_problems(&self) -> Vec<String> {
         let mut problems = self.other_clusters();
-        if self.view.load().is_stopped() {
+        if self.view.load().is_stopped() && self.census.ending.get().is_none() {
             problems.push(if problems.is_empty() { format!("{STOPPED}; {HOW_TO_KEEP}") } else { STOPPED.into() });
         }
         problems

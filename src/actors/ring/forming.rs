@@ -14,6 +14,7 @@ use crate::base::feature::{Feature, Features};
 use crate::cluster::features::FeatureTable;
 use crate::cluster::gossip::NamedSeed;
 use crate::cluster::membership::Member;
+use crate::cluster::view::Liveness;
 use crate::protocol::keyspace::Mode;
 
 /// The latest addresses of the seeds, and this node's own.
@@ -62,7 +63,13 @@ impl RingActor {
             return Vec::new();
         }
         let others = self.membership.present().filter(|member| member.id != self.config.me.id);
-        let waiting = others.filter(|member| self.awaits_seeds_of(member));
+        // These members never set their bit.
+        let is_gone = |member: &Member| {
+            let replaces = |other: &Member| other.address == member.address && other.incarnation > member.incarnation;
+            let is_down = self.liveness_reports.get(&member.id).is_some_and(|report| report.liveness == Liveness::Down);
+            is_down && !member.durable || self.membership.present().any(replaces)
+        };
+        let waiting = others.filter(|member| self.awaits_seeds_of(member) && !is_gone(member));
         let describe = |member: &Member| format!("{} (`{}` waits for a seed of its own)", member.address, member.id);
         self.forming.missing.iter().cloned().chain(waiting.map(describe)).collect()
     }

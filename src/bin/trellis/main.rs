@@ -10,6 +10,7 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -179,6 +180,8 @@ fn fit_connections(config: &mut Config, services: &mut Services) -> Result<(), T
 }
 
 async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
+    // The path is unknown once an upgrade has replaced the file.
+    let program = std::env::current_exe();
     // Always handle SIGHUP, because its default action terminates the process.
     let hangup = signal(SignalKind::hangup());
     let started = async {
@@ -225,7 +228,7 @@ async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
         code = Some(ExitCode::from(COULD_NOT_START));
     }
     match stopped {
-        Ok(()) if must_restart => restart(),
+        Ok(()) if must_restart => restart(program),
         Ok(()) => {
             tracing::info!("stopped");
             code.unwrap_or(ExitCode::SUCCESS)
@@ -238,10 +241,10 @@ async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
 }
 
 /// Replaces this process with a new run of the same command. Returns only if that fails.
-fn restart() -> ExitCode {
+fn restart(program: io::Result<PathBuf>) -> ExitCode {
     telemetry::flush(LOG_FLUSH_MAX);
     let exec = |program| Command::new(program).args(std::env::args_os().skip(1)).exec();
-    let error = std::env::current_exe().map_or_else(|error| error, exec);
+    let error = program.map_or_else(|error| error, exec);
     telemetry::write_line(format_args!("trellis: cannot restart by itself: {error}; start the node again"));
     ExitCode::from(COULD_NOT_START)
 }

@@ -2,7 +2,7 @@
 
 use super::{Machines, STRONG};
 use crate::running::cli::{cli, stdout_of};
-use crate::running::{Client, until};
+use crate::running::{Client, Node, until};
 
 /// Nothing listens there.
 const SILENT_SEED: &str = "127.0.0.1:1";
@@ -124,4 +124,35 @@ fn a_younger_cluster_that_was_restored_keeps_serving() {
     ["b", "c"].into_iter().for_each(|id| machines.start(id, &[]));
     ["a", "b"].into_iter().for_each(|id| drop(machines.await_text(id, "problems", "another cluster is named")));
     assert_eq!((machines.ask("a", "LLEN jobs"), machines.is_ready("a")), (":2".into(), true));
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow")]
+fn a_gateway_that_has_died_does_not_keep_a_cluster_from_forming() {
+    let mut machines = Machines::new(&STRONG);
+    machines.start("b", &[SILENT_SEED]);
+    machines.kill(&["b"]);
+    machines.start("a", &["b"]);
+    let gateway = Node::start(&["0", &machines.addresses["a"], SILENT_SEED, "--mode", "strong", "--weight", "0"]);
+    machines.await_text("a", "not_ready", "waits for a seed of its own");
+    drop(gateway);
+    machines.start("b", &["a"]);
+    until("the wait for seeds to end", || {
+        (!machines.status("a")["not_ready"].to_string().contains("seed")).then_some(())
+    });
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow")]
+fn lww_clusters_with_strong_keyspaces_merge_if_the_younger_has_no_write() {
+    let mut machines = Machines::new(&[]);
+    for id in ["a", "b"] {
+        machines.start(id, &[]);
+        stdout_of(&cli(&machines.nodes[id].main, "keyspace create q --prefix q: --mode strong"));
+    }
+    assert_eq!(machines.ask("a", "SET q:1 first"), "+OK");
+    machines.stop("b");
+    machines.start("b", &["a"]);
+    until("two members", || (machines.status("a")["members"].as_array()?.len() == 2).then_some(()));
+    machines.await_reply("b", "GET q:1", "first");
 }
