@@ -127,6 +127,11 @@ impl Node {
         }
     }
 
+    /// Call this before the node restarts by itself.
+    pub(crate) fn expect_restart(&self) {
+        ports::release(&self.main);
+    }
+
     /// Starts `count` nodes and waits until the cluster is fully replicated.
     pub(crate) fn cluster(count: usize) -> Vec<Self> {
         Self::cluster_with(count, &[])

@@ -27,3 +27,8 @@ impl Turn {
         self.recent.truncate(REMEMBERED);
     }
 }
+
+/// Leaves the port free for a node that restarts by itself, and therefore takes no turn.
+pub(super) fn release(address: &str) {
+    RECENT.lock().unwrap_or_else(PoisonError::into_inner).retain(|recent| recent != address);
+}

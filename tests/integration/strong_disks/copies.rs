@@ -65,6 +65,7 @@ fn a_copy_yields_when_the_paused_original_resumes() {
             .map(|it| it["address"].clone())
     };
     until("the copy to take over", || address_of_c().filter(|address| *address == copy.main));
+    machines.nodes["c"].expect_restart();
     machines.nodes["c"].signal("CONT");
     assert_eq!(copy.wait().0, Some(1));
     assert!(copy.log().contains("it is a copy"));

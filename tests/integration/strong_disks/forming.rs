@@ -89,6 +89,7 @@ fn with_second_cluster() -> Machines {
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn a_younger_cluster_without_writes_joins_the_older() {
     let mut machines = with_second_cluster();
+    machines.nodes["a"].expect_restart();
     ["b", "c"].into_iter().for_each(|id| machines.start(id, &[]));
     // The node restarts, and has another admin port afterwards.
     until("the node to join", || (machines.status("b")["safe_to_stop"] == true).then_some(()));
@@ -153,6 +154,7 @@ fn lww_clusters_with_strong_keyspaces_merge_if_the_younger_has_no_write() {
     assert_eq!(machines.ask("a", "SET q:1 first"), "+OK");
     machines.stop("b");
     machines.start("b", &["a"]);
+    machines.nodes["b"].expect_restart();
     until("two members", || (machines.status("a")["members"].as_array()?.len() == 2).then_some(()));
     machines.await_reply("b", "GET q:1", "first");
 }
