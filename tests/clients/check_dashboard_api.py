@@ -316,6 +316,7 @@ def check_failures(nodes):
         same((members["n2"], members["n1"]["error"]), ({"id": "n2", "total": None, "entries": []}, None), target)
     nodes[2].kill()
     wait(lambda: errors() == {"n0": None, "n1": None, "n2": "is down"}, "the member is down")
+    wait(lambda: "is down" in [it["error"] for it in get(nodes[1], "/v1/cluster")["members"]], "both members know it")
     page = get(nodes[1], "/v1/cluster")
     same(page["problems"][0], {"severity": "error", "message": "`n2` is down", "nodes": []}, "the first problem")
     same({point["members"] for point in page["history"]} <= {1, 2}, True, "the history of the others")
