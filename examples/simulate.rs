@@ -48,7 +48,7 @@ struct Arguments {
     /// Threads; each runs one seed at a time.
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     threads: usize,
-    /// Check a history from tests/show/strong_history.py, and simulate nothing.
+    /// Check a history from tests/experiments/strong_history.py, and simulate nothing.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
 }

@@ -19,7 +19,7 @@ from resp import Connection, Refusal, command
 
 from cluster import cluster
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "show"))
+sys.path.append(str(Path(__file__).resolve().parents[1] / "experiments"))
 
 from servers import redis_server
 

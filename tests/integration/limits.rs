@@ -1,4 +1,4 @@
-//! The data directory follows the size of the live data. Resident size is measured by `tests/show/footprint.py`.
+//! The data directory follows the size of the live data. Resident size is measured by `tests/experiments/footprint.py`.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Outbound-only members, relays and `--max-round-trip` on loopback. `tests/show/networks.py` has broken links, NAT and
+//! Outbound-only members, relays and `--max-round-trip` on loopback. `tests/experiments/networks.py` has broken links, NAT and
 //! delays.
 
 use serde_json::Value as Json;

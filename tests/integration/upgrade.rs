@@ -1,5 +1,5 @@
 //! Files written by earlier releases are read completely, and nodes of 0.1.0 are refused.
-//! `tests/show/rolling_upgrade.py` upgrades a running cluster.
+//! `tests/experiments/rolling_upgrade.py` upgrades a running cluster.
 
 use std::net::TcpListener;
 use std::process::Command;
