@@ -68,7 +68,16 @@ impl ApiError {
             Self::Encoded => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_encoding"),
             Self::Slow => (StatusCode::REQUEST_TIMEOUT, "request_timeout"),
             Self::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
-            Self::Blob(error) => super::blobs::status_and_code(error),
+            Self::Blob(BlobError::NotFound | BlobError::UnknownUpload) => (StatusCode::NOT_FOUND, "not_found"),
+            Self::Blob(BlobError::WrongOffset(_) | BlobError::Conflict) => (StatusCode::CONFLICT, "conflict"),
+            Self::Blob(BlobError::HashMismatch) => (StatusCode::PRECONDITION_FAILED, "precondition_failed"),
+            Self::Blob(BlobError::TooLarge) => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
+            Self::Blob(BlobError::NoSpace) => (StatusCode::INSUFFICIENT_STORAGE, "no_space"),
+            Self::Blob(BlobError::Busy) => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
+            Self::Blob(BlobError::Interrupted(_)) => (StatusCode::BAD_REQUEST, "bad_request"),
+            Self::Blob(BlobError::Unsupported(_) | BlobError::Unavailable(_)) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
+            }
             Self::Gone => (StatusCode::SERVICE_UNAVAILABLE, "shutdown"),
             Self::Node(text) => {
                 let (status, code) = status_and_code(RequestError::parse(text.as_bytes()).kind);

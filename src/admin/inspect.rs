@@ -10,8 +10,7 @@ use serde_json::{Value as Json, json};
 
 use super::body::BodyBudget;
 use super::error::{ApiError, unexpected};
-use super::keys::level;
-use super::list::ask_resp;
+use super::keys::{ask_resp, level};
 use super::query::Query;
 use super::response_body::ResponseBody;
 use crate::actors::connection::handles::Handles;
@@ -153,7 +152,8 @@ impl KeyReader<'_> {
                 let (name, width) = if kind == "hash" { ("HSCAN", 2) } else { ("SSCAN", 1) };
                 let reply = self.array(name, &[cursor, "COUNT", &count]).await?;
                 let [Value::Bulk(next), Value::Array(values)] = &reply[..] else { return Err(unexpected()) };
-                return Ok((rows(values, width), (next != "0").then(|| String::from_utf8_lossy(next).into())));
+                let cursor = if next == "0" { None } else { Some(String::from_utf8_lossy(next).into()) };
+                return Ok((rows(values, width), cursor));
             }
             "list" => (rows(&self.array("LRANGE", &[cursor, &last(PAGE_ELEMENTS)]).await?, 1), PAGE_ELEMENTS),
             "zset" => {
@@ -171,7 +171,7 @@ impl KeyReader<'_> {
                 (vec![json!([bytes_json(bytes)])], bytes.len().max(1) as u64)
             }
         };
-        Ok((rows, (start + len < length).then(|| (start + len).to_string())))
+        Ok((rows, if start + len < length { Some((start + len).to_string()) } else { None }))
     }
 }
 

@@ -10,7 +10,7 @@ use actix_web::http::header::{
 };
 use actix_web::middleware::{Next, from_fn};
 use actix_web::{HttpRequest, HttpResponse, Route, web};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::body::BodyBudget;
 use super::condition::{ReadPreconditions, Verdict, WritePrecondition, etag, write_precondition};
@@ -23,12 +23,15 @@ use crate::base::counters::Counter;
 use crate::base::hlc::Version;
 use crate::base::item::{ItemOpKind, ItemOptions, ItemOutcome, Mode, OPTIONS_BYTES_MAX, Precondition};
 use crate::base::level::Level;
+use crate::base::limits::COMMAND_BYTES_MAX;
 use crate::base::op::{Expiry, ExpiryTime, Op, OpKind};
 use crate::base::reply::Wire;
 use crate::commands::{ErrorText, steps};
 use crate::config::quantity::parse_duration;
 use crate::protocol::item::{Answer, Item};
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::resp::read::ReplyReader;
+use crate::protocol::resp::value::Value;
 
 /// Path of the list of keys.
 pub(super) const LIST: &str = "/v1/kv";
@@ -101,6 +104,17 @@ impl KeyRequest {
         let reply = self.send(handles).await?;
         ErrorText::check(&reply).map_err(|error| ApiError::Node(String::from_utf8_lossy(&error.0).into_owned()))?;
         steps::bulk(&reply, 0).ok_or_else(unexpected)
+    }
+}
+
+/// Sends a request whose reply is in RESP, and decodes the reply.
+pub(super) async fn ask_resp(handles: &Handles, key: &[u8], request: HttpKeyRequest) -> Result<Value, ApiError> {
+    let reply = handles.ask(key, request).await.map_err(|_| ApiError::Gone)?;
+    let mut encoded = BytesMut::new();
+    reply.slices(0..reply.replies()).for_each(|piece| encoded.extend_from_slice(piece));
+    match ReplyReader::new(COMMAND_BYTES_MAX).next(&mut encoded).ok().flatten().ok_or_else(unexpected)? {
+        Value::Error(text) => Err(ApiError::Node(String::from_utf8_lossy(&text).into_owned())),
+        reply => Ok(reply),
     }
 }
 

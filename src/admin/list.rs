@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix_web::http::header::ContentType;
 use actix_web::{HttpRequest, HttpResponse, web};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
 use serde_json::{Value as Json, json};
@@ -13,7 +13,7 @@ use serde_json::{Value as Json, json};
 use super::body::BodyBudget;
 use super::error::{ApiError, unexpected};
 use super::key_details::{self, KeyDetails};
-use super::keys::{PREFIX, level};
+use super::keys::{PREFIX, ask_resp, level};
 use super::query::Query;
 use super::response_body::ResponseBody;
 use crate::actors::connection::handles::Handles;
@@ -21,13 +21,12 @@ use crate::actors::connection::{HttpKeyRequest, HttpOperation};
 use crate::actors::router::cursor_at;
 use crate::base::database::stored_key;
 use crate::base::level::Level;
-use crate::base::limits::{COMMAND_BYTES_MAX, KEY_BYTES_MAX};
+use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::reply::Wire;
 use crate::base::user::{Denied, User};
 use crate::commands::equivalents;
 use crate::commands::request::ClusterOp;
 use crate::protocol::key_query::KeyQuery;
-use crate::protocol::resp::read::ReplyReader;
 use crate::protocol::resp::value::Value;
 
 const PARAMETERS: &[&str] = &["prefix", "match", "details", "cursor", "limit", "consistency", "db"];
@@ -121,9 +120,8 @@ struct ListedKey {
 
 /// Parses a number that has only lowercase digits and no sign.
 fn number(text: &str, radix: u32) -> Option<u64> {
-    text.chars()
-        .all(|digit| digit.is_digit(radix) && !digit.is_ascii_uppercase())
-        .then(|| u64::from_str_radix(text, radix).ok())?
+    let is_plain = text.chars().all(|digit| digit.is_digit(radix) && !digit.is_ascii_uppercase());
+    if is_plain { u64::from_str_radix(text, radix).ok() } else { None }
 }
 
 /// Returns a glob pattern that matches keys starting with `prefix`.
@@ -167,7 +165,7 @@ pub(super) async fn list(
         details = key_details::read(&handles, params.database, &keys).await?.into_iter();
         next = cut(&mut keys, details.len(), usize::MAX, at).unwrap_or(next);
     }
-    let cursor = (next != 0).then(|| format!("{next:x}"));
+    let cursor = if next == 0 { None } else { Some(format!("{next:x}")) };
     let describe = |key: &Bytes| match params.database {
         0 => key_json(key),
         database => {
@@ -178,7 +176,7 @@ pub(super) async fn list(
     };
     let listed = |key| ListedKey {
         name: describe(key),
-        details: params.has_details.then(|| details.next().unwrap_or_default()),
+        details: if params.has_details { Some(details.next().unwrap_or_default()) } else { None },
     };
     let page = ListPage { cursor, keys: keys.iter().map(listed).collect() };
     let body = serde_json::to_vec(&page).expect("a page has only string keys");
@@ -206,17 +204,6 @@ async fn step(
     let request =
         HttpKeyRequest { wanted: HttpOperation::Scan(scan), name: "http_list", wire: Wire::Resp3, level: params.level };
     decode_scan(ask_resp(handles, b"", request).await?).ok_or_else(unexpected)
-}
-
-/// Sends a request whose reply is in RESP, and decodes the reply.
-pub(super) async fn ask_resp(handles: &Handles, key: &[u8], request: HttpKeyRequest) -> Result<Value, ApiError> {
-    let reply = handles.ask(key, request).await.map_err(|_| ApiError::Gone)?;
-    let mut encoded = BytesMut::new();
-    reply.slices(0..reply.replies()).for_each(|piece| encoded.extend_from_slice(piece));
-    match ReplyReader::new(COMMAND_BYTES_MAX).next(&mut encoded).ok().flatten().ok_or_else(unexpected)? {
-        Value::Error(text) => Err(ApiError::Node(String::from_utf8_lossy(&text).into_owned())),
-        reply => Ok(reply),
-    }
 }
 
 /// Decodes a `SCAN` reply into its cursor and keys.
@@ -247,7 +234,7 @@ fn cut(keys: &mut Vec<Bytes>, limit: usize, bytes_max: usize, at: impl Fn(&[u8])
 
 /// Describes a key in JSON: its text if it is UTF-8, and its unambiguous percent-encoded path.
 fn key_json(key: &[u8]) -> Json {
-    let path = (!key.is_empty()).then(|| format!("{PREFIX}{}", percent_encode(key, ESCAPED)));
+    let path = if key.is_empty() { None } else { Some(format!("{PREFIX}{}", percent_encode(key, ESCAPED))) };
     json!({ "key": std::str::from_utf8(key).ok(), "path": path })
 }
 

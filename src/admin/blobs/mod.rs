@@ -3,7 +3,7 @@
 mod download;
 mod upload;
 
-use actix_web::http::{Method, StatusCode};
+use actix_web::http::Method;
 use actix_web::{HttpRequest, HttpResponse, web};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
@@ -77,17 +77,4 @@ async fn delete(handles: web::Data<Handles>, request: HttpRequest) -> Result<Htt
 
 fn hash_in_path(request: &HttpRequest) -> Result<Hash, ApiError> {
     request.match_info().query("hash").parse().map_err(|reason| ApiError::Malformed(format!("invalid hash: {reason}")))
-}
-
-pub(super) fn status_and_code(error: &BlobError) -> (StatusCode, &'static str) {
-    match error {
-        BlobError::NotFound | BlobError::UnknownUpload => (StatusCode::NOT_FOUND, "not_found"),
-        BlobError::WrongOffset(_) | BlobError::Conflict => (StatusCode::CONFLICT, "conflict"),
-        BlobError::HashMismatch => (StatusCode::PRECONDITION_FAILED, "precondition_failed"),
-        BlobError::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
-        BlobError::NoSpace => (StatusCode::INSUFFICIENT_STORAGE, "no_space"),
-        BlobError::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
-        BlobError::Interrupted(_) => (StatusCode::BAD_REQUEST, "bad_request"),
-        BlobError::Unsupported(_) | BlobError::Unavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
-    }
 }
