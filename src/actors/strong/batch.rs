@@ -1,16 +1,13 @@
 //! The leader executes the queued calls as one batch, proposes their effects as one log entry, and holds the replies
 //! until it commits. A slow call ends its batch on another thread.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::events::HeldEvents;
-use super::group::{Group, Respond};
-use super::lifecycle::Exit;
+use super::state::{Calls, Exit, Group, HeldEvents, Proposed, Queued, Respond};
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{LINK_BYTES_PER_SEC_MIN, VALUE_BYTES_MAX};
-use crate::cluster::raft::{Barrier, Reset};
+use crate::cluster::raft::Reset;
 use crate::protocol::strong::call::{Call, GroupRequest, GroupResponse};
 use crate::storage::strong::StateMachine;
 use crate::storage::strong::events::BatchEvents;
@@ -22,9 +19,6 @@ const BATCH_BYTES_TARGET: usize = 1 << 20;
 const BATCH_MS_TARGET: u64 = 10;
 /// Sending a larger entry may delay the heartbeats behind it.
 const LARGE_ENTRY_BYTES: usize = 4 << 20;
-
-/// A call and its caller.
-struct Queued(Arc<GroupRequest>, Respond);
 
 /// The events and log entry of an executed batch.
 struct Output {
@@ -41,22 +35,6 @@ impl Output {
         let events = machine.take_events(now);
         Some(Self { events, effects: machine.encode_effects() })
     }
-}
-
-/// Executed calls that wait for their commit. Dropping a batch answers them with [`GroupResponse::Unknown`].
-struct Proposed {
-    barrier: Barrier,
-    events: Option<HeldEvents>,
-    responses: Vec<(Respond, GroupResponse)>,
-}
-
-/// The calls that a replica has not answered yet.
-#[derive(Default)]
-pub(super) struct Calls {
-    queue: VecDeque<Queued>,
-    /// The batch that is being executed, and the responses so far.
-    executing: Vec<(Queued, GroupResponse)>,
-    proposed: VecDeque<Proposed>,
 }
 
 impl Calls {
@@ -101,7 +79,7 @@ impl Group {
             self.expire_at = if next <= now + 1 && self.machine.batch_bytes() > 0 { 0 } else { next };
         }
         while let Some(Queued(request, respond)) = self.calls.queue.pop_front() {
-            let Some(call) = as_call(&request).filter(|_| !respond.is_closed()) else { continue };
+            let (Some(call), false) = (as_call(&request), respond.is_closed()) else { continue };
             let Some(response) = self.machine.execute(call, now) else {
                 self.finish_on_other_thread(Queued(request, respond), term, now);
                 return Ok(());

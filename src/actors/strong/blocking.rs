@@ -4,8 +4,7 @@
 //! Waits bypass Raft, so they leave an idle group idle. A wake-up need not wait for a commit, because the client's next
 //! attempt does.
 
-use super::Groups;
-use super::group::{Group, Input};
+use super::state::{Group, Groups, Input};
 use crate::actors::store::{UpdateWaits, WakeWaits};
 use crate::base::hlc::UnixMs;
 use crate::cluster::view::PeerIx;
@@ -26,7 +25,7 @@ impl Groups {
 impl Group {
     pub(super) fn wake_blocked(&mut self) {
         let StateMachine { blocked, store, .. } = &mut *self.machine;
-        let Some(waker) = self.blocked_waker.as_ref().filter(|_| !blocked.is_empty()) else { return };
+        let (Some(waker), false) = (&self.blocked_waker, blocked.is_empty()) else { return };
         for (node, waits) in blocked.take_ready(self.groups.clock.unix_ms(), |key| store.describe_collection(key)) {
             waker.do_send(WakeWaits(PeerIx(node), waits));
         }

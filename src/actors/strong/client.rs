@@ -3,12 +3,14 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::Addr;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::Groups;
+use super::state::{Groups, Input};
 use crate::actors::replication::{CallPeer, LinkError, Replication};
 use crate::base::error::{Applied, FROZEN, Kind};
 use crate::base::feature::Feature;
@@ -28,6 +30,23 @@ const RETRY_DELAY_MAX: Duration = Duration::from_millis(25);
 const ATTEMPT_MIN: Duration = Duration::from_millis(250);
 
 impl Groups {
+    /// Sends a request to this node's replica.
+    pub(crate) async fn ask_local(&self, group: GroupId, request: Arc<GroupRequest>) -> GroupResponse {
+        if matches!(*request, GroupRequest::Status) && self.lacks_replica(group) {
+            return GroupResponse::NoReplica;
+        }
+        let (respond, response) = oneshot::channel();
+        if !self.post(group, Input::Request(request, respond)) {
+            return GroupResponse::Refused(None);
+        }
+        response.await.unwrap_or(GroupResponse::Unknown)
+    }
+
+    fn lacks_replica(&self, group: GroupId) -> bool {
+        self.files.is_none()
+            || self.running.has_started.load(Ordering::Acquire) && !self.running.mailboxes.load().contains_key(&group)
+    }
+
     /// Sends a request to one node's replica. The caller sets the deadline.
     pub(crate) async fn ask(&self, node: &NodeId, group: GroupId, request: &Arc<GroupRequest>) -> GroupResponse {
         let links = &self.local.replications;
@@ -160,7 +179,7 @@ impl GroupClient {
                 untried = self.candidates(group);
             }
             let Some(node) = next.take().or_else(|| untried.pop()) else { break };
-            let short = omits_sources.then(|| self.without_sources(&node, &request)).flatten();
+            let short = if omits_sources { self.without_sources(&node, &request) } else { None };
             let response = self.groups.ask_through(&self.links, &node, group, short.as_ref().unwrap_or(&request));
             match self.groups.clock.timeout_at(deadline, response).await {
                 Ok(GroupResponse::Replies(replies)) => {
@@ -196,8 +215,10 @@ impl GroupClient {
         let GroupRequest::Call(call @ Call { task: Task::Ops { ops, is_transaction, wire }, .. }) = request else {
             return None;
         };
-        let view = (*node != self.groups.node).then(|| self.groups.view.load())?;
-        let ops = without_sources(ops).filter(|_| view.supports(Feature::StrongMode))?;
+        if *node == self.groups.node || !self.groups.view.load().supports(Feature::StrongMode) {
+            return None;
+        }
+        let ops = without_sources(ops)?;
         let task = Task::Ops { ops, is_transaction: *is_transaction, wire: *wire };
         Some(Arc::new(GroupRequest::Call(Call { task, ..*call })))
     }

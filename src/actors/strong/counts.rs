@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Groups;
+use super::state::{Groups, Input};
 use crate::actors::runtime::task::join_all;
 use crate::base::database::KeyCount;
 use crate::base::id::NodeId;
@@ -28,7 +28,7 @@ impl Groups {
         let is_counted = |group: &GroupId| {
             keyspaces.get(group.keyspace).is_some_and(|rule| rule.is_active && !(rule.is_built_in() && main.is_some()))
         };
-        let local = self.key_counts(self.hosted().into_iter().filter(is_counted)).await;
+        let local = self.collect(self.hosted().into_iter().filter(is_counted).collect(), Input::CountKeys).await;
         let ShardStatistics { databases, counters: [hits, misses, expired, evicted] } = main.unwrap_or_default();
         for databases in local.into_iter().map(|counts| counts.databases).chain([databases]) {
             sizes.iter_mut().zip(databases).for_each(|(size, more)| *size = [*size, more].into_iter().sum());

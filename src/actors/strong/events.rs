@@ -5,10 +5,8 @@ use std::sync::Arc;
 
 use actix::{Addr, MailboxError};
 use arc_swap::ArcSwap;
-use tokio::sync::Notify;
 
-use super::Groups;
-use super::group::Group;
+use super::state::{Group, Groups, HeldEvents};
 use crate::actors::store::StoreActor;
 use crate::actors::store::group_events::{GroupEvents, ShareListeners};
 use crate::base::hlc::UnixMs;
@@ -16,31 +14,10 @@ use crate::protocol::keyspace::GroupId;
 use crate::protocol::watch::Gap;
 use crate::storage::strong::events::{BatchEvents, Listeners};
 
-/// The events of an uncommitted batch. Dropping them reports a gap, because another leader may commit the batch.
-pub(super) struct HeldEvents {
-    events: BatchEvents,
-    store: Addr<StoreActor>,
-}
-
 impl HeldEvents {
     pub(super) fn release(mut self) {
         self.store.do_send(GroupEvents(std::mem::take(&mut self.events)));
     }
-}
-
-impl Drop for HeldEvents {
-    fn drop(&mut self) {
-        if !self.events.is_empty() {
-            self.store.do_send(GroupEvents(std::mem::take(&mut self.events).in_doubt()));
-        }
-    }
-}
-
-/// The groups that this node leads and that have new hook jobs.
-#[derive(Default)]
-pub(super) struct Outboxes {
-    filled: ArcSwap<BTreeSet<GroupId>>,
-    changed: Notify,
 }
 
 impl Groups {
@@ -65,7 +42,11 @@ impl Groups {
 
 impl Group {
     pub(super) fn hold_events(&self, events: BatchEvents) -> Option<HeldEvents> {
-        (!events.is_empty()).then(|| HeldEvents { events, store: self.groups.event_store(self.id).clone() })
+        if events.is_empty() {
+            None
+        } else {
+            Some(HeldEvents { events, store: self.groups.event_store(self.id).clone() })
+        }
     }
 
     /// A new leader also announces the jobs that its predecessor may have left.

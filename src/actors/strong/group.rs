@@ -5,22 +5,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
-use futures_util::future::{LocalBoxFuture, OptionFuture};
+use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::mpsc;
+use tokio::time::sleep_until;
 
-use super::Groups;
-use super::batch::Calls;
-use super::lifecycle::Exit;
-use super::machine::{KeyCounts, Machine};
-use super::report::LocalReport;
-use super::sending::Sending;
-use super::snapshots::Snapshots;
-use super::writing::Writing;
-use crate::actors::store::WakeWaits;
+use super::state::{Calls, Exit, Group, Groups, Input, Machine, Sending, Snapshots, Writing};
 use crate::base::hlc::UnixMs;
 use crate::base::memory::Account;
 use crate::cluster::raft::placement::Placement;
@@ -30,59 +21,11 @@ use crate::disk::raft::ReplicaFiles;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::protocol::strong::log::{Checkpoint, Members};
-use crate::protocol::strong::message::Envelope;
 use crate::storage::strong::StateMachine;
-use crate::storage::strong::events::Listeners;
 
 const INPUTS_PER_STEP: usize = 1_024;
 /// The interval of background syncs, and of an idle replica's timer.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
-
-pub(super) type Respond = oneshot::Sender<GroupResponse>;
-pub(super) type Continuation = Box<dyn FnOnce(&mut Group) -> Result<(), Exit>>;
-
-pub(super) type Visit = Box<dyn FnOnce(&mut Group) + Send>;
-
-pub(super) enum Input {
-    Request(Arc<GroupRequest>, Respond),
-    Message(Envelope),
-    Visit(Visit),
-    /// Unlike a visit, this does not wait for a slow call.
-    CountKeys(oneshot::Sender<KeyCounts>),
-    Report(oneshot::Sender<LocalReport>),
-    ViewChanged,
-    Close,
-}
-
-pub(super) struct Group {
-    pub(super) groups: Arc<Groups>,
-    pub(super) id: GroupId,
-    pub(super) is_main_shard: bool,
-    /// The keyspace has been active.
-    pub(super) was_active: bool,
-    /// The cluster has stopped for an older one.
-    pub(super) is_stopped: bool,
-    pub(super) replica: Replica,
-    pub(super) machine: Machine,
-    pub(super) files: ReplicaFiles,
-    pub(super) snapshots: Snapshots,
-    pub(super) memory: Account,
-    pub(super) blocked_waker: Option<actix::Recipient<WakeWaits>>,
-    pub(super) calls: Calls,
-    pub(super) writing: Writing,
-    background: FuturesUnordered<LocalBoxFuture<'static, Continuation>>,
-    ticked_at: Instant,
-    swept_at: Instant,
-    pub(super) listeners: Arc<ArcSwap<Listeners>>,
-    /// The last term in which this replica announced its hook jobs.
-    pub(super) announced_term: u64,
-    pub(super) announced_roles: (u64, u64),
-    /// The term of the leader that was last logged, or `None` if there was no leader.
-    logged_term: Option<u64>,
-    pub(super) sending: Sending,
-    /// When the leader next looks for keys to expire or evict.
-    pub(super) expire_at: UnixMs,
-}
 
 impl Group {
     pub(super) fn new(
@@ -162,16 +105,6 @@ impl Group {
             self.files = write.await?;
         }
         Ok(())
-    }
-
-    /// Runs `then` with the result of `work`, unless the replica stops first.
-    pub(super) fn spawn<T: 'static>(
-        &mut self,
-        work: impl Future<Output = T> + 'static,
-        then: impl FnOnce(&mut Self, T) -> Result<(), Exit> + 'static,
-    ) {
-        self.background
-            .push(Box::pin(work.map(|result| Box::new(|group: &mut Self| then(group, result)) as Continuation)));
     }
 
     fn handle(&mut self, input: Input) -> Result<(), Exit> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use tokio::time::timeout;
 
-use super::Groups;
+use super::state::Groups;
 use crate::actors::ring::GroupChecks;
 use crate::actors::runtime::task::join_all;
 use crate::base::id::NodeId;
@@ -37,11 +37,11 @@ impl LocalGroup {
     /// Why the group serves no requests.
     pub(crate) fn outage(&self) -> Option<String> {
         if self.survey.leader().is_some() {
-            return (!self.survey.can_commit())
-                .then(|| "the leader cannot commit: too few voters are up to date".into());
+            let outage = "the leader cannot commit: too few voters are up to date";
+            return if self.survey.can_commit() { None } else { Some(outage.into()) };
         }
         let lost = Vec::from_iter(self.survey.lost_voters().into_iter().map(|node| format!("`{node}`")));
-        let Some((best, _)) = self.survey.best().filter(|_| !lost.is_empty()) else {
+        let (Some((best, _)), false) = (self.survey.best(), lost.is_empty()) else {
             return Some("there is no leader".into());
         };
         Some(format!(
@@ -134,7 +134,7 @@ impl Groups {
     pub(crate) fn not_ready(&self, groups: &[LocalGroup]) -> Option<String> {
         let are_current = groups.iter().all(|group| group.survey.is_current(&self.node));
         let had_caught_up = self.running.has_caught_up.fetch_or(are_current, Ordering::Relaxed);
-        groups.iter().find_map(|group| group.not_ready(&self.node)).filter(|_| !had_caught_up)
+        if had_caught_up { None } else { groups.iter().find_map(|group| group.not_ready(&self.node)) }
     }
 }
 

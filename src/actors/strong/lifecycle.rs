@@ -10,10 +10,8 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
 
-use super::Groups;
-use super::group::{Group, Input};
 use super::loading::{load, replace_files};
-use super::report::LocalReport;
+use super::state::{Exit, Group, Groups, Input, LocalReport};
 use crate::cluster::raft::placement::Placement;
 use crate::cluster::raft::{Log, Replica, Reset, SetAsideCause, SnapshotOffer, Start};
 use crate::cluster::rules::Mark;
@@ -21,35 +19,12 @@ use crate::disk::FileSystem;
 use crate::disk::raft::{Marker, ReplicaFiles};
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
-use crate::protocol::strong::log::{Checkpoint, HardState, LogBlock};
+use crate::protocol::strong::log::{HardState, LogBlock};
 use crate::storage::strong::StateMachine;
 
 /// The start of the status of a replica whose disk has failed.
 pub(crate) const DISK_ERROR: &str = "disk error";
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-
-/// Why a replica stopped running.
-pub(super) enum Exit {
-    Reset(Reset),
-    /// The data in memory becomes the snapshot at this position, and the log is discarded.
-    Bootstrap(Checkpoint),
-    Disk(io::Error),
-    /// The keyspace no longer exists.
-    Dropped,
-    Closed,
-}
-
-impl From<Reset> for Exit {
-    fn from(reset: Reset) -> Self {
-        Self::Reset(reset)
-    }
-}
-
-impl From<io::Error> for Exit {
-    fn from(error: io::Error) -> Self {
-        Self::Disk(error)
-    }
-}
 
 struct Lifecycle {
     groups: Arc<Groups>,
@@ -116,7 +91,7 @@ impl Lifecycle {
                 input = self.inbox.recv() => match input {
                     Some(Input::Request(request, respond)) => drop(respond.send(self.refusal(&request))),
                     Some(Input::Report(respond)) => {
-                        let _ = respond.send(LocalReport::of_stopped_replica(self.disk_error.clone()));
+                        let _ = respond.send(LocalReport { disk_error: self.disk_error.clone(), ..LocalReport::default() });
                     }
                     Some(Input::Close) | None => return Err(Exit::Closed),
                     Some(_) => {}
@@ -151,7 +126,7 @@ impl Lifecycle {
         };
         let ((mut log, was_repaired), files, machine) = self.blocking(load).await?;
         let has_restarted = std::mem::take(&mut self.is_first_load) && log.state.replica != 0;
-        let start = Start { restart_draw: has_restarted.then(|| self.rng.random()), was_repaired };
+        let start = Start { restart_draw: if has_restarted { Some(self.rng.random()) } else { None }, was_repaired };
         if log.state.replica == 0 {
             log.state.replica = self.rng.random_range(1..=u64::MAX);
         }
@@ -169,7 +144,7 @@ impl Lifecycle {
     /// Members with older disks may abort a keyspace that has become active since. No user has dropped its keys.
     async fn remove_dropped(&mut self) -> Result<(), Exit> {
         let is_kept = self.was_active && self.groups.view.load().rules.has_mark(Mark::Aborted, self.id.keyspace);
-        let (files, data_dir) = (self.files.clone(), self.groups.data_dir.clone().filter(|_| is_kept));
+        let (files, data_dir) = (self.files.clone(), if is_kept { self.groups.data_dir.clone() } else { None });
         let reason = format!("Raft group {}, because members with older disks have dropped its keyspace", self.id);
         let work =
             move || data_dir.map_or(Ok(()), |dir| files.set_aside(&dir, &reason)).and_then(|()| files.remove_all());

@@ -1,16 +1,12 @@
 //! Lends a replica's data to another thread for slow work, so that its heartbeats and the node's other shards continue.
 
-use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use futures_util::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep};
 
-use super::Groups;
-use super::group::{Continuation, Group, Visit};
-use super::lifecycle::Exit;
+use super::state::{Continuation, Exit, Group, Groups, KeyCounts, Loan, Machine, Visit};
 use crate::base::database::{DATABASES, KeyCount};
 use crate::cluster::raft::{Reset, Update};
 use crate::storage::strong::StateMachine;
@@ -19,43 +15,6 @@ use crate::storage::strong::StateMachine;
 const SLOW_ENTRY_SHARE: u64 = 16;
 /// The simulated clock stands still while a script runs, so each reading counts as this much work instead.
 const SIMULATED_US_PER_READING: u64 = 100;
-
-/// The state machine. It must not be used while it is lent.
-pub(super) struct Machine {
-    present: Option<Box<StateMachine>>,
-    loan: Option<Loan>,
-    simulated_us: Arc<AtomicU64>,
-}
-
-#[derive(Clone)]
-pub(super) struct KeyCounts {
-    /// Omits the empty databases at the end.
-    pub(super) databases: Vec<KeyCount>,
-    /// Includes system keys.
-    pub(super) all: KeyCount,
-}
-
-struct Loan {
-    since: Instant,
-    counts: KeyCounts,
-    work: LocalBoxFuture<'static, Continuation>,
-    /// The requests for the data that have arrived meanwhile.
-    deferred: Vec<Visit>,
-}
-
-impl Deref for Machine {
-    type Target = StateMachine;
-
-    fn deref(&self) -> &StateMachine {
-        self.present.as_ref().expect("no other thread may have the state machine")
-    }
-}
-
-impl DerefMut for Machine {
-    fn deref_mut(&mut self) -> &mut StateMachine {
-        self.present.as_mut().expect("no other thread may have the state machine")
-    }
-}
 
 impl Machine {
     pub(super) fn new(mut machine: StateMachine, groups: &Groups) -> Self {
@@ -161,7 +120,7 @@ impl Group {
         }
         let (updates, applied) = (self.replica.take_updates(), self.replica.applied().index);
         if updates.iter().any(|update| matches!(update, Update::UndoAfter(_))) {
-            self.snapshots.invalidate();
+            self.snapshots.is_invalid = true;
         }
         let bytes = updates.iter().map(Update::bytes).sum::<usize>() as u64;
         let is_slow = |update: &Update| matches!(update, Update::Apply(entry) if self.machine.is_slow_to_apply(entry));

@@ -1,17 +1,8 @@
 //! Keeps a replica's data and log within the node's memory limit and disk space, and reports the replicas' statistics.
 
-use std::sync::Mutex;
-use std::time::Duration;
-
-use tokio::sync::oneshot;
-use tokio::time::timeout;
-
-use super::Groups;
-use super::group::{Group, Input};
-use super::machine::KeyCounts;
-use crate::actors::runtime::task::join_all;
+use super::state::{Group, Groups, Input};
 use crate::actors::store::StoreStats;
-use crate::base::counters::{Counter, Counters};
+use crate::base::counters::Counter;
 use crate::base::database::KeyCount;
 use crate::base::eviction::{Eviction, Policy};
 use crate::base::memory::MemoryUse;
@@ -21,15 +12,10 @@ use crate::disk::Room;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::ShardStatistics;
 
-const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The logs of all replicas may use the memory limit divided by this.
 const LOG_SHARE: usize = 4;
 /// A log may always be this long, so that a follower that is a few batches behind needs no snapshot.
 const LOG_BYTES_MIN: usize = 256 << 10;
-
-/// The counters of a node's replicas, kept here so that they outlive a replica.
-#[derive(Default)]
-pub(super) struct Totals(Mutex<Counters>);
 
 impl Groups {
     /// Only the main shard evicts.
@@ -38,19 +24,10 @@ impl Groups {
         if evicts { self.settings.shard_policy() } else { Eviction::Refuse.into() }
     }
 
-    /// Omits replicas that are loading or do not answer in time.
-    pub(super) async fn key_counts(&self, groups: impl IntoIterator<Item = GroupId>) -> Vec<KeyCounts> {
-        let replies = groups.into_iter().map(|group| {
-            let (respond, response) = oneshot::channel();
-            self.post(group, Input::CountKeys(respond));
-            timeout(STATS_TIMEOUT, response)
-        });
-        join_all(replies).await.into_iter().flatten().flatten().collect()
-    }
-
     /// The keys and counters of all local replicas. The node's memory budget has their memory.
     pub(crate) async fn store_stats(&self) -> StoreStats {
-        let count: KeyCount = self.key_counts(self.hosted()).await.into_iter().map(|counts| counts.all).sum();
+        let count: KeyCount =
+            self.collect(self.hosted(), Input::CountKeys).await.into_iter().map(|counts| counts.all).sum();
         StoreStats {
             counters: lock(&self.running.totals.0).clone(),
             keys: count.keys,

@@ -16,41 +16,32 @@ mod report;
 mod roles;
 mod sending;
 mod snapshots;
+mod state;
 mod transfer;
 mod writing;
 
 use std::collections::BTreeSet;
-use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use actix::{Actor, ArbiterHandle, AsyncContext, Context};
-use arc_swap::ArcSwap;
-use tokio::sync::{mpsc, oneshot};
+use actix::{Actor, AsyncContext, Context};
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::client::{CallError, GroupClient};
-use self::group::{Group, Input};
 pub(crate) use self::health::LocalGroup;
 pub(crate) use self::lifecycle::DISK_ERROR;
-pub(crate) use self::report::LocalReport;
-use crate::actors::replication::Replication;
-use crate::actors::runtime::clock::Clock;
-use crate::actors::runtime::settings::RuntimeSettings;
-use crate::actors::runtime::task::{join_all, spawn, spawn_blocking};
-use crate::actors::runtime::view::{SharedView, ViewChanged};
-use crate::actors::store::shards::{Local, remix};
-use crate::base::id::NodeId;
+use self::state::{Group, Input};
+pub(crate) use self::state::{Groups, LocalReport, Running};
+use crate::actors::runtime::task::{join_all, spawn};
+use crate::actors::runtime::view::ViewChanged;
+use crate::actors::store::shards::remix;
 use crate::base::vec_map::VecMap;
 use crate::cluster::raft::TICK;
 use crate::cluster::raft::placement::wanted_nodes;
 use crate::cluster::rules::Stage;
-use crate::config::Fsync;
-use crate::disk::{FileSystem, Space};
 use crate::protocol::keyspace::GroupId;
-use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::protocol::strong::message::Envelope;
 use crate::script::timer;
 
@@ -61,91 +52,9 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 const CLOSE_MAX: Duration = Duration::from_millis(500);
 const SUPERVISE_EVERY: Duration = Duration::from_secs(1);
 
-/// What the replicas of one node share.
-pub(crate) struct Groups {
-    pub(crate) node: NodeId,
-    pub(crate) clock: Clock,
-    pub(crate) view: SharedView,
-    pub(crate) local: Local,
-    /// Separate links for bulk transfers, so that requests do not queue behind them.
-    pub(crate) bulk_links: actix::Addr<Replication>,
-    /// `None` without a data directory.
-    pub(crate) files: Option<Arc<dyn FileSystem>>,
-    pub(crate) data_dir: Option<PathBuf>,
-    pub(crate) space: Option<Arc<Space>>,
-    pub(crate) settings: Arc<RuntimeSettings>,
-    pub(crate) fsync: Fsync,
-    pub(crate) compaction_bytes: u64,
-    /// A further bound of the log in memory, except while it feeds a member that is catching up.
-    pub(crate) kept_log_bytes_max: usize,
-    pub(crate) value_bytes_max: usize,
-    /// The data arbiters. Empty in the simulator, which has no threads.
-    pub(crate) arbiters: Vec<ArbiterHandle>,
-    pub(crate) running: Running,
-}
-
-#[derive(Default)]
-pub(crate) struct Running {
-    /// Admission control and Raft's flow control bound the mailboxes.
-    mailboxes: ArcSwap<VecMap<GroupId, mpsc::UnboundedSender<Input>>>,
-    is_stopping: AtomicBool,
-    totals: memory::Totals,
-    outboxes: events::Outboxes,
-    unannounced: roles::Unannounced,
-    /// Every replica found on disk has a mailbox.
-    has_started: AtomicBool,
-    has_caught_up: AtomicBool,
-    syncs: AtomicU64,
-    disk_errors: AtomicU64,
-    set_aside: ArcSwap<Vec<String>>,
-}
-
-impl std::fmt::Debug for Groups {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.hosted()).finish()
-    }
-}
-
 impl Groups {
-    /// The groups that have a replica on this node.
-    pub(crate) fn hosted(&self) -> Vec<GroupId> {
-        self.running.mailboxes.load().keys().copied().collect()
-    }
-
-    fn lacks_replica(&self, group: GroupId) -> bool {
-        self.files.is_none()
-            || self.running.has_started.load(Ordering::Acquire) && !self.running.mailboxes.load().contains_key(&group)
-    }
-
-    fn post(&self, group: GroupId, input: Input) -> bool {
-        self.running.mailboxes.load().get(&group).is_some_and(|mailbox| mailbox.send(input).is_ok())
-    }
-
     pub(crate) fn deliver(&self, group: GroupId, envelope: Envelope) {
         self.post(group, Input::Message(envelope));
-    }
-
-    /// Sends a request to this node's replica.
-    pub(crate) async fn ask_local(&self, group: GroupId, request: Arc<GroupRequest>) -> GroupResponse {
-        if matches!(*request, GroupRequest::Status) && self.lacks_replica(group) {
-            return GroupResponse::NoReplica;
-        }
-        let (respond, response) = oneshot::channel();
-        if !self.post(group, Input::Request(request, respond)) {
-            return GroupResponse::Refused(None);
-        }
-        response.await.unwrap_or(GroupResponse::Unknown)
-    }
-
-    /// Runs `visit` on this node's replica. Returns `None` if there is none or it is loading.
-    async fn with<T: Send + 'static>(
-        &self,
-        group: GroupId,
-        visit: impl FnOnce(&mut Group) -> T + Send + 'static,
-    ) -> Option<T> {
-        let (send, result) = oneshot::channel();
-        self.post(group, Input::Visit(Box::new(move |group| drop(send.send(visit(group))))));
-        result.await.ok()
     }
 
     /// Transfers this node's leaderships before it stops.
@@ -194,22 +103,6 @@ impl Groups {
             tracing::warn!("final sync of the Raft logs timed out");
         }
     }
-
-    /// Starts disk work, or other slow work, on another thread.
-    fn blocking<T: Send + 'static, F: FnOnce() -> io::Result<T> + Send + 'static>(
-        &self,
-        work: F,
-    ) -> futures_util::future::LocalBoxFuture<'static, io::Result<T>> {
-        if self.arbiters.is_empty() {
-            // The delay lets a simulated crash fall between a write's start and its end.
-            return Box::pin(async {
-                sleep(Duration::from_millis(1)).await;
-                work()
-            });
-        }
-        let task = spawn_blocking(work);
-        Box::pin(async { task.await? })
-    }
 }
 
 /// Starts a replica for each group that has files on this node or that the ring places on it.
@@ -223,9 +116,7 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     fn start_missing(&mut self) {
         let (groups, view) = (&self.groups, self.groups.view.load());
-        let Some(files) = groups.files.as_ref().filter(|_| !groups.running.is_stopping.load(Ordering::Relaxed)) else {
-            return;
-        };
+        let (Some(files), false) = (&groups.files, groups.running.is_stopping.load(Ordering::Relaxed)) else { return };
         let mut mailboxes = VecMap::clone(&groups.running.mailboxes.load());
         mailboxes.retain(|_, mailbox| !mailbox.is_closed());
         let placed = view

@@ -4,38 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::Groups;
-use super::group::{Group, Input};
+use super::state::{Group, Groups, Input, LocalReport};
 use crate::actors::runtime::task::join_all;
 use crate::base::wall::format_time;
 use crate::cluster::raft::{Doubt, SetAsideCause};
 use crate::disk::{self, Status, set_aside};
 use crate::protocol::keyspace::GroupId;
 
-const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const LIST_EVERY: Duration = Duration::from_secs(1);
 
-/// The state of one replica, or of all on a node.
-#[derive(Default)]
-pub(crate) struct LocalReport {
-    unsynced_bytes: u64,
-    lag_ms: u64,
-    bytes: u64,
-    /// Why a log cannot be written.
-    pub(crate) disk_error: Option<String>,
-    pub(crate) problems: Vec<String>,
-    /// The groups whose replicas differ.
-    pub(crate) differing: usize,
-}
-
 impl LocalReport {
-    pub(super) fn of_stopped_replica(disk_error: Option<String>) -> Self {
-        Self { disk_error, ..Self::default() }
-    }
-
     fn merge(mut self, other: Self) -> Self {
         self.problems.extend(other.problems);
         Self {
@@ -52,12 +32,7 @@ impl LocalReport {
 impl Groups {
     /// Omits replicas that do not answer in time.
     pub(crate) async fn local_report(&self) -> LocalReport {
-        let replies = self.hosted().into_iter().map(|group| {
-            let (respond, response) = oneshot::channel();
-            self.post(group, Input::Report(respond));
-            timeout(REPORT_TIMEOUT, response)
-        });
-        join_all(replies).await.into_iter().flatten().flatten().fold(LocalReport::default(), LocalReport::merge)
+        self.collect(self.hosted(), Input::Report).await.into_iter().fold(LocalReport::default(), LocalReport::merge)
     }
 
     /// Returns false also if a replica cannot tell.
@@ -114,7 +89,7 @@ impl Group {
             unsynced_bytes: self.files.unsynced_bytes(),
             lag_ms: lag.as_millis() as u64,
             bytes: snapshot + logs,
-            disk_error: self.is_disk_hung(now).then(|| disk::HUNG.to_owned()),
+            disk_error: if self.is_disk_hung(now) { Some(disk::HUNG.to_owned()) } else { None },
             problems: problems.into_iter().flatten().map(with_name).collect(),
             differing: self.replica.difference().is_some().into(),
         }

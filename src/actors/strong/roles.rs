@@ -2,19 +2,8 @@
 
 use std::sync::Arc;
 
-use arc_swap::ArcSwapOption;
-use tokio::sync::Notify;
-
-use super::Groups;
-use super::group::{Group, Input};
+use super::state::{Group, Groups, Input};
 use crate::protocol::keyspace::{GroupId, Roles};
-
-/// The latest roles that this node has yet to announce.
-#[derive(Default)]
-pub(super) struct Unannounced {
-    roles: ArcSwapOption<(GroupId, Roles)>,
-    changed: Notify,
-}
 
 impl Groups {
     /// Waits until this node becomes the leader, or changes the voters. Safe to cancel.

@@ -1,28 +1,15 @@
 //! Sends a replica's messages. The followers that a majority does not need get theirs a little later and together,
 //! which saves them most wake-ups and disk writes. The followers race for that role again at every tick.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
-use super::group::Group;
+use super::state::{Group, Sending};
 use crate::actors::replication::SendToPeer;
 use crate::base::feature::Feature;
 use crate::base::id::NodeId;
-use crate::cluster::view::PeerIx;
 use crate::protocol::strong::message::{Body, Envelope};
 
 const DELAY: Duration = Duration::from_millis(2);
-
-#[derive(Default)]
-pub(super) struct Sending {
-    delayed: Vec<(NodeId, Envelope)>,
-    /// When the delayed messages leave.
-    pub(super) due: Option<Instant>,
-    /// The links that a confirmation of reads has checked since the last tick.
-    pub(super) checked_links: BTreeSet<PeerIx>,
-}
 
 fn confirms_reads(envelope: &Envelope) -> bool {
     matches!(&envelope.body, Body::Raft(message) if message.confirms_reads())

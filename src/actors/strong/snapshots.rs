@@ -3,11 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
-use super::group::Group;
-use super::transfer::Transfers;
-use crate::disk::Counted;
+use super::state::{Group, SnapshotStage};
 use crate::disk::raft::BlockWriter;
 use crate::protocol::native::encode_payload;
 use crate::protocol::strong::log::{Checkpoint, Lineage, Trailer};
@@ -16,51 +12,19 @@ use crate::storage::SnapshotCursor;
 /// The least time between two compactions for lack of disk space.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
-enum Stage {
-    #[default]
-    None,
-    Writing,
-    /// The pages may hold effects up to `executed`, so the snapshot is valid once that entry is committed.
-    Written {
-        at: Checkpoint,
-        file: Arc<BlockWriter>,
-        executed: u64,
-    },
-    Installing(Checkpoint),
-}
-
-#[derive(Default)]
-pub(super) struct Snapshots {
-    stage: Stage,
-    begun_at: Option<Instant>,
-    written: Option<Counted>,
-    /// The snapshot that is being written may hold changes that were undone.
-    is_invalid: bool,
-    /// The peak size of the data since the last snapshot began. Before the first, it starts at the size of the files.
-    peak_bytes: Option<u64>,
-    pub(super) transfers: Transfers,
-}
-
-impl Snapshots {
-    pub(super) fn invalidate(&mut self) {
-        self.is_invalid = true;
-    }
-}
-
 impl Group {
     pub(super) fn begin_snapshot_if_due(&mut self) {
         if self.snapshots.is_invalid
-            && let Stage::Written { file, .. } = &self.snapshots.stage
+            && let SnapshotStage::Written { file, .. } = &self.snapshots.stage
         {
             self.discard_snapshot(file.clone());
-            (self.snapshots.stage, self.snapshots.written) = (Stage::None, None);
+            (self.snapshots.stage, self.snapshots.written) = (SnapshotStage::None, None);
         }
         let has_shrunk = self.has_shrunk();
-        if matches!(self.snapshots.stage, Stage::None)
+        if matches!(self.snapshots.stage, SnapshotStage::None)
             && (self.replica.wants_snapshot() || self.needs_compaction(has_shrunk))
         {
-            (self.snapshots.stage, self.snapshots.is_invalid) = (Stage::Writing, false);
+            (self.snapshots.stage, self.snapshots.is_invalid) = (SnapshotStage::Writing, false);
             self.snapshots.peak_bytes = Some(0);
             self.snapshots.begun_at = Some(self.groups.clock.monotonic());
             self.snapshots.written = self.groups.space.as_ref().map(|space| space.begin_snapshot());
@@ -104,7 +68,11 @@ impl Group {
         let (is_last, executed) = (page.is_empty(), self.replica.executed());
         self.snapshots.written.iter_mut().for_each(|written| written.add(page.len() as u64));
         let space = self.groups.space.clone();
-        let trailer = is_last.then(|| encode_payload(&Trailer { lineage: lineage.clone(), complete_at: executed }));
+        let trailer = if is_last {
+            Some(encode_payload(&Trailer { lineage: lineage.clone(), complete_at: executed }))
+        } else {
+            None
+        };
         let write = move || {
             space.iter().for_each(|space| space.prepare_write(page.len() as u64));
             file.append(&page)?;
@@ -116,7 +84,7 @@ impl Group {
         };
         self.spawn(self.groups.blocking(write), move |group, file| {
             if is_last {
-                group.snapshots.stage = Stage::Written { at, file: file?, executed };
+                group.snapshots.stage = SnapshotStage::Written { at, file: file?, executed };
             } else {
                 group.write_page(at, lineage, file?, cursor);
             }
@@ -126,22 +94,24 @@ impl Group {
 
     /// Returns the snapshot that the next log write must install.
     pub(super) fn snapshot_to_install(&mut self) -> Option<Arc<BlockWriter>> {
-        let Stage::Written { at, file, executed } = &self.snapshots.stage else { return None };
+        let SnapshotStage::Written { at, file, executed } = &self.snapshots.stage else { return None };
         // While the data is lent, an undo that invalidates the snapshot may be waiting.
-        let is_valid = !self.snapshots.is_invalid && !self.machine.is_lent();
-        let file = (is_valid && *executed <= self.replica.applied().index).then(|| file.clone())?;
-        self.snapshots.stage = Stage::Installing(at.clone());
+        if self.snapshots.is_invalid || self.machine.is_lent() || *executed > self.replica.applied().index {
+            return None;
+        }
+        let file = file.clone();
+        self.snapshots.stage = SnapshotStage::Installing(at.clone());
         self.replica.request_sync();
         Some(file)
     }
 
     pub(super) fn finish_snapshot(&mut self) {
-        if let Stage::Installing(at) = &self.snapshots.stage {
+        if let SnapshotStage::Installing(at) = &self.snapshots.stage {
             self.replica.finish_snapshot(at.clone());
-            self.snapshots.stage = Stage::Writing;
+            self.snapshots.stage = SnapshotStage::Writing;
             let files = self.files.clone();
             self.spawn(self.groups.blocking(move || files.remove_obsolete()), |group, result| {
-                (group.snapshots.stage, group.snapshots.written) = (Stage::None, None);
+                (group.snapshots.stage, group.snapshots.written) = (SnapshotStage::None, None);
                 Ok(result?)
             });
         }

@@ -7,12 +7,10 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use tokio::sync::mpsc;
 
-use super::Groups;
-use super::group::{Group, Respond};
+use super::state::{BlockRequest, Group, Groups, Respond};
 use crate::actors::runtime::task::spawn_with_result;
 use crate::base::feature::Feature;
 use crate::base::limits::REQUEST_TIMEOUT;
-use crate::base::vec_map::VecMap;
 use crate::cluster::raft::SnapshotOffer;
 use crate::disk::raft::{CopyReader, CopyWriter, NewFiles, ReplicaFiles};
 use crate::disk::{Room, Space};
@@ -26,19 +24,6 @@ const WINDOW_BLOCKS_MAX: usize = 128;
 const WINDOW_BYTES: usize = 16 << 20;
 /// A copy that did not fit is repeated once the disk has this much more room.
 const MORE_ROOM_BYTES: u64 = 1 << 20;
-
-/// The number of a block, and where to send it.
-type BlockRequest = (u64, Respond);
-
-#[derive(Default)]
-pub(super) struct Transfers {
-    /// The requests of each replica that is downloading from this one.
-    uploads: VecMap<ReplicaId, mpsc::Sender<BlockRequest>>,
-    is_downloading: bool,
-    pub(super) downloaded: Option<(SnapshotOffer, NewFiles)>,
-    /// The free space that was too little for a copy beside the files that must be kept.
-    pub(super) lacked_room_at: Option<u64>,
-}
 
 /// A copy of the leader's files that is being received.
 struct Download {
@@ -86,7 +71,7 @@ impl Group {
         if transfers.is_downloading {
             return;
         } else if space.is_some_and(|space| space.room() == Room::Critical) {
-            transfers.lacked_room_at = transfers.lacked_room_at.or(Some(free)).filter(|_| keeps_old_files);
+            transfers.lacked_room_at = if keeps_old_files { transfers.lacked_room_at.or(Some(free)) } else { None };
             return;
         } else if keeps_old_files && transfers.lacked_room_at.is_some_and(|lacked| free <= lacked + MORE_ROOM_BYTES) {
             return;
@@ -159,7 +144,7 @@ impl Download {
                 return Ok((DownloadEnd::Interrupted, copy.files));
             };
             window = (window + 1).min(WINDOW_BYTES / bytes.len().max(1)).clamp(1, window_max);
-            let space = groups.space.clone().filter(|_| *keeps_old_files);
+            let space = if *keeps_old_files { groups.space.clone() } else { None };
             let append = move || {
                 let end = if space.is_some_and(|space| !space.has_room_beside_margin(bytes.len() as u64)) {
                     Some(DownloadEnd::NoRoom)

@@ -4,31 +4,15 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::LocalBoxFuture;
 use tokio::time::Instant;
 
-use super::group::{Group, Respond};
+use super::state::{Group, Respond, Writing};
 use crate::config::Fsync;
 use crate::disk::raft::ReplicaFiles;
 use crate::disk::{HUNG_AFTER, SYNC_LAG_MS_MAX};
 use crate::protocol::strong::call::GroupResponse;
 
 const SYNC_LAG_MAX: Duration = Duration::from_millis(SYNC_LAG_MS_MAX);
-
-#[derive(Default)]
-pub(super) struct Writing {
-    /// The log write in flight. Only it changes the group's files.
-    pub(super) write: Option<LocalBoxFuture<'static, io::Result<ReplicaFiles>>>,
-    write_began: Option<Instant>,
-    finished_writes: u64,
-    /// The background sync in flight, and the requests that it answers.
-    pub(super) sync: Option<LocalBoxFuture<'static, io::Result<()>>>,
-    sync_began: Option<Instant>,
-    syncing: Vec<Respond>,
-    /// Requests for a sync, each with the number of writes that must have finished before it.
-    requested: Vec<(u64, Respond)>,
-    pub(super) unsynced_since: Option<Instant>,
-}
 
 impl Group {
     pub(super) fn start_write(&mut self) {
@@ -61,7 +45,8 @@ impl Group {
         self.writing.write = None;
         self.files = files?;
         self.writing.finished_writes += 1;
-        self.writing.unsynced_since = self.writing.unsynced_since.or(began).filter(|_| self.files.unsynced_bytes() > 0);
+        self.writing.unsynced_since =
+            if self.files.unsynced_bytes() > 0 { self.writing.unsynced_since.or(began) } else { None };
         self.replica.finish_write();
         self.finish_snapshot();
         self.start_sync(false);
@@ -70,7 +55,7 @@ impl Group {
 
     /// How long the periodic sync has been running.
     fn sync_lag(&self, now: Instant) -> Duration {
-        let began = self.writing.sync_began.filter(|_| self.groups.fsync == Fsync::EverySec);
+        let began = if self.groups.fsync == Fsync::EverySec { self.writing.sync_began } else { None };
         began.map_or(Duration::ZERO, |began| now.saturating_duration_since(began))
     }
 
@@ -112,7 +97,7 @@ impl Group {
         let began = self.writing.sync_began.take();
         self.writing.sync = None;
         result?;
-        self.writing.unsynced_since = began.filter(|_| self.files.unsynced_bytes() > 0);
+        self.writing.unsynced_since = if self.files.unsynced_bytes() > 0 { began } else { None };
         for respond in std::mem::take(&mut self.writing.syncing) {
             let _ = respond.send(GroupResponse::Status(Box::new(self.replica.status())));
         }
