@@ -6,14 +6,14 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use crate::actors::connection::handles::Handles;
-use crate::actors::replication::CallPeer;
+use crate::actors::replication::{PeerError, call_peer};
 use crate::actors::runtime::task::join_all;
 use crate::base::feature::Feature;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::view::PeerIx;
 use crate::protocol::catalog::{Catalog, Request, Status};
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, decode_payload, encode_payload};
+use crate::protocol::native::{Ask, decode_payload, encode_payload};
 
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// Maximum wait for the disk. It is below the sender's timeout.
@@ -46,7 +46,7 @@ pub(super) fn stored_status(handles: &Handles) -> Status {
 
 fn own_status(handles: &Handles, includes_catalog: bool) -> Status {
     let catalog = handles.catalog().load();
-    let (version, encoded) = (catalog.version(), includes_catalog.then(|| catalog.encoded().clone()));
+    let (version, encoded) = (catalog.version(), if includes_catalog { Some(catalog.encoded().clone()) } else { None });
     Status { version, is_stored: handles.catalog().is_stored(version), encoded }
 }
 
@@ -68,15 +68,12 @@ pub(super) async fn ask_all(handles: &Handles, peers: &[PeerIx], request: &Reque
 /// Repeats the request while the member is alive.
 async fn ask(handles: &Handles, peer: PeerIx, call: &Call) -> Option<Status> {
     while handles.view.load().peer_supports(peer, Feature::Catalog) {
-        if let Ok(payload) = handles.local.replications[0].send(CallPeer { peer, call: call.clone() }).await.ok()?
-            && let Some(Answer::Reply(reply)) = frame::decode_answer(&payload)
-        {
-            return decode_payload(reply).ok();
+        match call_peer(&handles.local.replications[0], peer, call.clone()).await.as_deref().map(frame::decode_reply) {
+            Ok(Some(reply)) => return decode_payload(reply).ok(),
+            Err(PeerError::NoAnswer) => break,
+            _ if !handles.view.load().is_alive(peer) => break,
+            _ => sleep(RETRY_DELAY).await,
         }
-        if !handles.view.load().is_alive(peer) {
-            break;
-        }
-        sleep(RETRY_DELAY).await;
     }
     None
 }

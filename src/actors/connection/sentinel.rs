@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Connections;
 use super::handles::Handles;
-use crate::actors::replication::CallPeer;
+use crate::actors::replication::{PeerError, call_peer_within};
 use crate::base::mutex::lock;
 use crate::cluster::sentinel::{Announcement, Statuses};
 use crate::cluster::view::View;
@@ -97,9 +97,9 @@ pub(super) async fn confirm_master(handles: &Handles) {
     let view = handles.view.load_full();
     let master = handles.update_sentinel(|statuses, _| statuses.master(&view)).filter(|(peer, _)| *peer != view.me);
     let Some((peer, Some(address))) = master.map(|(peer, known)| (peer, known.address)) else { return };
-    let ping = handles.local.replications[0].send(CallPeer { peer, call: Call::ask(&Ask::Ping) });
+    let ping = call_peer_within(&handles.local.replications[0], peer, Call::ask(&Ask::Ping), CONFIRM_MAX);
     // A link also fails if the member is only busy, but then its port is still open.
-    if let Ok(Ok(Err(_))) = timeout(CONFIRM_MAX, ping).await
+    if let Err(PeerError::Link(_)) = ping.await
         && let Err(error) = handles.identity.net.connect(address, CONFIRM_MAX).await
         && error.kind() == ErrorKind::ConnectionRefused
     {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::error::error;
 use crate::actors::connection::handles::Handles;
-use crate::actors::replication::{CallPeer, LinkError};
+use crate::actors::replication::{LinkError, PeerError, call_peer_within};
 use crate::actors::ring::{Forget, Leave, Reshare, RingActor, Stay};
 use crate::actors::runtime::query::ask;
 use crate::base::id::NodeId;
@@ -120,14 +120,12 @@ fn unknown(message: &str) -> Value {
 /// Forwards an admin request to `peer` and returns its reply.
 pub(super) async fn forward(handles: &Handles, peer: PeerIx, request: &str) -> (u16, Value) {
     let call = Call::ask(&Ask::Admin(request.as_bytes()));
-    let pending = handles.local.replications[0].send(CallPeer { peer, call });
-    let payload = match tokio::time::timeout(REQUEST_TIMEOUT, pending).await {
-        Ok(Ok(Ok(payload))) => payload,
-        Ok(Ok(Err(refused @ (LinkError::Unreachable | LinkError::Busy)))) => {
+    let payload = match call_peer_within(&handles.local.replications[0], peer, call, REQUEST_TIMEOUT).await {
+        Ok(payload) => payload,
+        Err(PeerError::Link(refused @ (LinkError::Unreachable | LinkError::Busy))) => {
             return (503, error("unavailable", &refused.to_string()));
         }
-        Ok(Ok(Err(broken @ LinkError::Broken { .. }))) => return (503, unknown(&broken.to_string())),
-        Ok(Err(_)) | Err(_) => return (503, unknown("the member does not answer")),
+        Err(error) => return (503, unknown(&error.to_string())),
     };
     match frame::decode_answer(&payload) {
         Some(Answer::Admin { status, body }) => match serde_json::from_slice(body) {

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::actors::connection::handles::Handles;
-use crate::actors::replication::CallPeer;
+use crate::actors::replication::call_peer;
 use crate::actors::runtime::task::join_all;
 use crate::base::feature::Feature;
 use crate::cluster::membership::Member;
@@ -29,7 +29,7 @@ impl Handles {
         let refusals = join_all(others.map(async |(ix, peer)| {
             let reply = self.call_peer(ix, call.clone(), self.clock.allow(ANSWER_MAX, 6)).await;
             let is_usable = reply.is_some_and(|reply| reply == encode_payload(&true));
-            (!is_usable).then(|| format!("`{}` cannot use this node yet", peer.member.id))
+            if is_usable { None } else { Some(format!("`{}` cannot use this node yet", peer.member.id)) }
         }));
         let refusal = refusals.await.into_iter().flatten().next();
         is_confirmed.fetch_or(refusal.is_none(), Relaxed);
@@ -50,8 +50,7 @@ impl Handles {
 
     /// A link that has failed is not dialled again at once.
     async fn has_links_to(&self, peer: PeerIx) -> bool {
-        let pings =
-            self.local.replications.iter().map(|links| links.send(CallPeer { peer, call: Call::ask(&Ask::Ping) }));
-        join_all(pings).await.iter().all(|pong| matches!(pong, Ok(Ok(_))))
+        let pings = self.local.replications.iter().map(|links| call_peer(links, peer, Call::ask(&Ask::Ping)));
+        join_all(pings).await.iter().all(Result::is_ok)
     }
 }

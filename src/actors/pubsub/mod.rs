@@ -44,7 +44,7 @@ pub(crate) use counts::SubscriberCounts;
 pub use inbox::{Feed, Inbox, Waiting};
 pub use messages::*;
 pub use peers::change;
-pub(crate) use peers::{decode_response, members};
+pub(crate) use peers::members;
 
 /// Maximum wait for peers to acknowledge a subscription. It exceeds the time needed to detect an unreachable peer.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 
 use super::{Broker, UpdateInterest};
-use crate::actors::replication::{CallPeer, LinkError};
+use crate::actors::replication::call_peer;
 use crate::actors::runtime::task::spawn;
 use crate::base::channel::Kind;
 use crate::base::counters::Counter;
@@ -73,14 +73,12 @@ impl Broker {
         let (links, broker) = (self.local.replications[0].clone(), ctx.address());
         spawn(async move {
             // An older member refuses the counts, and needs none.
-            let mut accepted = match counts {
-                Some(call) => matches!(links.send(CallPeer { peer, call }).await, Ok(Ok(_))),
+            let has_counts = match counts {
+                Some(call) => call_peer(&links, peer, call).await.is_ok(),
                 None => true,
             };
-            if accepted {
-                let answer = links.send(CallPeer { peer, call: update }).await;
-                accepted = decode_response(answer, |answer| matches!(answer, Answer::Done).then_some(())).is_some();
-            }
+            let is_done = |payload: Bytes| frame::decode_answer(&payload) == Some(Answer::Done);
+            let accepted = has_counts && call_peer(&links, peer, update).await.is_ok_and(is_done);
             broker.do_send(AdvertiseResult { peer, incarnation, accepted });
         });
     }
@@ -95,23 +93,15 @@ impl Broker {
             payload: Key(&message.payload),
         });
         let call = Call::ask(&Ask::Publish(messages.collect()));
-        let (request, broker) = (self.local.replications[0].send(CallPeer { peer, call }), ctx.address());
+        let (request, broker) = (call_peer(&self.local.replications[0], peer, call), ctx.address());
         spawn(async move {
-            let counts = decode_response(request.await, |answer| match answer {
-                Answer::Counts(counts) => Some(counts),
+            let counts = match request.await.as_deref().map(frame::decode_answer) {
+                Ok(Some(Answer::Counts(counts))) => Some(counts),
                 _ => None,
-            });
+            };
             broker.do_send(Delivered(peer, counts));
         });
     }
-}
-
-/// Decodes a peer's response with `read`. Returns `None` if the call failed or the response is unexpected.
-pub(crate) fn decode_response<T>(
-    answer: Result<Result<Bytes, LinkError>, MailboxError>,
-    read: impl FnOnce(Answer<'_>) -> Option<T>,
-) -> Option<T> {
-    read(frame::decode_answer(&answer.ok()?.ok()?)?)
 }
 
 handlers!(

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use actix::prelude::*;
 use bytes::Bytes;
 
-use crate::actors::replication::{CallPeer, Outgoing, Push, Replication};
+use crate::actors::replication::{Outgoing, Push, Replication, call_peer_within};
 use crate::base::counters::{Counter, Counters};
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::view::PeerIx;
@@ -54,8 +54,7 @@ impl RepairClient {
     pub(super) async fn ask(&self, ask: &Ask<'_>) -> Result<Bytes, RepairAborted> {
         let call = Call::ask(ask);
         self.count(Counter::SyncBytes, LENGTH_BYTES + call.bytes());
-        let answer = self.links.send(CallPeer { peer: self.peer, call });
-        let payload = tokio::time::timeout(REQUEST_TIMEOUT, answer).await???;
+        let payload = call_peer_within(&self.links, self.peer, call, REQUEST_TIMEOUT).await?;
         self.count(Counter::SyncBytes, LENGTH_BYTES + payload.len());
         Ok(payload)
     }

@@ -9,7 +9,7 @@ use actix::prelude::*;
 
 use super::SyncActor;
 use super::client::RepairAborted;
-use crate::actors::replication::{CallPeer, Drain, Replication};
+use crate::actors::replication::{Drain, Replication, call_peer_within};
 use crate::actors::runtime::task::{join_all, spawn, try_join_all};
 use crate::actors::store;
 use crate::actors::store::shards::Local;
@@ -123,8 +123,7 @@ impl Round {
     async fn ask(&self, peer: PeerIx, routed: &RoutedPartitions) -> Result<PartitionSet, RepairAborted> {
         let (bits, routes) = (set(routed).to_bytes(), fingerprints(routed));
         let call = Call::ask(&Ask::Settles { partitions: &bits, routes, up_to: self.up_to });
-        let answer = self.replication.send(CallPeer { peer, call });
-        let payload = tokio::time::timeout(REQUEST_TIMEOUT, answer).await???;
+        let payload = call_peer_within(&self.replication, peer, call, REQUEST_TIMEOUT).await?;
         let Some(Answer::Partitions(bits)) = frame::decode_answer(&payload) else {
             return Err(RepairAborted);
         };
@@ -136,8 +135,7 @@ impl Round {
         if !routed.is_empty() {
             let (bits, routes) = (set(&routed).to_bytes(), fingerprints(&routed));
             let call = Call::ask(&Ask::Settle { partitions: &bits, routes, up_to: self.up_to });
-            let sent = self.replication.send(CallPeer { peer, call });
-            let _ = tokio::time::timeout(REQUEST_TIMEOUT, sent).await;
+            let _ = call_peer_within(&self.replication, peer, call, REQUEST_TIMEOUT).await;
         }
     }
 }
@@ -203,13 +201,13 @@ handlers!(
         MessageResult(set(&self.in_sync(&partitions)))
     }
 
-    fn handle(self: &mut SyncActor, settle: CommitWatermark) {
+    fn handle(self: &mut SyncActor, CommitWatermark { partitions, up_to }: CommitWatermark) {
         let route_matches =
             |(partition, fingerprint): &&(Partition, u32)| self.view.route(*partition).mark == *fingerprint;
         let partitions: PartitionSet =
-            settle.partitions.iter().filter(route_matches).map(|(partition, _)| *partition).collect();
-        for store in self.local.stores.iter().filter(|_| !partitions.is_empty()) {
-            store.do_send(store::AdvanceWatermark { partitions, up_to: settle.up_to });
+            partitions.iter().filter(route_matches).map(|(partition, _)| *partition).collect();
+        if !partitions.is_empty() {
+            self.local.stores.iter().for_each(|store| store.do_send(store::AdvanceWatermark { partitions, up_to }));
         }
     }
 );

@@ -4,6 +4,7 @@
 //!
 //! Each peer is limited to `OUTBOX_BYTES_MAX` plus one batch, and `CALLS_MAX` calls. `max-hints` limits the hints.
 
+mod call;
 mod channel;
 mod drain;
 mod handoff;
@@ -22,6 +23,7 @@ use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
 
+pub(crate) use self::call::{PeerError, call_peer, call_peer_within, notify_peer};
 use self::channel::{Due, FRAME_INTERVAL, PeerChannel, Verdict};
 pub(crate) use self::drain::AwaitDelivery;
 pub use self::handoff::HandOver;

@@ -16,7 +16,7 @@ use crate::base::vec_map::VecMap;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, decode_payload};
+use crate::protocol::native::{Ask, decode_payload};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::EncodedReplies;
 use crate::protocol::zone_read::ZoneRequest;
@@ -25,13 +25,12 @@ use crate::protocol::zone_read::ZoneRequest;
 pub(super) fn replica_in_zone(view: &View, partition: Partition) -> Option<PeerIx> {
     let (owners, zone) = (&view.route(partition).owners, view.peer(view.me)?.member.zone.as_ref()?);
     let is_near = |peer: &PeerIx| view.peer(*peer).is_some_and(|peer| peer.member.zone.as_ref() == Some(zone));
-    owners.iter().copied().find(is_near).filter(|_| !owners.contains(&view.me))
+    if owners.contains(&view.me) { None } else { owners.iter().copied().find(is_near) }
 }
 
 async fn ask<T: DeserializeOwned>(router: &RouterContext, peer: PeerIx, request: &ZoneRequest) -> Option<T> {
     let payload = router.call(peer, Call::ask(&Ask::Rules(&request.encode()))).await.ok()?;
-    let Some(Answer::Reply(reply)) = frame::decode_answer(&payload) else { return None };
-    decode_payload(reply).ok()
+    decode_payload(frame::decode_reply(&payload)?).ok()
 }
 
 /// Returns the partitions in which the replica in this zone has all writes so far.

@@ -7,7 +7,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 
 use super::{Merge, Merged, StoreActor};
-use crate::actors::replication::CallPeer;
+use crate::actors::replication::notify_peer;
 use crate::base::entry::{Body, Entry};
 use crate::base::eviction::Policy;
 use crate::base::feature::Feature;
@@ -111,7 +111,7 @@ impl StoreActor {
         }
         for (peer, keys) in by_peer {
             if view.may_answer(peer) {
-                self.replication.do_send(CallPeer { peer, call: Call::ask(&Ask::Reads(keys)) });
+                notify_peer(&self.replication, peer, Call::ask(&Ask::Reads(keys)));
             }
         }
     }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::cold::NeedsValues;
 use super::persistence::ReplyState;
 use super::{DeferredReply, Execute, Executed, StoreActor};
-use crate::actors::replication::{AwaitDelivery, CallPeer};
+use crate::actors::replication::{AwaitDelivery, call_peer, notify_peer};
 use crate::actors::runtime::task::{join_all, spawn};
 use crate::base::id::NodeId;
 use crate::base::op::Op;
@@ -137,13 +137,13 @@ impl StoreActor {
     ) -> impl Future<Output = Result<(), PeerIx>> + use<> {
         // A late release is harmless, so the call may fail as soon as the link is silent.
         let call = Call::ask(&Ask::Release(&encode_payload(request))).begun_before(Some(Duration::ZERO));
-        let answer = view.may_answer(peer).then(|| self.replication.send(CallPeer { peer, call }));
+        let answer = if view.may_answer(peer) { Ok(call_peer(&self.replication, peer, call)) } else { Err(peer) };
         let (clock, deadline) = (self.clock, self.clock.monotonic() + self.clock.allow(RELEASE_MAX, 6));
         async move {
-            let Ok(Ok(Ok(payload))) = clock.timeout_at(deadline, answer.ok_or(peer)?).await else {
-                return Err(peer);
-            };
-            matches!(frame::decode_answer(&payload), Some(Answer::Done)).then_some(()).ok_or(peer)
+            match clock.timeout_at(deadline, answer?).await {
+                Ok(Ok(payload)) if frame::decode_answer(&payload) == Some(Answer::Done) => Ok(()),
+                _ => Err(peer),
+            }
         }
     }
 
@@ -175,9 +175,9 @@ impl StoreActor {
         let partitions: PartitionSet = self.core.partitions().filter(|p| request.partitions.contains(*p)).collect();
         self.tokens.held = self.tokens.held.difference(&partitions);
         let peer = self.view.load().find(&request.node).map(|(peer, _)| peer);
-        let Some(peer) = peer.filter(|_| !partitions.is_empty()) else { return };
+        let (Some(peer), false) = (peer, partitions.is_empty()) else { return };
         // Open a link for asking the tokens back. A stopping node accepts no new one.
-        self.replication.do_send(CallPeer { peer, call: Call::ask(&Ask::Ping) });
+        notify_peer(&self.replication, peer, Call::ask(&Ask::Ping));
         let delivery = self.replication.send(AwaitDelivery {
             peers: vec![peer],
             partitions,

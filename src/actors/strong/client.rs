@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::state::{Groups, Input};
-use crate::actors::replication::{CallPeer, LinkError, Replication};
+use crate::actors::replication::{LinkError, PeerError, Replication, call_peer};
 use crate::base::error::{Applied, FROZEN, Kind};
 use crate::base::feature::Feature;
 use crate::base::id::{NodeId, RequestId};
@@ -67,14 +67,11 @@ impl Groups {
         // A late attempt is harmless, so the call may fail as soon as the link is silent.
         let call =
             frame::Call::ask(&Ask::Group(&encode_payload(&(group, &**request)))).begun_before(Some(Duration::ZERO));
-        match links.send(CallPeer { peer, call }).await {
-            Ok(Ok(payload)) => match frame::decode_answer(&payload) {
-                Some(Answer::Reply(reply)) => decode_payload(reply).unwrap_or(GroupResponse::Unknown),
-                Some(Answer::Failed(crate::base::reply::BUSY)) => GroupResponse::Refused(None),
-                _ => GroupResponse::Unknown,
-            },
-            Ok(Err(LinkError::Unreachable | LinkError::Busy)) => GroupResponse::Refused(None),
-            Ok(Err(LinkError::Broken { .. })) | Err(_) => GroupResponse::Unknown,
+        match call_peer(links, peer, call).await.as_deref().map(frame::decode_answer) {
+            Ok(Some(Answer::Reply(reply))) => decode_payload(reply).unwrap_or(GroupResponse::Unknown),
+            Ok(Some(Answer::Failed(crate::base::reply::BUSY))) => GroupResponse::Refused(None),
+            Err(PeerError::Link(LinkError::Unreachable | LinkError::Busy)) => GroupResponse::Refused(None),
+            _ => GroupResponse::Unknown,
         }
     }
 

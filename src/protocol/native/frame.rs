@@ -244,6 +244,11 @@ pub(crate) fn decode_answer(payload: &[u8]) -> Option<super::Answer<'_>> {
     if let Ok(Message::Answer { answer, .. }) = decode(payload) { Some(answer) } else { None }
 }
 
+/// Like [`decode_answer`], for the bytes of an `Answer::Reply`.
+pub(crate) fn decode_reply(payload: &[u8]) -> Option<&[u8]> {
+    if let super::Answer::Reply(reply) = decode_answer(payload)? { Some(reply) } else { None }
+}
+
 /// Decodes the ID and content of a lock request. Returns `None` for other frames.
 #[inline]
 pub(crate) fn decode_lock(payload: &[u8]) -> Option<Result<(u64, LockRequest), FrameError>> {

@@ -2,18 +2,16 @@
 
 use std::time::Duration;
 
-use actix::Addr;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
 
 use crate::actors::connection::handles::Handles;
-use crate::actors::replication::CallPeer;
-use crate::actors::replication::Replication;
+use crate::actors::replication::call_peer_within;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::view::PeerIx;
+use crate::protocol::native::Ask;
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask};
 use crate::protocol::record::{decode, encode};
 use crate::protocol::watch::{Page, Poll};
 
@@ -42,26 +40,17 @@ impl Handles {
         call: Call,
         wait: Duration,
     ) -> impl Future<Output = Option<Bytes>> + use<> {
-        call_through(&self.local.replications[0], CallPeer { peer, call }, wait)
+        call_peer_within(&self.local.replications[0], peer, call, wait).map(|answer| {
+            let payload = answer.ok()?;
+            Some(payload.slice_ref(frame::decode_reply(&payload)?))
+        })
     }
 
     /// Like [`Self::ask_peer`], for a large request or answer.
     pub(crate) async fn transfer<T: DeserializeOwned>(&self, peer: PeerIx, call: Call) -> Option<T> {
         let links = self.groups().map_or(&self.local.replications[0], |groups| &groups.bulk_links);
         // It may queue behind a whole batch of chunks.
-        decode(&call_through(links, CallPeer { peer, call }, self.clock.allow(REQUEST_TIMEOUT, 100)).await?)
-    }
-}
-
-fn call_through(
-    links: &Addr<Replication>,
-    call: CallPeer,
-    wait: Duration,
-) -> impl Future<Output = Option<Bytes>> + use<> {
-    let sent = links.send(call);
-    async move {
-        let payload = timeout(wait, sent).await.ok()?.ok()?.ok()?;
-        let Some(Answer::Reply(reply)) = frame::decode_answer(&payload) else { return None };
-        Some(payload.slice_ref(reply))
+        let payload = call_peer_within(links, peer, call, self.clock.allow(REQUEST_TIMEOUT, 100)).await.ok()?;
+        decode(frame::decode_reply(&payload)?)
     }
 }

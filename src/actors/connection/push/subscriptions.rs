@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::actors::connection::handles::Handles;
-use crate::actors::pubsub::{Counts, Names, decode_response, members};
-use crate::actors::replication::CallPeer;
+use crate::actors::pubsub::{Counts, Names, members};
+use crate::actors::replication::call_peer_within;
 use crate::actors::runtime::task::join_all;
 use crate::base::channel::Kind;
 use crate::base::limits::REQUEST_TIMEOUT;
-use crate::protocol::native::frame::Call;
+use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Key};
 
 /// A live member did not respond.
@@ -58,15 +58,11 @@ async fn query_peers<T>(
 ) -> Result<Vec<T>, MemberUnreachable> {
     let view = handles.view.load_full();
     let call = Call::ask(ask);
-    let asked = members(&view).filter(|(.., alive)| *alive).map(|(peer, ..)| {
-        let sent = handles.local.replications[0].send(CallPeer { peer, call: call.clone() });
-        tokio::time::timeout(REQUEST_TIMEOUT, sent)
-    });
-    let answers = join_all(asked.collect::<Vec<_>>()).await;
-    answers
-        .into_iter()
-        .map(|answer| decode_response(answer.map_err(|_| MemberUnreachable)?, &read).ok_or(MemberUnreachable))
-        .collect()
+    let alive = members(&view).filter(|(.., alive)| *alive);
+    let asked =
+        alive.map(|(peer, ..)| call_peer_within(&handles.local.replications[0], peer, call.clone(), REQUEST_TIMEOUT));
+    let answers = join_all(asked).await.into_iter().map(|payload| read(frame::decode_answer(&payload.ok()?)?));
+    answers.collect::<Option<_>>().ok_or(MemberUnreachable)
 }
 
 #[doc(hidden)]

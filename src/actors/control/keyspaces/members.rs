@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::requests::{Request, change_rules, members};
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::{Error, Result};
-use crate::actors::replication::CallPeer;
+use crate::actors::replication::call_peer;
 use crate::actors::runtime::task::{join_all, try_join_all};
 use crate::actors::strong::GroupClient;
 use crate::base::error::{RequestError, STOPPING};
@@ -51,13 +51,11 @@ pub(super) async fn ask_encoded(handles: &Handles, node: &NodeId, request: &Requ
                 if member.liveness == Liveness::Down {
                     return Err(unavailable(node, "is down; start it or forget it"));
                 }
-                let call = CallPeer { peer, call: Call::ask(&Ask::Rules(&request)) };
-                if let Ok(Ok(payload)) = handles.local.replications[0].send(call).await {
-                    match frame::decode_answer(&payload) {
-                        Some(Answer::Reply(reply)) => return Ok(reply.to_vec()),
-                        Some(Answer::Failed(line)) => return Err(failed(line)),
-                        _ => {}
-                    }
+                let answer = call_peer(&handles.local.replications[0], peer, Call::ask(&Ask::Rules(&request))).await;
+                match answer.as_deref().map(frame::decode_answer) {
+                    Ok(Some(Answer::Reply(reply))) => return Ok(reply.to_vec()),
+                    Ok(Some(Answer::Failed(line))) => return Err(failed(line)),
+                    _ => {}
                 }
             }
             sleep(RETRY_DELAY).await;

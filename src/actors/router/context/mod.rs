@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::ops::RequestOptions;
-use crate::actors::replication::{CallPeer, LinkError, Replication};
+use crate::actors::replication::{LinkError, PeerError, Replication, call_peer};
 use crate::actors::ring::{PullFrom, RingActor};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::view::SharedView;
@@ -213,7 +213,8 @@ impl RouterContext {
     /// Sends a call at once, and returns the future of its answer.
     #[inline]
     pub(super) fn call(&self, peer: PeerIx, call: Call) -> impl Future<Output = Result<Bytes, LinkError>> + use<> {
-        self.replication.send(CallPeer { peer, call }).map(|answer| answer.unwrap_or(Err(LinkError::Unreachable)))
+        let link_error = |error| if let PeerError::Link(error) = error { error } else { LinkError::Unreachable };
+        call_peer(&self.replication, peer, call).map(move |answer| answer.map_err(link_error))
     }
 
     pub(super) fn request_id(&self) -> RequestId {

@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 
 use super::{Advance, Ending, Step, StoreActor};
-use crate::actors::replication::{CallPeer, Replication};
+use crate::actors::replication::{Replication, call_peer_within};
 use crate::actors::runtime::task::spawn;
 use crate::base::encoding::Encoding;
 use crate::base::entry::Entry;
@@ -167,9 +167,7 @@ impl Client {
                 tokio::time::sleep(LINK_RETRY_AFTER).await;
                 continue;
             };
-            let Some(Answer::Reply(chunk)) = frame::decode_answer(&payload) else {
-                return Err(Ending::Failed);
-            };
+            let chunk = frame::decode_reply(&payload).ok_or(Ending::Failed)?;
             let chunk: Chunk<'_> = decode_payload(chunk).map_err(|_| Ending::Corrupt)?;
             assembler.add(&chunk).ok_or(Ending::Corrupt)?;
             (next, failures) = (chunk.next, 0);
@@ -178,8 +176,7 @@ impl Client {
     }
 
     async fn ask(&self, peer: PeerIx, ask: &Ask<'_>) -> Option<Bytes> {
-        let answer = self.replication.send(CallPeer { peer, call: Call::ask(ask) });
-        tokio::time::timeout(REQUEST_TIMEOUT, answer).await.ok()?.ok()?.ok()
+        call_peer_within(&self.replication, peer, Call::ask(ask), REQUEST_TIMEOUT).await.ok()
     }
 
     async fn advance(&self, wanted: &Wanted, step: Step) -> bool {
