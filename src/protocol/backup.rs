@@ -7,12 +7,10 @@ use serde_json::{Value as Json, json};
 
 use super::base64;
 use super::catalog;
-use super::native::{decode_payload, encode_payload};
+use super::native::{PeerRequest, decode_payload, encode_payload};
 use crate::base::slot::Slot;
 use crate::base::system_key::{self, Kind};
 
-/// Precedes an encoded [`Request`].
-pub(crate) const PREFIX: &[u8] = b"backup\n";
 
 /// A system key and its encoded record. Each hook is a record of its own, named by its ID.
 pub type Record = (Bytes, Bytes);
@@ -127,7 +125,7 @@ pub(crate) struct ShardPage {
 impl Request {
     /// The payload of `Ask::Admin`.
     pub fn encode(&self) -> Vec<u8> {
-        [PREFIX, &encode_payload(self)].concat()
+        PeerRequest::Backup(&encode_payload(self)).encode()
     }
 }
 
@@ -142,7 +140,6 @@ pub struct ReadPart {
 }
 
 impl ReadPart {
-    pub(crate) const PREFIX: &[u8] = b"backup-part\n";
 
     /// Requests the first part.
     pub fn first(key: Bytes) -> Self {
@@ -151,7 +148,7 @@ impl ReadPart {
 
     /// The payload of `Ask::Admin`.
     pub fn encode(&self) -> Vec<u8> {
-        [Self::PREFIX, &encode_payload(self)].concat()
+        PeerRequest::BackupPart(&encode_payload(self)).encode()
     }
 
     /// Decodes a reply into an encoded entry of the backup, and the request for the next part.
@@ -178,7 +175,6 @@ pub enum CatalogRequest {
 }
 
 impl CatalogRequest {
-    pub(crate) const PREFIX: &[u8] = b"backup-catalog\n";
 
     /// Stores users in one change, given their names and canonical rules. Returns `None` if there are none, or if they
     /// exceed the size of a catalog.
@@ -207,7 +203,7 @@ impl CatalogRequest {
 
     /// The payload of `Ask::Admin`.
     pub fn encode(&self) -> Vec<u8> {
-        [Self::PREFIX, &encode_payload(self)].concat()
+        PeerRequest::BackupCatalog(&encode_payload(self)).encode()
     }
 }
 

@@ -5,10 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::blob::UploadId;
 use super::history::Hash;
-use super::native::encode_payload;
+use super::native::{PeerRequest, encode_payload};
 
-/// The first bytes of an encoded request.
-pub(crate) const PREFIX: &[u8] = b"blob\n";
 /// Maximum content in one reply.
 pub(crate) const READ_BYTES_MAX: usize = 4 << 20;
 /// Maximum blobs in one page of a listing.
@@ -55,7 +53,7 @@ pub enum Request {
 impl Request {
     /// Returns the content of `Ask::Admin`.
     pub fn encode(&self) -> Vec<u8> {
-        [PREFIX, &encode_payload(self)].concat()
+        PeerRequest::Blob(&encode_payload(self)).encode()
     }
 
     pub(crate) fn action(&self) -> Action {

@@ -196,14 +196,6 @@ pub(crate) enum Request {
     Store(Bytes),
 }
 
-impl Request {
-    /// Distinguishes these requests from the others in `Ask::Rules`.
-    pub(crate) const PREFIX: &[u8] = b"catalog\n";
-
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        [Self::PREFIX, &encode_payload(self)].concat()
-    }
-}
 
 /// The catalog that a member has applied.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]

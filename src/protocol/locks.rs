@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::native::Forward;
 use crate::base::hlc::Version;
 use crate::base::id::RequestId;
 use crate::base::lock::{LockMode, SlotSet};
@@ -98,4 +99,21 @@ impl Capacity {
 }
 
 /// Ends a `Forward` whose operations belong to a transaction, and has the holder's sequence number. It gets no reply.
-pub(crate) const HOLDER_MARKER: OpRef<'_> = OpRef { key: b"", act: OpKind::System { writes: false }, value: b"" };
+const HOLDER_MARKER: OpRef<'_> = OpRef { key: b"", act: OpKind::System { writes: false }, value: b"" };
+
+impl<'a> Forward<'a> {
+    /// Names the transaction, if any, whose locks the operations may pass. Its router must be the sender.
+    #[inline]
+    pub(crate) fn push_holder(&mut self, holder: Option<RequestId>) {
+        self.ops.extend(holder.map(|holder| (holder.sequence, HOLDER_MARKER)));
+    }
+
+    /// Returns the operations, and the transaction that [`Self::push_holder`] has named.
+    #[inline]
+    pub(crate) fn split_holder(&self) -> (&[(u64, OpRef<'a>)], Option<RequestId>) {
+        match self.ops[..] {
+            [ref ops @ .., (sequence, last)] if last == HOLDER_MARKER => (ops, Some(RequestId { router: self.router, sequence })),
+            _ => (&self.ops, None),
+        }
+    }
+}

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::native::encode_payload;
 use crate::base::op::Op;
 use crate::base::reply::Wire;
 
@@ -15,10 +14,3 @@ pub(crate) enum ZoneRequest {
     Read(Wire, Vec<Op>),
 }
 
-impl ZoneRequest {
-    pub(crate) const PREFIX: &[u8] = b"zone\n";
-
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        [Self::PREFIX, &encode_payload(self)].concat()
-    }
-}

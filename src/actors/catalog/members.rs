@@ -13,7 +13,7 @@ use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::view::PeerIx;
 use crate::protocol::catalog::{Catalog, Request, Status};
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Ask, decode_payload, encode_payload};
+use crate::protocol::native::{PeerRequest, decode_payload, encode_payload};
 
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// Maximum wait for the disk. It is below the sender's timeout.
@@ -59,7 +59,7 @@ pub(super) async fn persist(handles: &Handles) {
 
 /// Sends a request to each member, and returns the answers.
 pub(super) async fn ask_all(handles: &Handles, peers: &[PeerIx], request: &Request) -> Vec<(PeerIx, Status)> {
-    let call = Call::ask(&Ask::Rules(&request.encode()));
+    let call = PeerRequest::Catalog(&encode_payload(request)).to_call();
     let calls =
         peers.iter().map(async |peer| Some((*peer, timeout(REQUEST_TIMEOUT, ask(handles, *peer, &call)).await.ok()??)));
     join_all(calls).await.into_iter().flatten().collect()

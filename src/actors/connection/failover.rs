@@ -9,11 +9,8 @@ use super::handles::Handles;
 use super::{Connections, Service};
 use crate::actors::runtime::task::spawn;
 use crate::base::limits::REQUEST_TIMEOUT;
-use crate::protocol::native::frame::Call;
-use crate::protocol::native::{Ask, decode_payload};
+use crate::protocol::native::{PeerRequest, decode_payload};
 
-/// The request to the master, in `Ask::Admin`.
-pub(super) const REQUEST: &[u8] = b"step-down\n";
 /// Time for the Sentinels to learn of the new master, before its clients ask them.
 const ANNOUNCE_TIME: Duration = Duration::from_millis(300);
 
@@ -23,7 +20,7 @@ pub(super) async fn fail_over(handles: &Handles) -> Result<(), &'static str> {
     let has_stepped_down = match handles.update_sentinel(|statuses, _| statuses.master(&view)) {
         Some((peer, _)) if peer == view.me => step_down(handles).await,
         Some((peer, _)) => {
-            let reply = handles.call_peer(peer, Call::ask(&Ask::Admin(REQUEST)), REQUEST_TIMEOUT).await;
+            let reply = handles.call_peer(peer, PeerRequest::StepDown.to_call(), REQUEST_TIMEOUT).await;
             let reply = reply.and_then(|reply| decode_payload(&reply).ok());
             reply.ok_or("ERR the master does not answer, or runs an older release; restart it to move its clients")?
         }

@@ -23,8 +23,6 @@ use crate::config::Sentinel;
 use crate::protocol::native::frame::Call;
 use crate::protocol::native::{Answer, Ask};
 
-/// Precedes an announcement in `Ask::Admin`.
-pub(crate) const PREFIX: &[u8] = b"sentinel\n";
 
 /// Longest wait for each step of [`confirm_master`]. Clients often give a Sentinel only 100 ms.
 const CONFIRM_MAX: Duration = Duration::from_millis(30);

@@ -17,7 +17,7 @@ use crate::actors::runtime::ending::Ending;
 use crate::base::id::NodeId;
 use crate::cluster::membership::Member;
 use crate::net::client::{Client, ClientError};
-use crate::protocol::native::{Answer, Ask};
+use crate::protocol::native::{PeerRequest, Answer, Ask};
 
 /// The page that describes this process. With `/ID/ADDRESS`, it describes that member unless it is at that address.
 pub(crate) const PROCESS_PAGE: &str = "process";
@@ -41,7 +41,7 @@ pub(crate) struct Process {
 /// Returns `None` unless the page has status 200.
 pub(crate) async fn read_page(client: &mut Client, request: &str) -> Result<Option<Value>, ClientError> {
     let read = |answer: Answer<'_>| match answer {
-        Answer::Admin { status, body } => Some(serde_json::from_slice(body).ok().filter(|_| status == 200)),
+        Answer::Admin { status, body } => Some(if status == 200 { serde_json::from_slice(body).ok() } else { None }),
         _ => None,
     };
     client.ask(Ask::Admin(request.as_bytes()), read).await
@@ -61,7 +61,8 @@ pub(super) async fn page(handles: &Handles, rest: &str) -> (u16, Value) {
     let is_stopping = if ix == view.me {
         handles.census.drain.has_begun()
     } else {
-        match timeout(handles.clock.allow(ANSWER_MAX, 4), forward(handles, ix, PROCESS_PAGE)).await {
+        let page = forward(handles, ix, PeerRequest::Page(PROCESS_PAGE.as_bytes()));
+match timeout(handles.clock.allow(ANSWER_MAX, 4), page).await {
             Ok((200 | 404, page)) => page["is_stopping"] == true,
             _ => return (404, error("not_found", "the process does not answer")),
         }

@@ -14,8 +14,8 @@ use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::vec_map::VecMap;
 use crate::cluster::plan::Share;
 use crate::cluster::view::{Liveness, PeerIx};
-use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask};
+use crate::protocol::native::frame::{self};
+use crate::protocol::native::{PeerRequest, Answer};
 
 /// Largest weight, as for `--weight`.
 const WEIGHT_MAX: u16 = 1024;
@@ -55,7 +55,7 @@ pub(super) async fn change(handles: &Handles, path: &str) -> (u16, Value) {
         _ if peer.liveness == Liveness::Down => {
             (409, error("conflict", &format!("`{id}` is down: `forget` takes it out of the ring")))
         }
-        _ => forward(handles, ix, &format!("POST {path}")).await,
+        _ => forward(handles, ix, PeerRequest::Page(format!("POST {path}").as_bytes())).await,
     }
 }
 
@@ -118,9 +118,8 @@ fn unknown(message: &str) -> Value {
 }
 
 /// Forwards an admin request to `peer` and returns its reply.
-pub(super) async fn forward(handles: &Handles, peer: PeerIx, request: &str) -> (u16, Value) {
-    let call = Call::ask(&Ask::Admin(request.as_bytes()));
-    let payload = match call_peer_within(&handles.local.replications[0], peer, call, REQUEST_TIMEOUT).await {
+pub(super) async fn forward(handles: &Handles, peer: PeerIx, request: PeerRequest<'_>) -> (u16, Value) {
+    let payload = match call_peer_within(&handles.local.replications[0], peer, request.to_call(), REQUEST_TIMEOUT).await {
         Ok(payload) => payload,
         Err(PeerError::Link(refused @ (LinkError::Unreachable | LinkError::Busy))) => {
             return (503, error("unavailable", &refused.to_string()));

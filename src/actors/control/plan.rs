@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use crate::protocol::native::PeerRequest;
 use super::error::error;
 use super::membership::{forward, parameters, share_of};
 use crate::actors::connection::handles::Handles;
@@ -25,7 +26,7 @@ pub(super) async fn plan(handles: &Handles, rest: &str) -> (u16, Value) {
         && let Some((other, _)) = view.others().find(|(ix, peer)| view.is_alive(*ix) && knows_more(peer))
     {
         // A gateway holds no data from which to estimate sizes.
-        return forward(handles, other, &format!("v1/plan{rest}")).await;
+        return forward(handles, other, PeerRequest::Page(format!("v1/plan{rest}").as_bytes())).await;
     }
     let change = match change_of(rest) {
         Ok(change) => change,

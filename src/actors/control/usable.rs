@@ -10,7 +10,7 @@ use crate::base::feature::Feature;
 use crate::cluster::membership::Member;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::frame::Call;
-use crate::protocol::native::{Ask, USABLE_PREFIX, decode_payload, encode_payload};
+use crate::protocol::native::{PeerRequest, Ask, decode_payload, encode_payload};
 
 /// Longest wait for one member's answer. Health probes often have a timeout of a second.
 const ANSWER_MAX: Duration = Duration::from_millis(400);
@@ -24,7 +24,7 @@ impl Handles {
         if is_confirmed.load(Relaxed) || self.clock.uptime() > view.record_changed + WAIT_MAX {
             return None;
         }
-        let call = Call::ask(&Ask::Rules(&[USABLE_PREFIX, &encode_payload(&view.peer(view.me)?.member)].concat()));
+        let call = PeerRequest::Usable(&encode_payload(&view.peer(view.me)?.member)).to_call();
         let others = view.others().filter(|(ix, _)| view.may_answer(*ix) && view.peer_supports(*ix, Feature::Usable));
         let refusals = join_all(others.map(async |(ix, peer)| {
             let reply = self.call_peer(ix, call.clone(), self.clock.allow(ANSWER_MAX, 6)).await;

@@ -10,14 +10,13 @@ use tokio::time::{sleep, timeout};
 use super::StartError;
 use crate::actors::connection::Service;
 use crate::actors::connection::handles::Handles;
-use crate::actors::connection::sentinel::{PREFIX, SentinelPort};
+use crate::actors::connection::sentinel::SentinelPort;
 use crate::actors::runtime::task::{join_all, spawn};
 use crate::cluster::sentinel::{Announcement, Status, Statuses};
 use crate::cluster::view::PeerIx;
 use crate::config::{Config, Services};
 use crate::net::{Listener, Net};
-use crate::protocol::native::Ask;
-use crate::protocol::native::frame::Call;
+use crate::protocol::native::PeerRequest;
 
 /// Interval between checks of the view, and of the readiness of a node that is not ready.
 const POLL_EVERY: Duration = Duration::from_millis(100);
@@ -109,7 +108,7 @@ fn send_announcements(handles: &Handles) {
 }
 
 async fn announce(handles: Handles, peer: PeerIx, announcement: Announcement) {
-    let call = Call::ask(&Ask::Admin(&[PREFIX, &announcement.encode()].concat()));
+    let call = PeerRequest::Sentinel(&announcement.encode()).to_call();
     let reply = handles.call_peer(peer, call, handles.clock.allow(ANSWER_MAX, 5)).await;
     let status = reply.and_then(|reply| Status::decode(&reply));
     handles.update_sentinel(|statuses, view| statuses.answered(view, peer, &announcement, status));

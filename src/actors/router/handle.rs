@@ -7,6 +7,7 @@ use actix::prelude::*;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use crate::base::id::RequestId;
 use super::context::RouterContext;
 use super::coordinator;
 use super::dispatch::Dispatcher;
@@ -141,11 +142,7 @@ impl RouterHandle {
         sources: &Sources,
     ) -> Option<usize> {
         let shard = self.destinations(batch, &client).and_then(|all| self.only_shard(&all, batch.level));
-        for request in batch.requests.iter_mut().filter(|_| shard.is_none()) {
-            if let Request::One(op) = request {
-                sources.restore(op);
-            }
-        }
+        if shard.is_none() { for request in &mut batch.requests { if let Request::One(op) = request { sources.restore(op); } } }
         shard
     }
 
@@ -175,6 +172,12 @@ impl RouterHandle {
     /// Returns [`Misdirected`] if this node does not currently coordinate the keys and may not relay them. Nothing is
     /// applied.
     pub async fn coordinate(&self, mut batch: PeerBatch) -> Result<ReplyBuf, Misdirected> {
+let holder = if batch.requests.len() > batch.ops.len() { batch.requests.pop().flatten() } else { None };
+self.coordinate_for(holder, batch).await
+}
+
+/// Like [`Self::coordinate`], with the transaction's ID apart from those of the operations.
+pub(crate) async fn coordinate_for(&self, holder: Option<RequestId>, batch: PeerBatch) -> Result<ReplyBuf, Misdirected> {
         let router = &self.context;
         let view = router.view.load_full();
         router.refresh(&view, router.clock.monotonic());
@@ -191,7 +194,6 @@ impl RouterHandle {
             return Err(Misdirected { epoch: view.epoch });
         }
         router.count(Counter::OpsReceived, batch.ops.len() as u64);
-        let holder = (batch.requests.len() > batch.ops.len()).then(|| batch.requests.pop()).flatten().flatten();
         let PeerBatch { ops, requests, together: atomic, retry, begun_ms, wire, level, deadline, start_by, .. } = batch;
         let options = RequestOptions { wire, level, deadline, start_by, holder, names_level: true, is_strict: false };
         let ops = Ops { ops, requests, atomic, retry, begun_ms };
@@ -239,7 +241,7 @@ impl RouterHandle {
         } else if let Some(rule) = view.keyspaces.of(&op.key) {
             // The history limit applies per call, so writes to a keyspace with history must not share a call.
             let may_share = rule.is_active && (rule.history == 0 || !op.act.writes());
-            return rule.group_of(&op.key).filter(|_| may_share).map(Destination::Group);
+            return if may_share { rule.group_of(&op.key).map(Destination::Group) } else { None };
         }
         transport::destination(&self.context, view, &op.key)
     }

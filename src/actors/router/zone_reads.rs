@@ -15,8 +15,8 @@ use crate::base::slot::Partition;
 use crate::base::vec_map::VecMap;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, View};
-use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Ask, decode_payload};
+use crate::protocol::native::frame::{self};
+use crate::protocol::native::{PeerRequest, encode_payload, decode_payload};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::EncodedReplies;
 use crate::protocol::zone_read::ZoneRequest;
@@ -29,7 +29,7 @@ pub(super) fn replica_in_zone(view: &View, partition: Partition) -> Option<PeerI
 }
 
 async fn ask<T: DeserializeOwned>(router: &RouterContext, peer: PeerIx, request: &ZoneRequest) -> Option<T> {
-    let payload = router.call(peer, Call::ask(&Ask::Rules(&request.encode()))).await.ok()?;
+    let payload = router.call(peer, PeerRequest::ZoneRead(&encode_payload(request)).to_call()).await.ok()?;
     decode_payload(frame::decode_reply(&payload)?).ok()
 }
 

@@ -11,6 +11,7 @@ mod golden;
 mod handshake;
 mod partition;
 mod parts;
+mod peer_request;
 mod pubsub;
 
 pub use handshake::{AuthMessage, Hello, Nonce, PeerHello, Proof, Welcome};
@@ -18,6 +19,7 @@ pub use partition::{
     Digests, EntryFingerprints, Page, PartitionDigest, RangeDigests, Roots, SUM_BYTES, Scope, divergent_indices, roots,
     shortened,
 };
+pub(crate) use peer_request::PeerRequest;
 pub use pubsub::{Published, SubscriptionUpdate};
 
 use serde::{Deserialize, Serialize};
@@ -32,12 +34,6 @@ use crate::base::reply::{ReplyKind, Wire};
 
 /// First bytes of a native connection; the first of them starts no RESP command, the last is the protocol version.
 pub const PREFACE: [u8; 5] = [0xF5, b'T', b'R', b'L', VERSION];
-/// Precedes the sender's member record in [`Ask::Rules`]. The reply says whether the receiver can use the sender.
-#[cfg(feature = "server")]
-pub(crate) const USABLE_PREFIX: &[u8] = b"usable\n";
-/// Precedes a question in [`Ask::Admin`]. Only members may ask, because the answers are not filtered by user.
-#[cfg(feature = "server")]
-pub(crate) const OVERVIEW_PREFIX: &str = "overview/";
 /// Raised whenever a frame changes other than by appending a variant.
 pub const VERSION: u8 = 5;
 

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use ring::digest;
 
-use super::prefixed::Request;
 use crate::access::handshake::welcome_member;
 use crate::actors::connection::login::{audit_rejection, count, log_in};
 use crate::actors::connection::{ConnectionContext, ConnectionState};
@@ -17,7 +16,7 @@ use crate::jobs::endpoint::{Endpoint, split_request};
 use crate::net::Stream;
 use crate::net::tls::MEMBER;
 use crate::protocol::native::frame::{self, FrameError};
-use crate::protocol::native::{Ask, AuthMessage, Forward, Message, Nonce, Welcome};
+use crate::protocol::native::{PeerRequest, Ask, AuthMessage, Forward, Message, Nonce, Welcome};
 
 /// Authenticates a native connection, by mutual proof for a member or by password for a client. Returns the bytes to
 /// send, or the reason for closing the connection.
@@ -142,12 +141,12 @@ fn authorize_admin(context: &ConnectionContext, from: &str, user: &User, request
         // The handlers of blob and watch requests check permissions themselves.
         if changes {
             user.needs(Right::Admin)?;
-        } else if !matches!(Request::in_admin(request, false), Request::Blob(_) | Request::Watch(_)) {
+        } else if !matches!(PeerRequest::in_admin(request, false), PeerRequest::Blob(_) | PeerRequest::Watch(_)) {
             equivalents::status(user)?;
         }
         changes
     };
-    if let Some(authenticator) = context.handles.identity.guard.as_ref().filter(|_| is_audited) {
+    if is_audited && let Some(authenticator) = &context.handles.identity.guard {
         // The body that follows the first line can hold secrets.
         let line = request.split(|byte| *byte == b'\n').next().unwrap_or_default();
         authenticator.audit_action(from, user.name(), &String::from_utf8_lossy(line));

@@ -13,7 +13,7 @@ mod groups;
 mod locks;
 mod moving;
 mod peer;
-mod prefixed;
+mod peer_requests;
 mod repair;
 mod replica;
 mod response_queue;
@@ -234,7 +234,7 @@ async fn run_io(
     buf: BytesMut,
 ) -> Result<(), CloseReason> {
     let (from, to) = tokio::io::split(stream);
-    let answers = Rc::new(ResponseQueue::new((!entry.is_peer()).then(|| entry.backlog.clone())));
+    let answers = Rc::new(ResponseQueue::new(if entry.is_peer() { None } else { Some(entry.backlog.clone()) }));
     let mut writing = std::pin::pin!(write(context, entry, to, &answers));
     let read = tokio::select! {
         biased;

@@ -7,10 +7,9 @@ use bytes::{Buf, Bytes};
 use futures_util::future::join_all;
 use tokio::task::spawn_local;
 
-use super::prefixed::Request;
 use super::repair::{self, NOT_PARTITIONS, partitions};
 use super::response_queue::{InFlightFrame, ResponseQueue};
-use super::{auth, direct, frame_limits};
+use super::{auth, direct, frame_limits, peer_requests};
 use crate::actors::connection::push::pubsub;
 use crate::actors::connection::redis::{execute, script_members, waiters};
 use crate::actors::connection::{ConnectionContext, ConnectionState, refused};
@@ -27,14 +26,13 @@ use crate::base::hlc::Version;
 use crate::base::id::RequestId;
 use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
-use crate::base::op::{Op, OpKind};
+use crate::base::op::{Op, OpKind, OpRef};
 use crate::base::reply::{BUSY, ReplyRef, ReplySink, STOPPING, Wire};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
 use crate::cluster::quorum_read::abbreviate;
-use crate::protocol::locks::HOLDER_MARKER;
 use crate::protocol::native::frame::{self, FrameError};
-use crate::protocol::native::{
+use crate::protocol::native::{PeerRequest, 
     Answer, Ask, CATCHING_UP, CachedReply, Forward, Holding, Key, Message, Misdirected, Page, QuorumReadKey, Replies,
 };
 use crate::protocol::record;
@@ -84,13 +82,14 @@ pub(super) fn handle_frame(
                 return Err(FrameError::Malformed("too many operations".into()));
             }
             let writes: Vec<bool> = forward.ops.iter().map(|(_, op)| op.act.writes()).collect();
-            let (mut batch, bytes) = peer_batch(&context, entry, &payload, forward);
+            let ((ops, holder), bytes) = (forward.split_holder(), payload.len());
+let mut batch = peer_batch(&context, entry, &payload, forward, ops);
             let left = Duration::from_millis(start_by.saturating_sub(context.now()));
             batch.anywhere = matches!(message, Message::Relay { .. });
             batch.start_by = Some(context.handles.clock.monotonic() + left);
             let is_peer = entry.is_peer();
             spawn_local(async move {
-                let result = coordinate(&context, is_peer, batch, bytes).await;
+                let result = coordinate(&context, is_peer, batch, holder, bytes).await;
                 let limit = |all| frame_limits::replies(all, &writes, frame_limits::REPLIES_BYTES_MAX);
                 send_forwarded(&work, id, result.map(limit));
             });
@@ -152,7 +151,7 @@ fn admit(
     bytes: usize,
 ) -> Result<Option<Permit>, Busy> {
     let keys = match ask {
-        Ask::Admin(request) if matches!(Request::in_admin(request, entry.is_peer()), Request::Blob(_)) => 1,
+        Ask::Admin(request) if matches!(PeerRequest::in_admin(request, entry.is_peer()), PeerRequest::Blob(_)) => 1,
         // Liveness, membership and admin queries must work under any load. A command acquires its own permit.
         Ask::Ping | Ask::Membership(_) | Ask::Routes(_) | Ask::Interest(_) | Ask::Admin(_) | Ask::Command { .. } => {
             return Ok(None);
@@ -187,22 +186,15 @@ fn peer_batch(
     context: &ConnectionContext,
     entry: &ConnectionState,
     payload: &Bytes,
-    forward: &Forward<'_>,
-) -> (PeerBatch, usize) {
-    let mut ops = Vec::with_capacity(forward.ops.len());
-    let mut requests = Vec::with_capacity(forward.ops.len());
+    forward: &Forward<'_>, sent: &[(u64, OpRef<'_>)]) -> PeerBatch {
+    let (mut ops, mut requests) = (Vec::with_capacity(sent.len()), Vec::with_capacity(sent.len()));
     let router = auth::router_of(entry, forward.router);
-    for (sequence, op) in &forward.ops {
-        let (key, value) = (frame::lend(payload, op.key), frame::lend(payload, op.value));
+    for (sequence, op) in sent { let (key, value) = (frame::lend(payload, op.key), frame::lend(payload, op.value));
         ops.push(Op { key, act: op.act, value });
         requests.push((*sequence != 0).then_some(RequestId { router, sequence: *sequence }));
     }
-    if let Some(&(sequence, _)) = forward.ops.last().filter(|(_, op)| *op == HOLDER_MARKER) {
-        ops.pop();
-        requests[ops.len()] = Some(RequestId { router: forward.router, sequence });
-    }
     let deadline = context.handles.clock.deadline_after(capped_timeout(forward.timeout_ms));
-    let batch = PeerBatch {
+    PeerBatch {
         ops,
         requests,
         together: forward.together,
@@ -213,15 +205,13 @@ fn peer_batch(
         deadline,
         start_by: None,
         anywhere: false,
-    };
-    (batch, payload.len())
+    }
 }
 
 async fn coordinate(
     context: &Rc<ConnectionContext>,
     is_peer: bool,
-    batch: PeerBatch,
-    bytes: usize,
+    batch: PeerBatch, holder: Option<RequestId>, bytes: usize,
 ) -> Result<ReplyBuf, Misdirected> {
     let (count, wire) = (batch.ops.len(), batch.wire);
     let refused = |text: &str| Ok(errors(text, count, wire));
@@ -241,13 +231,13 @@ async fn coordinate(
     }
     let room = if is_peer { &context.peer_admission } else { &context.admission };
     // Refusing a part of a commit would leave its transaction half done. The driver has admitted the whole.
-    let is_commit = batch.requests.len() > count && batch.ops.iter().any(|op| op.act.writes());
+    let is_commit = holder.is_some() && batch.ops.iter().any(|op| op.act.writes());
     let permit = room.admit(count, bytes);
     if permit.is_none() && !is_commit {
         context.count(Counter::Busy);
         return refused(BUSY);
     }
-    context.router.coordinate(batch).await
+    context.router.coordinate_for(holder, batch).await
 }
 
 fn send_forwarded(work: &InFlightFrame, id: u64, result: Result<ReplyBuf, Misdirected>) {
@@ -289,8 +279,8 @@ async fn answer(
         }
         Ask::Script(request) => script_members::answer(context, entry, request, &reply),
         Ask::Group(request) => super::groups::answer(handles, request, &reply).await,
-        Ask::Rules(request) => Request::in_rules(request).answer(context, entry, &reply).await,
-        Ask::Admin(request) => Request::in_admin(request, entry.is_peer()).answer(context, entry, &reply).await,
+        Ask::Rules(request) => peer_requests::answer(context, entry, PeerRequest::in_rules(request), &reply).await,
+        Ask::Admin(request) => peer_requests::answer(context, entry, PeerRequest::in_admin(request, entry.is_peer()), &reply).await,
         Ask::Blob(request) => reply(Answer::Reply(&handles.blobs().answer_peer(request).await)),
         Ask::Jobs(query) => match record::decode(query) {
             Some(query) => reply(Answer::Reply(&record::encode(&handles.local.list_jobs(&query).await?))),
@@ -371,7 +361,8 @@ async fn backlog(context: &ConnectionContext, node: &str, reply: &impl Fn(Answer
 /// Pairs partitions with their route fingerprints. Returns `None` if the set is malformed or the counts differ.
 fn with_fingerprints(bits: &[u8], routes: &[u32]) -> Option<Vec<(Partition, u32)>> {
     let partitions = partitions(bits)?;
-    (usize::from(partitions.count()) == routes.len()).then(|| partitions.iter().zip(routes.iter().copied()).collect())
+    let is_complete = usize::from(partitions.count()) == routes.len();
+if is_complete { Some(partitions.iter().zip(routes.iter().copied()).collect()) } else { None }
 }
 
 /// Handles queries over a set of partitions.
@@ -413,11 +404,7 @@ async fn about(
         Ask::Scan { from, count, pattern, .. } => {
             let pattern = frame::share(payload, pattern);
             let pages = local.scan(partitions, from, count as usize, &pattern).await?;
-            let page = |page: &store::ScannedPage| (page.partition.0, page.next);
-            let pages = pages.iter().map(|p| {
-                let (partition, next) = page(p);
-                Page { partition, keys: p.keys.iter().map(|key| Key(key)).collect(), next }
-            });
+            let pages = pages.iter().map(|page| Page { partition: page.partition.0, keys: page.keys.iter().map(|key| Key(key)).collect(), next: page.next });
             reply(Answer::Scanned(pages.collect()));
         }
         Ask::Flush { level, begin_by, .. } => {

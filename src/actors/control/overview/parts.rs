@@ -20,7 +20,7 @@ use crate::base::hlc::UnixMs;
 use crate::base::id::NodeId;
 use crate::cluster::reach;
 use crate::cluster::view::{Peer, PeerIx, View};
-use crate::protocol::native::OVERVIEW_PREFIX;
+use crate::protocol::native::{PeerRequest, };
 
 pub(super) const CLUSTER: &str = "cluster";
 pub(super) const JOBS: &str = "jobs";
@@ -139,11 +139,11 @@ pub(super) async fn ask_members<'a>(
     question: &str,
     argument: &str,
 ) -> Vec<(&'a NodeId, Result<Value, Absence>)> {
-    let request = format!("{OVERVIEW_PREFIX}{question}/{argument}");
-    let own = &request.as_bytes()[OVERVIEW_PREFIX.len()..];
+    let body = format!("{question}/{argument}").into_bytes();
+let request = PeerRequest::Overview(&body);
     let ask = async |ix: PeerIx| {
         let response = async {
-            if ix == view.me { handles.answer_overview(own).await } else { forward(handles, ix, &request).await }
+            if ix == view.me { handles.answer_overview(&body).await } else { forward(handles, ix, request).await }
         };
         match timeout(handles.clock.allow(ANSWER_MAX, 2), response).await {
             Ok((200, part)) => Ok(part),

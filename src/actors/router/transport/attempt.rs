@@ -20,7 +20,6 @@ use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
 use crate::commands::generic;
 use crate::protocol::keyspace::GroupId;
-use crate::protocol::locks::HOLDER_MARKER;
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Forward, Message as Native, Replies};
 use crate::protocol::resp::encode::ReplyBuf;
@@ -137,7 +136,7 @@ pub(super) async fn forward(
         begun_ms: ops.begun_ms,
         ops: ops.ops.iter().zip(&ops.requests).map(|(op, request)| (sequence(request), borrow(op))).collect(),
     };
-    forward.ops.extend(options.holder.map(|holder| (holder.sequence, HOLDER_MARKER)));
+    forward.push_holder(options.holder);
     router.count(Counter::OpsForwarded, ops.ops.len() as u64);
     let sent = router.clock.monotonic();
     // Preserve a relayed request's start deadline, after which its sender may try another node.

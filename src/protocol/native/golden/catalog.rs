@@ -2,7 +2,7 @@
 
 use super::{Ask, Message, Pin, to_bytes};
 use crate::protocol::catalog::Request;
-use crate::protocol::native::decode_payload;
+use crate::protocol::native::{PeerRequest, decode_payload, encode_payload};
 
 fn pin(request: Request, expected: &'static str) -> Pin {
     let (number, name) = match request {
@@ -10,8 +10,9 @@ fn pin(request: Request, expected: &'static str) -> Pin {
         Request::Fetch => (1, "catalog::Request::Fetch"),
         Request::Store(_) => (2, "catalog::Request::Store"),
     };
-    let encoded = request.encode();
-    assert_eq!(decode_payload(&encoded[Request::PREFIX.len()..]).ok(), Some(request));
+    let body = encode_payload(&request);
+assert_eq!(decode_payload(&body).ok(), Some(request));
+let encoded = PeerRequest::Catalog(&body).encode();
     Pin { name, number, bytes: to_bytes(&Message::Ask { id: 1, ask: Ask::Rules(&encoded) }).to_vec(), expected }
 }
 
