@@ -16,6 +16,7 @@ use super::download::PREFETCH_CHUNKS;
 use super::{BLOB_BYTES_MAX, BlobError, Blobs, Hash, Result, WAIT_MAX, admit, retry, upload_id};
 use crate::actors::runtime::blob_state::TransferPermits;
 use crate::actors::runtime::task::try_join_all;
+use crate::actors::runtime::wait::wait_until;
 use crate::base::mutex::lock;
 use crate::base::user::DEFAULT_USER;
 use crate::protocol::blob::{Name, State, Upload, UploadId};
@@ -115,9 +116,7 @@ impl<S: Stream<Item = Result<Bytes>> + Unpin> Splitter<'_, S> {
         buffer.extend(std::mem::take(&mut self.start));
         let is_displaced = async {
             sleep(BATCH_WAIT).await;
-            while !permits.is_contended() {
-                sleep(BATCH_WAIT).await;
-            }
+            wait_until(BATCH_WAIT, &|| permits.is_contended()).await;
         };
         self.is_over = tokio::select! {
             biased;

@@ -9,11 +9,12 @@ use actix::prelude::*;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::Connections;
 use super::handles::Handles;
 use crate::actors::replication::{PeerError, call_peer_within};
+use crate::actors::runtime::wait::wait_until;
 use crate::base::mutex::lock;
 use crate::cluster::sentinel::{Announcement, Statuses};
 use crate::cluster::view::View;
@@ -22,7 +23,6 @@ use crate::commands::session::role::Role;
 use crate::config::Sentinel;
 use crate::protocol::native::frame::Call;
 use crate::protocol::native::{Answer, Ask};
-
 
 /// Longest wait for each step of [`confirm_master`]. Clients often give a Sentinel only 100 ms.
 const CONFIRM_MAX: Duration = Duration::from_millis(30);
@@ -113,12 +113,7 @@ pub(super) async fn confirm_master(handles: &Handles) {
 async fn await_election(handles: &Handles, before: &View) {
     let Some((groups, shard)) = handles.groups().zip(before.keyspaces.main_shard()) else { return };
     groups.wake(shard);
-    let elected = async {
-        while handles.view.load().roles() == before.roles() {
-            sleep(CONFIRM_MAX / 6).await;
-        }
-    };
-    let _ = timeout(ELECTION_MAX, elected).await;
+    let _ = timeout(ELECTION_MAX, wait_until(CONFIRM_MAX / 6, &|| handles.view.load().roles() != before.roles())).await;
     handles.update_sentinel(|_, _| ());
 }
 

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::handles::Handles;
 use super::{ConnectionState, Connections};
 use crate::actors::runtime::auth::{Authenticator, LoginError};
+use crate::actors::runtime::wait::wait_until;
 use crate::base::counters::Counter;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::user::User;
@@ -79,12 +80,8 @@ impl Handles {
     }
 
     async fn await_current_users(&self) {
-        let current = async {
-            while !self.are_users_current() {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        let _ = timeout(self.clock.allow(SEARCH_MAX + REQUEST_TIMEOUT, 4), current).await;
+        let limit = self.clock.allow(SEARCH_MAX + REQUEST_TIMEOUT, 4);
+        let _ = timeout(limit, wait_until(POLL_INTERVAL, &|| self.are_users_current())).await;
     }
 
     /// Like [`Authenticator::log_in`], but does not admit a run-time user by an outdated catalog.
@@ -120,7 +117,7 @@ impl Handles {
         let file_user = self.identity.client_authenticator()?.users().into_iter().find(|user| names_user(user));
         file_user.or_else(|| {
             runtime_users.retain(|user| names_user(user));
-            let user = runtime_users.pop().filter(|_| runtime_users.is_empty())?;
+            let [user] = <[_; 1]>::try_from(runtime_users).ok()?;
             user.rules().is_some_and(|rules| rules.is_enabled()).then_some(user)
         })
     }

@@ -14,10 +14,11 @@ use super::membership::forward;
 use crate::actors::connection::handles::Handles;
 use crate::actors::paths::Dialer;
 use crate::actors::runtime::ending::Ending;
+use crate::actors::runtime::wait::wait_until_async;
 use crate::base::id::NodeId;
 use crate::cluster::membership::Member;
 use crate::net::client::{Client, ClientError};
-use crate::protocol::native::{PeerRequest, Answer, Ask};
+use crate::protocol::native::{Answer, Ask, PeerRequest};
 
 /// The page that describes this process. With `/ID/ADDRESS`, it describes that member unless it is at that address.
 pub(crate) const PROCESS_PAGE: &str = "process";
@@ -62,7 +63,7 @@ pub(super) async fn page(handles: &Handles, rest: &str) -> (u16, Value) {
         handles.census.drain.has_begun()
     } else {
         let page = forward(handles, ix, PeerRequest::Page(PROCESS_PAGE.as_bytes()));
-match timeout(handles.clock.allow(ANSWER_MAX, 4), page).await {
+        match timeout(handles.clock.allow(ANSWER_MAX, 4), page).await {
             Ok((200 | 404, page)) => page["is_stopping"] == true,
             _ => return (404, error("not_found", "the process does not answer")),
         }
@@ -102,9 +103,8 @@ pub(crate) async fn defend_id(handles: Handles, own_address: String) {
     };
     tracing::warn!(address = other, "a later process with this node's ID yields; restarting to take the ID back");
     let until = handles.clock.monotonic() + STOP_MAX;
-    while ask_duplicate(&dialer, &other, PROCESS_PAGE).await.is_some() && !handles.clock.is_past(until) {
-        sleep(CHECK_EVERY).await;
-    }
+    let is_over = async || ask_duplicate(&dialer, &other, PROCESS_PAGE).await.is_none() || handles.clock.is_past(until);
+    wait_until_async(CHECK_EVERY, &|| Box::pin(is_over())).await;
     handles.end(Ending::Restart);
 }
 

@@ -20,6 +20,7 @@ use crate::actors::ring::{ChangeRules, TakeRefusals};
 use crate::actors::runtime::ending::Ending;
 use crate::actors::runtime::other_cluster::OtherCluster;
 use crate::actors::runtime::task::{join_all, spawn_with_result};
+use crate::actors::runtime::wait::wait_until;
 use crate::base::mutex::lock;
 use crate::cluster::rules::Mark;
 use crate::disk::small_files::Joining;
@@ -180,15 +181,11 @@ pub(super) async fn form(handles: &Handles) -> (u16, Value) {
     let own = handles.clone();
     // The mark must not depend on the client.
     let formed = spawn_with_result(async move {
-        while own.view.load().claimed().is_empty() && own.view.load().is_first() {
-            sleep(FORM_POLL_INTERVAL).await;
-        }
+        wait_until(FORM_POLL_INTERVAL, &|| !own.view.load().claimed().is_empty() || !own.view.load().is_first()).await;
         if own.view.load().is_first() {
             mark(&own, Mark::Deliberate).await;
         }
-        while !own.view.load().has_formed() {
-            sleep(FORM_POLL_INTERVAL).await;
-        }
+        wait_until(FORM_POLL_INTERVAL, &|| own.view.load().has_formed()).await;
     });
     match timeout(FORM_MAX, formed).await {
         Ok(Ok(())) => (200, json!({ "formed": true })),
@@ -219,14 +216,14 @@ impl Handles {
             return Some(format!("an earlier process at {address} has this node's ID"));
         } else if view.is_stopped() {
             return Some(STOPPED.into());
+        } else if view.missing_seeds.is_empty() {
+            return None;
         }
-        (!view.missing_seeds.is_empty()).then(|| {
-            format!(
-                "a new cluster forms once all seeds have answered, and these have not: {}; if none of them has data, \
-                 `trellis-cli form` forms it without them",
-                view.missing_seeds.join(", ")
-            )
-        })
+        Some(format!(
+            "a new cluster forms once all seeds have answered, and these have not: {}; if none of them has data, \
+             `trellis-cli form` forms it without them",
+            view.missing_seeds.join(", ")
+        ))
     }
 
     pub(super) fn cluster_problems(&self) -> Vec<String> {

@@ -12,6 +12,7 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::connection::local_cli::{LocalCli, cli_program};
 use crate::actors::runtime::catalog::NoChange;
 use crate::actors::runtime::settings::Backups;
+use crate::actors::runtime::wait::wait_until_async;
 use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
 use crate::disk::Room;
@@ -40,9 +41,8 @@ pub(super) async fn run(handles: Handles) {
         let finished =
             claimed.clone().finish(result.map_err(|it| it.to_string().chars().take(ERROR_CHARS_MAX).collect()));
         // The other members wait for as long as the claim stands.
-        while replace(&handles, &claimed, &finished).await.is_err() {
-            sleep(POLL_INTERVAL).await;
-        }
+        wait_until_async(POLL_INTERVAL, &|| Box::pin(async { replace(&handles, &claimed, &finished).await.is_ok() }))
+            .await;
     }
 }
 
@@ -89,7 +89,7 @@ async fn claim(handles: &Handles, backups: &Backups) -> Option<LastBackup> {
 
 /// Changes nothing if the record is no longer `old`.
 async fn replace(handles: &Handles, old: &LastBackup, new: &LastBackup) -> Result<(), Bytes> {
-    let edit = |catalog: &_| Ok(Vec::from_iter((LastBackup::of(catalog) == *old).then(|| new.to_change())));
+    let edit = |catalog: &_| Ok(if LastBackup::of(catalog) == *old { vec![new.to_change()] } else { Vec::new() });
     handles.change_catalog(NoChange::Fails, &edit).await
 }
 

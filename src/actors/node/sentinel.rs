@@ -12,6 +12,7 @@ use crate::actors::connection::Service;
 use crate::actors::connection::handles::Handles;
 use crate::actors::connection::sentinel::SentinelPort;
 use crate::actors::runtime::task::{join_all, spawn};
+use crate::actors::runtime::wait::wait_until;
 use crate::cluster::sentinel::{Announcement, Status, Statuses};
 use crate::cluster::view::PeerIx;
 use crate::config::{Config, Services};
@@ -76,12 +77,9 @@ type Listeners = [(Option<Listener>, Service); 2];
 
 /// Waits until this node can give the same answer as the others.
 pub(super) async fn wait_for_statuses(handles: &Handles) {
-    let complete = async {
-        while handles.is_paused(false) || !handles.update_sentinel(|statuses, view| statuses.is_complete(view)) {
-            sleep(POLL_EVERY / 10).await;
-        }
-    };
-    let _ = timeout(handles.clock.allow(STARTUP_MAX, 15), complete).await;
+    let is_complete =
+        || !handles.is_paused(false) && handles.update_sentinel(|statuses, view| statuses.is_complete(view));
+    let _ = timeout(handles.clock.allow(STARTUP_MAX, 15), wait_until(POLL_EVERY / 10, &is_complete)).await;
 }
 
 /// Makes all members name another master while this node still serves.

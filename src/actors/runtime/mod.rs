@@ -29,3 +29,4 @@ pub mod settings;
 pub(crate) mod task;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod view;
+pub(crate) mod wait;

@@ -30,6 +30,7 @@ use self::slots::Slots;
 use self::writer::Writer;
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::task::spawn;
+use crate::actors::runtime::wait::wait_until;
 use crate::actors::store::jobs::{PollJobs, role};
 use crate::actors::store::shards::Gone;
 use crate::base::hlc::UnixMs;
@@ -100,11 +101,7 @@ handlers!(
     fn handle(self: &mut Scheduler, _: Drain, ctx: &mut Context<Self>) -> ResponseFuture<()> {
         ctx.cancel_future(self.polling);
         let shared = self.shared.clone();
-        Box::pin(async move {
-            while !shared.slots.borrow().is_idle() {
-                tokio::time::sleep(PAUSE_MIN).await;
-            }
-        })
+        Box::pin(async move { wait_until(PAUSE_MIN, &|| shared.slots.borrow().is_idle()).await })
     }
 );
 

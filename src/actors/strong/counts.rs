@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::state::{Groups, Input};
 use crate::actors::runtime::task::join_all;
+use crate::actors::runtime::wait::wait_until_async;
 use crate::base::database::KeyCount;
 use crate::base::id::NodeId;
 use crate::base::limits::REQUEST_TIMEOUT;
@@ -84,11 +85,8 @@ impl Groups {
         };
         let sync = async |group| {
             let committed = self.newest_leader_status(group).await.map_or(0, |leader| leader.commit_index);
-            while status(group, GroupRequest::Status).await.is_some_and(|own| own.last_index < committed)
-                && self.clock.monotonic() < until
-            {
-                sleep(TICK / 10).await;
-            }
+            let lags = async || status(group, GroupRequest::Status).await.is_some_and(|own| own.last_index < committed);
+            wait_until_async(TICK / 10, &|| Box::pin(async { !lags().await || self.clock.monotonic() >= until })).await;
             status(group, GroupRequest::Sync).await.is_some()
         };
         !join_all(self.hosted().into_iter().map(&sync)).await.contains(&false)

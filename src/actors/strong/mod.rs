@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use actix::{Actor, AsyncContext, Context};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 pub(crate) use self::client::{CallError, GroupClient};
 pub(crate) use self::health::LocalGroup;
@@ -36,6 +36,7 @@ use self::state::{Group, Input};
 pub(crate) use self::state::{Groups, LocalReport, Running};
 use crate::actors::runtime::task::{join_all, spawn};
 use crate::actors::runtime::view::ViewChanged;
+use crate::actors::runtime::wait::wait_until_async;
 use crate::actors::store::shards::remix;
 use crate::base::vec_map::VecMap;
 use crate::cluster::raft::TICK;
@@ -64,11 +65,7 @@ impl Groups {
             replica.begin_stop();
             replica.is_leader() && replica.members().voters.len() > 1
         };
-        let transfers = self.hosted().into_iter().map(async |group| {
-            while self.with(group, still_leads).await == Some(true) {
-                sleep(TICK).await;
-            }
-        });
+        let transfers = self.hosted().into_iter().map(|group| self.wait_while_leading(group, still_leads));
         if timeout(HAND_OVER_MAX, join_all(transfers)).await.is_err() {
             tracing::warn!("stopping as the leader of a Raft group: no other voter is ready");
         }
@@ -76,13 +73,18 @@ impl Groups {
 
     /// Transfers the leadership of a group. Returns false if this node still leads it.
     pub(crate) async fn step_down(&self, group: GroupId) -> bool {
-        let still_leads = |Group { replica, .. }: &mut Group| replica.is_leader().then(|| replica.step_down());
-        let transfer = async {
-            while self.with(group, still_leads).await.flatten().is_some() {
-                sleep(TICK).await;
+        let still_leads = |Group { replica, .. }: &mut Group| {
+            let is_leader = replica.is_leader();
+            if is_leader {
+                replica.step_down();
             }
+            is_leader
         };
-        timeout(HAND_OVER_MAX, transfer).await.is_ok()
+        timeout(HAND_OVER_MAX, self.wait_while_leading(group, still_leads)).await.is_ok()
+    }
+
+    async fn wait_while_leading(&self, group: GroupId, still_leads: fn(&mut Group) -> bool) {
+        wait_until_async(TICK, &|| Box::pin(async { self.with(group, still_leads).await != Some(true) })).await;
     }
 
     /// Makes every replica on this node replace its log with a snapshot.

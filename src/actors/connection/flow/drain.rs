@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{ConnectionContext, ConnectionState, Connections, READ_BYTES_FIRST};
 use crate::actors::runtime::query::ask;
+use crate::actors::runtime::wait::wait_until_async;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::net::Stream;
 
@@ -67,23 +68,24 @@ pub(in crate::actors) async fn drain(
     wait_for_clients(handles).await;
     tracker.stopping.store(true, Relaxed);
     let finished = async {
-        while inflight_ops(handles).await > 0 {
-            sleep(POLL_EVERY).await;
-        }
+        wait_for_ops(handles, POLL_EVERY).await;
         wait_for_clients(handles).await;
     };
     let _ = timeout(REQUEST_TIMEOUT, finished).await;
 }
 
+/// Waits until no client operation is in flight.
+pub(in crate::actors) async fn wait_for_ops(handles: &Handles, interval: Duration) {
+    let stats = || ask(handles.connection_actors(), || crate::actors::connection::AskStats);
+    wait_until_async(interval, &|| Box::pin(async { stats().await.iter().all(|stats| stats.inflight_ops == 0) })).await;
+}
+
 async fn wait_for_clients(handles: &Handles) {
-    let gone = async {
-        while ask(handles.connection_actors(), || WakeClients).await.iter().any(|open| *open > 0)
-            || Arc::strong_count(&handles.census.drain.http_requests) > 1
-        {
-            sleep(POLL_EVERY).await;
-        }
+    let are_gone = async || {
+        ask(handles.connection_actors(), || WakeClients).await.iter().all(|open| *open == 0)
+            && Arc::strong_count(&handles.census.drain.http_requests) == 1
     };
-    let _ = timeout(CLOSE_MAX, gone).await;
+    let _ = timeout(CLOSE_MAX, wait_until_async(POLL_EVERY, &|| Box::pin(are_gone()))).await;
 }
 
 /// Makes RESP and memcached connections check whether they should close. Returns how many are open.
@@ -110,13 +112,4 @@ pub(in crate::actors::connection) fn must_close(context: &ConnectionContext, ent
 pub(in crate::actors::connection) async fn linger(stream: &mut Stream) {
     let mut discarded = vec![0; READ_BYTES_FIRST];
     while let Ok(Ok(1..)) = timeout(LINGER, stream.read(&mut discarded)).await {}
-}
-
-/// Returns the number of client operations in flight.
-pub(in crate::actors) async fn inflight_ops(handles: &Handles) -> usize {
-    ask(handles.connection_actors(), || crate::actors::connection::AskStats)
-        .await
-        .iter()
-        .map(|stats| stats.inflight_ops)
-        .sum()
 }

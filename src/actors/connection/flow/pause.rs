@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use crate::actors::connection::ConnectionContext;
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::task::spawn;
+use crate::actors::runtime::wait::wait_until;
 use crate::base::counters::Counter;
 use crate::base::hlc::UnixMs;
 use crate::cluster::view::View;
@@ -96,9 +97,7 @@ impl Handles {
 
 /// Waits until the pause no longer applies or the node stops.
 pub(in crate::actors::connection) async fn wait_out(context: &ConnectionContext, writes: bool) {
-    while blocks(context, writes) && !context.is_stopping() {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    wait_until(POLL_INTERVAL, &|| !blocks(context, writes) || context.is_stopping()).await;
 }
 
 /// Like [`wait_out`], with a deadline.
@@ -135,15 +134,12 @@ pub fn pause_until_connected(handles: &Handles) {
     let until = handles.pause_clients(pause, false);
     let (view, tracker, catalog) = (handles.view.clone(), handles.census.clone(), handles.catalog().clone());
     spawn(async move {
-        let wait_for = async |condition: &dyn Fn(&View) -> bool| {
-            while !condition(&view.load()) {
-                tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
-            }
+        let wait_for = async |limit, condition: &dyn Fn(&View) -> bool| {
+            let _ = tokio::time::timeout(limit, wait_until(STARTUP_POLL_INTERVAL, &|| condition(&view.load()))).await;
         };
-        let _ = tokio::time::timeout(pause, wait_for(&|view| view.reaches_all() && !view.rules.is_forming())).await;
-        let all_alive = |view: &View| view.current_members().all(|(peer, _)| view.is_alive(peer));
-        let _ = tokio::time::timeout(remaining, wait_for(&all_alive)).await;
-        let _ = tokio::time::timeout(pause, wait_for(&|view| catalog.uncompared(view).is_empty())).await;
+        wait_for(pause, &|view| view.reaches_all() && !view.rules.is_forming()).await;
+        wait_for(remaining, &|view| view.current_members().all(|(peer, _)| view.is_alive(peer))).await;
+        wait_for(pause, &|view| catalog.uncompared(view).is_empty()).await;
         tracker.pause_state.end_if_unchanged(until);
     });
 }

@@ -16,7 +16,7 @@ use crate::jobs::endpoint::{Endpoint, split_request};
 use crate::net::Stream;
 use crate::net::tls::MEMBER;
 use crate::protocol::native::frame::{self, FrameError};
-use crate::protocol::native::{PeerRequest, Ask, AuthMessage, Forward, Message, Nonce, Welcome};
+use crate::protocol::native::{Ask, AuthMessage, Forward, Message, Nonce, PeerRequest, Welcome};
 
 /// Authenticates a native connection, by mutual proof for a member or by password for a client. Returns the bytes to
 /// send, or the reason for closing the connection.

@@ -30,6 +30,7 @@ use tokio::time::Instant;
 
 use self::response_queue::ResponseQueue;
 use super::{ConnectionContext, ConnectionState, Role, WaitState};
+use crate::actors::runtime::wait::wait_until;
 use crate::base::counters::Counter;
 use crate::base::id::ClusterName;
 use crate::base::limits::{CLIENT_INFLIGHT_FRAMES_MAX, FRAME_BYTES_MAX, HELLO_MAX, LOGIN_MAX, PASSWORD_BYTES_MAX};
@@ -191,11 +192,7 @@ async fn handshake(
 /// Rejects a peer unless it is known to run a supported release. Its `Hello` does not say.
 async fn check_release(context: &ConnectionContext, node: &str, incarnation: u64) -> Result<(), CloseReason> {
     let is_admitted = || node.parse().is_ok_and(|id| context.handles.view.load().features.admits(&id, incarnation));
-    let admitted = async {
-        while !is_admitted() {
-            tokio::time::sleep(FEATURES_POLL_INTERVAL).await;
-        }
-    };
+    let admitted = wait_until(FEATURES_POLL_INTERVAL, &is_admitted);
     let rejected = |_| {
         CloseReason::Rejected(
             format!("the peer has not reported its features yet. If this persists, {UPGRADE_PATH}").into(),

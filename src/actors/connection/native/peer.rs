@@ -32,8 +32,9 @@ use crate::base::slot::Partition;
 use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
 use crate::cluster::quorum_read::abbreviate;
 use crate::protocol::native::frame::{self, FrameError};
-use crate::protocol::native::{PeerRequest, 
-    Answer, Ask, CATCHING_UP, CachedReply, Forward, Holding, Key, Message, Misdirected, Page, QuorumReadKey, Replies,
+use crate::protocol::native::{
+    Answer, Ask, CATCHING_UP, CachedReply, Forward, Holding, Key, Message, Misdirected, Page, PeerRequest,
+    QuorumReadKey, Replies,
 };
 use crate::protocol::record;
 use crate::protocol::resp::Args;
@@ -83,7 +84,7 @@ pub(super) fn handle_frame(
             }
             let writes: Vec<bool> = forward.ops.iter().map(|(_, op)| op.act.writes()).collect();
             let ((ops, holder), bytes) = (forward.split_holder(), payload.len());
-let mut batch = peer_batch(&context, entry, &payload, forward, ops);
+            let mut batch = peer_batch(&context, entry, &payload, forward, ops);
             let left = Duration::from_millis(start_by.saturating_sub(context.now()));
             batch.anywhere = matches!(message, Message::Relay { .. });
             batch.start_by = Some(context.handles.clock.monotonic() + left);
@@ -186,10 +187,13 @@ fn peer_batch(
     context: &ConnectionContext,
     entry: &ConnectionState,
     payload: &Bytes,
-    forward: &Forward<'_>, sent: &[(u64, OpRef<'_>)]) -> PeerBatch {
+    forward: &Forward<'_>,
+    sent: &[(u64, OpRef<'_>)],
+) -> PeerBatch {
     let (mut ops, mut requests) = (Vec::with_capacity(sent.len()), Vec::with_capacity(sent.len()));
     let router = auth::router_of(entry, forward.router);
-    for (sequence, op) in sent { let (key, value) = (frame::lend(payload, op.key), frame::lend(payload, op.value));
+    for (sequence, op) in sent {
+        let (key, value) = (frame::lend(payload, op.key), frame::lend(payload, op.value));
         ops.push(Op { key, act: op.act, value });
         requests.push((*sequence != 0).then_some(RequestId { router, sequence: *sequence }));
     }
@@ -211,7 +215,9 @@ fn peer_batch(
 async fn coordinate(
     context: &Rc<ConnectionContext>,
     is_peer: bool,
-    batch: PeerBatch, holder: Option<RequestId>, bytes: usize,
+    batch: PeerBatch,
+    holder: Option<RequestId>,
+    bytes: usize,
 ) -> Result<ReplyBuf, Misdirected> {
     let (count, wire) = (batch.ops.len(), batch.wire);
     let refused = |text: &str| Ok(errors(text, count, wire));
@@ -280,7 +286,9 @@ async fn answer(
         Ask::Script(request) => script_members::answer(context, entry, request, &reply),
         Ask::Group(request) => super::groups::answer(handles, request, &reply).await,
         Ask::Rules(request) => peer_requests::answer(context, entry, PeerRequest::in_rules(request), &reply).await,
-        Ask::Admin(request) => peer_requests::answer(context, entry, PeerRequest::in_admin(request, entry.is_peer()), &reply).await,
+        Ask::Admin(request) => {
+            peer_requests::answer(context, entry, PeerRequest::in_admin(request, entry.is_peer()), &reply).await
+        }
         Ask::Blob(request) => reply(Answer::Reply(&handles.blobs().answer_peer(request).await)),
         Ask::Jobs(query) => match record::decode(query) {
             Some(query) => reply(Answer::Reply(&record::encode(&handles.local.list_jobs(&query).await?))),
@@ -362,7 +370,7 @@ async fn backlog(context: &ConnectionContext, node: &str, reply: &impl Fn(Answer
 fn with_fingerprints(bits: &[u8], routes: &[u32]) -> Option<Vec<(Partition, u32)>> {
     let partitions = partitions(bits)?;
     let is_complete = usize::from(partitions.count()) == routes.len();
-if is_complete { Some(partitions.iter().zip(routes.iter().copied()).collect()) } else { None }
+    if is_complete { Some(partitions.iter().zip(routes.iter().copied()).collect()) } else { None }
 }
 
 /// Handles queries over a set of partitions.
@@ -404,7 +412,11 @@ async fn about(
         Ask::Scan { from, count, pattern, .. } => {
             let pattern = frame::share(payload, pattern);
             let pages = local.scan(partitions, from, count as usize, &pattern).await?;
-            let pages = pages.iter().map(|page| Page { partition: page.partition.0, keys: page.keys.iter().map(|key| Key(key)).collect(), next: page.next });
+            let pages = pages.iter().map(|page| Page {
+                partition: page.partition.0,
+                keys: page.keys.iter().map(|key| Key(key)).collect(),
+                next: page.next,
+            });
             reply(Answer::Scanned(pages.collect()));
         }
         Ask::Flush { level, begin_by, .. } => {

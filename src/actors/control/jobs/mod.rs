@@ -14,6 +14,7 @@ use tokio::sync::SemaphorePermit;
 
 use super::error::{Error, Result};
 use crate::actors::connection::handles::Handles;
+use crate::actors::runtime::wait::wait_until;
 use crate::base::counters::Counter;
 use crate::base::error::{BUSY, Kind};
 use crate::base::user::User;
@@ -68,9 +69,7 @@ pub(crate) async fn admit<'a>(
 /// Waits while clients are paused, as they are at startup.
 async fn wait_until_ready(handles: &Handles, writes: bool) -> Result<()> {
     let deadline = handles.clock.monotonic() + READY_WAIT;
-    while handles.is_paused(writes) && handles.clock.monotonic() < deadline {
-        tokio::time::sleep(READY_POLL_INTERVAL).await;
-    }
+    wait_until(READY_POLL_INTERVAL, &|| !handles.is_paused(writes) || handles.clock.monotonic() >= deadline).await;
     if handles.is_paused(writes) {
         return Err(Kind::Timeout.not_applied("clients are paused (CLIENT PAUSE)").into());
     }

@@ -15,6 +15,7 @@ use super::requests::change_rules;
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::{Error, Result};
 use crate::actors::runtime::task::join_all;
+use crate::actors::runtime::wait::wait_until;
 use crate::base::error::{Applied, STOPPING};
 use crate::base::feature::Feature;
 use crate::base::hlc::Version;
@@ -45,7 +46,8 @@ pub(super) async fn create_unless_present(handles: &Handles, rule: &Keyspace) ->
     }
     match change.create(rule).await {
         Ok(()) => Ok(None),
-        Err(error) => change.existing(rule).filter(|_| error.status == 409).map(Some).ok_or(error),
+        Err(error) if error.status == 409 => change.existing(rule).map(Some).ok_or(error),
+        Err(error) => Err(error),
     }
 }
 
@@ -54,9 +56,8 @@ async fn await_conversion(handles: &Handles, name: &str) -> Result<()> {
     let Some(rule) = handles.view.load().keyspaces.named(name).filter(|rule| rule.is_converting).cloned() else {
         return Ok(());
     };
-    while handles.view.load().rules.stage(rule.id).is_some_and(|stage| stage != Stage::Active) {
-        sleep(POLL_INTERVAL).await;
-    }
+    wait_until(POLL_INTERVAL, &|| handles.view.load().rules.stage(rule.id).is_none_or(|stage| stage == Stage::Active))
+        .await;
     match &handles.live.keyspaces.lock().failure {
         Some((id, error)) if *id == rule.id => Err(Error::new(503, "unavailable", error)),
         _ => Ok(()),
@@ -167,10 +168,8 @@ impl<'a> Change<'a> {
         self.handles.view.load().require(Feature::Conversion).map_err(|error| Error::new(503, "unsupported", error))?;
         // This fails at once if a member is down.
         push(self.handles).await?;
-        while !conversion::is_stable(&self.handles.view.load()) {
-            self.in_time("waiting for partitions to finish moving", sleep(POLL_INTERVAL)).await?;
-        }
-        Ok(())
+        let is_stable = || conversion::is_stable(&self.handles.view.load());
+        self.in_time("waiting for partitions to finish moving", wait_until(POLL_INTERVAL, &is_stable)).await
     }
 
     /// The enclosing keyspace, if its keys cannot be converted.

@@ -9,6 +9,7 @@ use super::change;
 use super::definition::{self, check_update, to_json};
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::Result;
+use crate::actors::runtime::wait::wait_until_async;
 use crate::protocol::keyspace::Keyspace;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -39,13 +40,12 @@ pub(crate) fn start(handles: Handles) -> impl Future<Output = ()> {
     // A keyspace cannot be created inside one with history. Conversions need no pause, and come last.
     rules.sort_by_key(|rule| (rule.is_converting, std::cmp::Reverse(rule.prefix.len())));
     let must_start_empty = |rule: &Keyspace| !rule.is_converting && active(&handles, rule).is_none();
-    let mut pause = rules.iter().any(must_start_empty).then(|| handles.pause_clients(WRITES_WAIT_MAX, true));
+    let mut pause =
+        if rules.iter().any(must_start_empty) { Some(handles.pause_clients(WRITES_WAIT_MAX, true)) } else { None };
     report_missing(&handles, rules.first().map(|rule| (rule, "is not active yet".into())));
     async move {
         while !rules.is_empty() {
-            while handles.report().await.not_ready().is_some() {
-                sleep(POLL_INTERVAL).await;
-            }
+            wait_until_async(POLL_INTERVAL, &|| Box::pin(async { handles.report().await.not_ready().is_none() })).await;
             let mut failures = Vec::new();
             for rule in rules {
                 if let Some(until) = pause.take_if(|_| rule.is_converting) {

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::members::push;
 use super::requests::change_rules;
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::{Error, Result};
 use crate::actors::runtime::task::join_all;
+use crate::actors::runtime::wait::wait_until_async;
 use crate::base::error::{Applied, STOPPING};
 use crate::base::id::NodeId;
 use crate::cluster::raft::TICK;
@@ -46,9 +47,9 @@ pub(super) async fn recover(handles: Handles, rule: Arc<Keyspace>, allow_empty: 
     tracing::warn!(keyspace = rule.name, shards = restarts.len(), "recovering a keyspace; recent writes may be lost");
     push(&handles).await.map_err(|error| error.with_applied(Applied::Unknown))?;
     let leaders = restarts.iter().map(async |restart| {
-        while groups.survey(restart.group).await.leader().is_none_or(|leader| leader.epoch < restart.epoch) {
-            sleep(TICK).await;
-        }
+        let has_leader =
+            async || groups.survey(restart.group).await.leader().is_some_and(|it| it.epoch >= restart.epoch);
+        wait_until_async(TICK, &|| Box::pin(has_leader())).await;
     });
     timeout(RESTART_MAX, join_all(leaders)).await.map_err(|_| {
         Error::new(504, "timeout", "the recovery has started, but a shard has no leader yet")

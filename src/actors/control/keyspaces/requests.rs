@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::actors::connection::flow::drain::inflight_ops;
+use crate::actors::connection::flow::drain::wait_for_ops;
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::Error;
 use crate::actors::ring::ChangeRules;
@@ -160,7 +160,7 @@ async fn answer_conversion(handles: &Handles, request: ConversionRequest) -> Res
         ConversionRequest::BeginRound { rule, range, round } => {
             let begun = local.ask_all(|| BeginRound { rule, range: range.clone(), round }).await;
             let is_complete = !begun.map_err(|_| STOPPING)?.contains(&false);
-            return is_complete.then(|| encode_payload(&local.stores.len())).ok_or(MISSED_CHANGES);
+            return if is_complete { Ok(encode_payload(&local.stores.len())) } else { Err(MISSED_CHANGES) };
         }
         ConversionRequest::NextKeys { rule, store, page } => {
             let keys = local.stores.get(store).ok_or(MISSED_CHANGES)?.send(NextKeys { rule, page }).await;
@@ -168,11 +168,7 @@ async fn answer_conversion(handles: &Handles, request: ConversionRequest) -> Res
         }
         ConversionRequest::PauseClients => {
             let until = handles.pause_clients(handles.clock.allow(PAUSE_MAX, 8), false);
-            let drained = timeout(handles.clock.allow(DRAIN_MAX, 3), async {
-                while inflight_ops(handles).await > 0 {
-                    sleep(DRAIN_POLL_INTERVAL).await;
-                }
-            });
+            let drained = timeout(handles.clock.allow(DRAIN_MAX, 3), wait_for_ops(handles, DRAIN_POLL_INTERVAL));
             return Ok(encode_payload(&(until, drained.await.is_ok())));
         }
         ConversionRequest::ResumeClients(until) => handles.resume_clients(until),

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::parts::{RESET, SETTINGS, ask_members};
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::error;
 use crate::actors::runtime::catalog::NoChange;
 use crate::actors::runtime::overrides::is_cluster_wide;
+use crate::actors::runtime::wait::wait_until;
 use crate::base::error::RequestError;
 use crate::base::feature::Feature;
 use crate::base::limits::REQUEST_TIMEOUT;
@@ -26,9 +27,8 @@ impl Handles {
     pub(crate) async fn config_set(&self, mut values: Vec<(&'static str, String)>) {
         let shared: Vec<_> = values.iter().filter(|(name, _)| is_cluster_wide(name)).cloned().collect();
         if !shared.is_empty() {
-            while self.view.load().bootstrap().is_none() && self.clock.uptime() < FORMING_MAX {
-                sleep(POLL_INTERVAL).await;
-            }
+            wait_until(POLL_INTERVAL, &|| self.view.load().bootstrap().is_some() || self.clock.uptime() >= FORMING_MAX)
+                .await;
             let changes = shared.iter().map(|(name, value)| change(name, Some(value.clone().into()))).collect();
             match store(self, changes).await {
                 Ok(()) => {
