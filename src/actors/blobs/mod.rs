@@ -17,6 +17,7 @@ use tokio::sync::OwnedSemaphorePermit;
 pub(crate) use self::repair::ClusterChunks;
 use crate::actors::connection::handles::Handles;
 use crate::actors::ring::SetBlobState;
+use crate::actors::runtime::backoff::Backoff;
 use crate::actors::runtime::blob_state::{BlobState, TransferPermits};
 use crate::actors::runtime::task::spawn;
 use crate::actors::scheduler::records::Records;
@@ -154,11 +155,11 @@ async fn admit(permits: &TransferPermits) -> Result<OwnedSemaphorePermit> {
 
 /// Repeats an idempotent step while replicas are unavailable.
 async fn retry<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> Result<T> {
-    for attempt in 1..ATTEMPTS_MAX {
-        match Box::pin(step()).await {
-            Err(BlobError::Unavailable(_)) => tokio::time::sleep(RETRY_DELAY * attempt).await,
-            result => return result,
+    let mut backoff = Backoff::new(ATTEMPTS_MAX, |retries| RETRY_DELAY * (retries + 1));
+    loop {
+        let result = Box::pin(step()).await;
+        if !matches!(result, Err(BlobError::Unavailable(_))) || !backoff.wait().await {
+            return result;
         }
     }
-    Box::pin(step()).await
 }

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::state::{Groups, Input};
 use crate::actors::replication::{LinkError, PeerError, Replication, call_peer};
+use crate::actors::runtime::backoff::Backoff;
 use crate::base::error::{Applied, FROZEN, Kind};
 use crate::base::feature::Feature;
 use crate::base::id::{NodeId, RequestId};
@@ -155,6 +156,7 @@ impl GroupClient {
         let mut request = Arc::new(GroupRequest::Call(Call { id, finished_below, is_retry: false, task }));
         let (mut next, mut untried) = (self.leaders.borrow().get(&group).cloned(), Vec::new());
         let mut omits_sources = true;
+        let mut backoff = Backoff::until_deadline(|retries| RETRY_DELAY_MAX.min(RETRY_STEP * retries));
         for attempt in 0.. {
             if let GroupRequest::Call(Call { task: Task::Ops { ops, .. }, is_retry: false, .. }) = &*request
                 && attempt > 0
@@ -194,10 +196,9 @@ impl GroupClient {
                 }
                 _ => {}
             }
-            if self.groups.clock.is_due_within(deadline, self.groups.clock.allow(ATTEMPT_MIN, 2)) {
+            let is_late = self.groups.clock.is_due_within(deadline, self.groups.clock.allow(ATTEMPT_MIN, 2));
+            if is_late || !backoff.wait().await {
                 break;
-            } else if attempt > 0 {
-                sleep(RETRY_DELAY_MAX.min(RETRY_STEP * attempt)).await;
             }
         }
         let error = Kind::NoQuorum.error(match self.groups.view.load().keyspaces.is_main_shard(group) {

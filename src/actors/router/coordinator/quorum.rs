@@ -13,6 +13,7 @@ use super::{immutable, lease_reuse};
 use crate::actors::replication::{Committed, WATCH_EVERY};
 use crate::actors::router::context::{NO_QUORUM_BEFORE, RouterContext};
 use crate::actors::router::ops::{Ops, RequestOptions, errors};
+use crate::actors::runtime::backoff::Backoff;
 use crate::actors::store::{Executed, QuorumContext, Restamp, RestampFor, is_partial};
 use crate::base::counters::Counter;
 use crate::base::error::{BUSY, Kind, LATE, RequestError, STOPPING};
@@ -55,15 +56,17 @@ pub(crate) fn no_response_deadline(router: &RouterContext, deadline: Instant) ->
 }
 
 /// The retry delay and deadlines of one request.
-struct Backoff {
-    pause: Duration,
+struct ReadAttempts {
+    backoff: Backoff,
     response_deadline: Instant,
     deadline: Instant,
 }
 
-impl Backoff {
+impl ReadAttempts {
     fn new(router: &RouterContext, deadline: Instant) -> Self {
-        Self { pause: RETRY_DELAYS[0], response_deadline: no_response_deadline(router, deadline), deadline }
+        let backoff =
+            Backoff::until_deadline(|retries| RETRY_DELAYS[1].min(RETRY_DELAYS[0] * 2_u32.saturating_pow(retries)));
+        Self { backoff, response_deadline: no_response_deadline(router, deadline), deadline }
     }
 
     /// Sleeps before the next attempt. Returns false if the error is permanent or no time remains.
@@ -73,13 +76,11 @@ impl Backoff {
             QuorumError::NoResponse => self.response_deadline,
             QuorumError::Rejected(_) => return false,
         };
-        if router.clock.monotonic() + self.pause >= until {
+        if router.clock.monotonic() + self.backoff.next_delay() >= until {
             return false;
         }
         router.count(Counter::SurveysRepeated, 1);
-        tokio::time::sleep(self.pause).await;
-        self.pause = (self.pause * 2).min(RETRY_DELAYS[1]);
-        true
+        self.backoff.wait().await
     }
 }
 
@@ -134,7 +135,7 @@ impl Quorum<'_> {
         let mut above = if ops.retry { above_first_attempt(router, ops) } else { Version::ZERO };
         // Blind writes skip the quorum read on the first attempt, unless the replicas must check a transaction's locks.
         let (mut all, mut may_reuse) = (options.holder.is_some(), true);
-        let mut backoff = Backoff::new(router, options.deadline);
+        let mut attempts = ReadAttempts::new(router, options.deadline);
         loop {
             // Reload the view, since a mismatch may have been resolved.
             let view = router.view.load_full();
@@ -163,7 +164,7 @@ impl Quorum<'_> {
                     Ok(Ok(found)) => found,
                     Ok(Err(error)) => {
                         router.leased_reads.borrow_mut().clear();
-                        if !backoff.wait_for_retry(router, &error).await {
+                        if !attempts.wait_for_retry(router, &error).await {
                             return Err(self.refusal(&error));
                         }
                         // Let the sender resend this as a first attempt. Starting now could create two indistinguishable
@@ -181,7 +182,7 @@ impl Quorum<'_> {
                 return Err(self.late());
             }
             // A quorum read is valid only for a limited time.
-            let fresh = with_quorum.then(|| begun + router.clock.allow(QUORUM_READ_AGE_MAX, 2));
+            let fresh = if with_quorum { Some(begun + router.clock.allow(QUORUM_READ_AGE_MAX, 2)) } else { None };
             let start_by = if all { fresh } else { options.start_by.into_iter().chain(fresh).min() };
             let context = quorum_context(&routes, ops, &found, all);
             let batch = ops.clone().into_message(RequestOptions { start_by, ..options }, Some(context));
@@ -214,7 +215,7 @@ impl Quorum<'_> {
                 query.is_partial |= is_partial(op);
                 query.lease |= op.act.writes() || depends_on_reads;
                 query.begun_ms = retry.then_some(ops.begun_ms);
-                query.holder = self.options.holder.filter(|_| query.lease);
+                query.holder = if query.lease { self.options.holder } else { None };
             });
         }
         // A blind write needs the lease only if its key is read.
@@ -298,7 +299,7 @@ impl Quorum<'_> {
         if newer.is_empty() {
             return true;
         }
-        let mut backoff = Backoff::new(router, options.deadline);
+        let mut attempts = ReadAttempts::new(router, options.deadline);
         let reread = async {
             loop {
                 let view = router.view.load_full();
@@ -310,7 +311,7 @@ impl Quorum<'_> {
                     }
                     Ok(_) => return true,
                     Err(_) if yields_for_disk(&view, ops) => return false,
-                    Err(error) if backoff.wait_for_retry(router, &error).await => {}
+                    Err(error) if attempts.wait_for_retry(router, &error).await => {}
                     Err(_) => return false,
                 }
             }
@@ -325,7 +326,7 @@ impl Quorum<'_> {
         let &Self { router, shard, ops, options } = self;
         let by_op = || again.chunk_by(|a, b| a.0 == b.0);
         let keys_of = |writes: &[(u32, Version)]| generic::stored_keys(&ops.ops[writes[0].0 as usize]);
-        let mut backoff = Backoff::new(router, options.deadline);
+        let mut attempts = ReadAttempts::new(router, options.deadline);
         loop {
             let view = router.view.load_full();
             match self.reader(&view, above).run(queries(by_op().flat_map(keys_of), true)).await {
@@ -350,7 +351,7 @@ impl Quorum<'_> {
                         proposed.written.chunk_by(|a, b| a.0 == b.0).filter(is_complete).flatten().copied().collect();
                     return Some(proposed);
                 }
-                Err(error) if backoff.wait_for_retry(router, &error).await => above = above.max(error.above()),
+                Err(error) if attempts.wait_for_retry(router, &error).await => above = above.max(error.above()),
                 Err(_) => return None,
             }
         }

@@ -13,6 +13,7 @@ use crate::actors::replication::{LinkError, SendToPeer};
 use crate::actors::router::context::{NO_QUORUM_BEFORE, NOT_JOINED, RouterContext};
 use crate::actors::router::coordinator::no_response_deadline;
 use crate::actors::router::ops::RequestOptions;
+use crate::actors::runtime::backoff::Backoff;
 use crate::actors::runtime::task::join_all;
 use crate::actors::store::{READ_ONLY, lock_in_order};
 use crate::base::counters::Counter;
@@ -105,15 +106,16 @@ impl<'a> Locks<'a> {
             return Err(NOT_JOINED.into());
         }
         let gives_up_at = no_response_deadline(self.router, self.options.deadline);
+        let mut backoff = Backoff::until_deadline(|_| RETRY_DELAY);
         loop {
             match self.lock(slots, &keys, true).await {
                 Ok(observed) => return Ok(keys.into_iter().zip(observed).collect()),
-                Err(Abort::Restart) if self.router.clock.monotonic() + RETRY_DELAY < gives_up_at => {}
+                Err(Abort::Restart) if self.router.clock.monotonic() + backoff.next_delay() < gives_up_at => {}
                 Err(Abort::Restart) => return Err(self.refuse(Counter::NoQuorum, NO_QUORUM_BEFORE)),
                 Err(abort) => return Err(abort),
             }
             self.release_all();
-            sleep(RETRY_DELAY).await;
+            backoff.wait().await;
         }
     }
 

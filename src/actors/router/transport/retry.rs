@@ -11,6 +11,7 @@ use super::attempt::{self, Destination, JOINED, Outcome, destination, late};
 use crate::actors::router::context::{NOT_JOINED, RouterContext};
 use crate::actors::router::coordinator;
 use crate::actors::router::ops::{InOrder, Ops, RequestOptions, call_len, errors};
+use crate::actors::runtime::backoff::Backoff;
 use crate::actors::store::Execute;
 use crate::base::counters::Counter;
 use crate::base::error::{Applied, Kind, RequestError, STOPPING};
@@ -37,19 +38,14 @@ const IN_DOUBT: RequestError<'_> =
     Kind::NoQuorum.maybe_applied("the link broke, and too few replicas answered a second attempt");
 
 /// Bounds and paces the attempts of one request.
-pub(crate) struct Attempts(u32);
+pub(crate) struct Attempts(Backoff);
 
 impl Attempts {
-    pub(crate) const FIRST: Self = Self(0);
+    pub(crate) const FIRST: Self = Self(Backoff::new(ATTEMPTS_MAX, |retries| RETRY_DELAY * retries));
 
     /// Waits for the next attempt. Returns false if there is none.
     pub(crate) async fn wait(&mut self, router: &RouterContext, deadline: Instant) -> bool {
-        self.0 += 1;
-        let is_allowed = self.0 < ATTEMPTS_MAX && !router.clock.is_due_within(deadline, RETRY_DELAY);
-        if is_allowed && self.0 > 1 {
-            sleep(RETRY_DELAY * (self.0 - 1)).await;
-        }
-        is_allowed
+        !router.clock.is_due_within(deadline, RETRY_DELAY) && self.0.wait().await
     }
 }
 
@@ -89,7 +85,8 @@ pub(super) async fn send_to(
         Destination::Group(group) => Some(attempt::call_group(router, group, ops.clone(), options).await),
         Destination::Peer(peer) => {
             let all_writes = options.level != Level::One;
-            ops.requests = ops.ops.iter().map(|op| needs_id(op, all_writes).then(|| router.request_id())).collect();
+            let id_of = |op| if needs_id(op, all_writes) { Some(router.request_id()) } else { None };
+            ops.requests = ops.ops.iter().map(id_of).collect();
             Some(attempt::forward(router, &view, peer, &ops, options).await)
         }
     };
@@ -182,7 +179,9 @@ impl<'a> Delivery<'a> {
             }
             pending.sort_unstable();
             router.count(Counter::OpsRetried, pending.len() as u64);
-            if let Some(until) = begins_until.filter(|_| self.options.level != Level::One) {
+            if self.options.level != Level::One
+                && let Some(until) = begins_until
+            {
                 // The link may have broken before the attempt's start deadline. After that deadline, its coordinator
                 // must check for other attempts.
                 sleep_until(until.min(router.clock.extend(self.options.deadline))).await;
@@ -249,7 +248,7 @@ impl<'a> Delivery<'a> {
                 Some(to) => attempt::make(self.router, view, to, call, self.options).await,
                 None => Outcome::NotApplied,
             };
-            to = to.filter(|_| outcome.is_final());
+            to = if outcome.is_final() { to } else { None };
             outcomes.push((outcome, indexes.to_vec()));
         }
         outcomes
