@@ -4,7 +4,6 @@
 pub mod admission;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod auth;
-pub(crate) mod backoff;
 pub(crate) mod blob_state;
 pub(crate) mod catalog;
 pub mod clock;

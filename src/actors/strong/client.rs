@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::state::{Groups, Input};
 use crate::actors::replication::{LinkError, PeerError, Replication, call_peer};
-use crate::actors::runtime::backoff::Backoff;
+use crate::actors::runtime::wait::Backoff;
 use crate::base::error::{Applied, FROZEN, Kind};
 use crate::base::feature::Feature;
 use crate::base::id::{NodeId, RequestId};

@@ -31,8 +31,8 @@ impl Groups {
 
     /// Waits for groups with new hook jobs. Safe to cancel.
     pub(crate) async fn filled_outboxes(&self) -> Arc<BTreeSet<GroupId>> {
-        self.running.outboxes.changed.notified().await;
-        self.running.outboxes.filled.swap(Arc::default())
+        self.running.outbox_filled.notified().await;
+        self.running.filled_outboxes.swap(Arc::default())
     }
 
     pub(crate) async fn leads_with_hook_jobs(&self, group: GroupId) -> bool {
@@ -56,9 +56,9 @@ impl Group {
             && (std::mem::replace(&mut self.announced_term, term) != term
                 || self.machine.store.system.take_new_due() < UnixMs::MAX)
         {
-            let outboxes = &self.groups.running.outboxes;
-            outboxes.filled.rcu(|filled| filled.iter().copied().chain([self.id]).collect::<BTreeSet<_>>());
-            outboxes.changed.notify_one();
+            let running = &self.groups.running;
+            running.filled_outboxes.rcu(|filled| filled.iter().copied().chain([self.id]).collect::<BTreeSet<_>>());
+            running.outbox_filled.notify_one();
         }
     }
 

@@ -29,7 +29,7 @@ impl Groups {
         let count: KeyCount =
             self.collect(self.hosted(), Input::CountKeys).await.into_iter().map(|counts| counts.all).sum();
         StoreStats {
-            counters: lock(&self.running.totals.0).clone(),
+            counters: lock(&self.running.totals).clone(),
             keys: count.keys,
             with_deadline: count.expiring,
             ..StoreStats::default()
@@ -86,14 +86,14 @@ impl Group {
 
     pub(super) fn statistics(&mut self) -> ShardStatistics {
         self.report_counters();
-        let totals = lock(&self.groups.running.totals.0).clone();
+        let totals = lock(&self.groups.running.totals).clone();
         let counters = [Counter::Hits, Counter::Misses, Counter::Expired, Counter::Evicted].map(|it| totals.count(it));
         ShardStatistics { databases: self.machine.key_counts().databases, counters }
     }
 
     pub(super) fn report_counters(&mut self) {
         if !self.machine.is_lent() {
-            lock(&self.groups.running.totals.0).merge(&self.machine.take_counters());
+            lock(&self.groups.running.totals).merge(&self.machine.take_counters());
         }
     }
 }

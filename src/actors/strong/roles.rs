@@ -9,10 +9,10 @@ impl Groups {
     /// Waits until this node becomes the leader, or changes the voters. Safe to cancel.
     pub(crate) async fn next_roles(&self) -> (GroupId, Roles) {
         loop {
-            if let Some(next) = self.running.unannounced.roles.swap(None) {
+            if let Some(next) = self.running.unannounced_roles.swap(None) {
                 return Arc::unwrap_or_clone(next);
             }
-            self.running.unannounced.changed.notified().await;
+            self.running.roles_changed.notified().await;
         }
     }
 
@@ -29,9 +29,8 @@ impl Group {
             && self.replica.is_serving()
             && std::mem::replace(&mut self.announced_roles, version) != version
         {
-            let unannounced = &self.groups.running.unannounced;
-            unannounced.roles.store(Some(Arc::new((self.id, self.replica.roles()))));
-            unannounced.changed.notify_one();
+            self.groups.running.unannounced_roles.store(Some(Arc::new((self.id, self.replica.roles()))));
+            self.groups.running.roles_changed.notify_one();
         }
     }
 }

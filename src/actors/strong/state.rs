@@ -73,33 +73,20 @@ pub(crate) struct Running {
     /// Admission control and Raft's flow control bound the mailboxes.
     pub(super) mailboxes: ArcSwap<VecMap<GroupId, mpsc::UnboundedSender<Input>>>,
     pub(super) is_stopping: AtomicBool,
-    pub(super) totals: Totals,
-    pub(super) outboxes: Outboxes,
-    pub(super) unannounced: Unannounced,
+    /// The counters of the replicas, kept here so that they outlive a replica.
+    pub(super) totals: Mutex<Counters>,
+    /// The groups that this node leads and that have new hook jobs.
+    pub(super) filled_outboxes: ArcSwap<BTreeSet<GroupId>>,
+    pub(super) outbox_filled: Notify,
+    /// The latest roles that this node has yet to announce.
+    pub(super) unannounced_roles: ArcSwapOption<(GroupId, Roles)>,
+    pub(super) roles_changed: Notify,
     /// Every replica found on disk has a mailbox.
     pub(super) has_started: AtomicBool,
     pub(super) has_caught_up: AtomicBool,
     pub(super) syncs: AtomicU64,
     pub(super) disk_errors: AtomicU64,
     pub(super) set_aside: ArcSwap<Vec<String>>,
-}
-
-/// The counters of a node's replicas, kept here so that they outlive a replica.
-#[derive(Default)]
-pub(super) struct Totals(pub(super) Mutex<Counters>);
-
-/// The groups that this node leads and that have new hook jobs.
-#[derive(Default)]
-pub(super) struct Outboxes {
-    pub(super) filled: ArcSwap<BTreeSet<GroupId>>,
-    pub(super) changed: Notify,
-}
-
-/// The latest roles that this node has yet to announce.
-#[derive(Default)]
-pub(super) struct Unannounced {
-    pub(super) roles: ArcSwapOption<(GroupId, Roles)>,
-    pub(super) changed: Notify,
 }
 
 impl std::fmt::Debug for Groups {

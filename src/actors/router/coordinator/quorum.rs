@@ -13,7 +13,7 @@ use super::{immutable, lease_reuse};
 use crate::actors::replication::{Committed, WATCH_EVERY};
 use crate::actors::router::context::{NO_QUORUM_BEFORE, RouterContext};
 use crate::actors::router::ops::{Ops, RequestOptions, errors};
-use crate::actors::runtime::backoff::Backoff;
+use crate::actors::runtime::wait::Backoff;
 use crate::actors::store::{Executed, QuorumContext, Restamp, RestampFor, is_partial};
 use crate::base::counters::Counter;
 use crate::base::error::{BUSY, Kind, LATE, RequestError, STOPPING};

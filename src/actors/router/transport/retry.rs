@@ -11,7 +11,7 @@ use super::attempt::{self, Destination, JOINED, Outcome, destination, late};
 use crate::actors::router::context::{NOT_JOINED, RouterContext};
 use crate::actors::router::coordinator;
 use crate::actors::router::ops::{InOrder, Ops, RequestOptions, call_len, errors};
-use crate::actors::runtime::backoff::Backoff;
+use crate::actors::runtime::wait::Backoff;
 use crate::actors::store::Execute;
 use crate::base::counters::Counter;
 use crate::base::error::{Applied, Kind, RequestError, STOPPING};
