@@ -71,7 +71,7 @@ use crate::config::PipelineOrder;
 use crate::net::probe::Probe;
 use crate::net::{Handover, Stream};
 use crate::protocol::keyspace::Keyspaces;
-use crate::protocol::native::{Answer, PREFACE};
+use crate::protocol::native::PREFACE;
 use crate::protocol::paths;
 use crate::protocol::resp::encode::ReplyBuf;
 
@@ -609,10 +609,13 @@ impl Handles {
     }
 }
 
-/// Answers a native request with an error. `Gone` is left for a node that is stopping.
-fn refused(reply: &impl Fn(Answer<'_>), why: Answer<'_>) -> Result<(), Gone> {
-    reply(why);
-    Ok(())
+/// The error line that answers a native request.
+struct Failed(&'static str);
+
+impl<E: Into<Gone>> From<E> for Failed {
+    fn from(_: E) -> Self {
+        Self(crate::base::reply::STOPPING)
+    }
 }
 
 /// The result of [`parse`](crate::commands::parse).

@@ -21,8 +21,8 @@ use crate::cluster::view::View;
 use crate::commands::sentinel::topology::Topology;
 use crate::commands::session::role::Role;
 use crate::config::Sentinel;
+use crate::protocol::native::Ask;
 use crate::protocol::native::frame::Call;
-use crate::protocol::native::{Answer, Ask};
 
 /// Longest wait for each step of [`confirm_master`]. Clients often give a Sentinel only 100 ms.
 const CONFIRM_MAX: Duration = Duration::from_millis(30);
@@ -118,10 +118,8 @@ async fn await_election(handles: &Handles, before: &View) {
 }
 
 /// Handles another member's announcement.
-pub(super) fn answer(handles: &Handles, request: &[u8], reply: &impl Fn(Answer<'_>)) {
-    let Some(announcement) = Announcement::decode(request) else {
-        return reply(Answer::Failed("ERR invalid announcement"));
-    };
+pub(super) fn answer(handles: &Handles, request: &[u8]) -> Result<Vec<u8>, &'static str> {
+    let announcement = Announcement::decode(request).ok_or("ERR invalid announcement")?;
     handles.census.sentinel.asked.notify_one();
     let receive = |statuses: &mut Statuses, view: &View| {
         if statuses.reports_failure(&announcement) {
@@ -129,10 +127,7 @@ pub(super) fn answer(handles: &Handles, request: &[u8], reply: &impl Fn(Answer<'
         }
         statuses.receive(view, &announcement, handles.clock.unix_ms())
     };
-    match handles.update_sentinel(receive) {
-        Some(status) => reply(Answer::Reply(&announcement.encode_answer(status))),
-        None => reply(Answer::Failed("ERR unknown member")),
-    }
+    Ok(announcement.encode_answer(handles.update_sentinel(receive).ok_or("ERR unknown member")?))
 }
 
 /// Channels and messages for the subscribers on the Sentinel port.

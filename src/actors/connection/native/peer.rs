@@ -7,12 +7,13 @@ use bytes::{Buf, Bytes};
 use futures_util::future::join_all;
 use tokio::task::spawn_local;
 
-use super::repair::{self, NOT_PARTITIONS, partitions};
+use super::repair::{self, NOT_PARTITIONS, UNKNOWN_REQUEST, UNREAD, partitions};
 use super::response_queue::{InFlightFrame, ResponseQueue};
 use super::{auth, direct, frame_limits, peer_requests};
+use crate::actors::connection::login::MEMBERS_ONLY;
 use crate::actors::connection::push::pubsub;
 use crate::actors::connection::redis::{execute, script_members, waiters};
-use crate::actors::connection::{ConnectionContext, ConnectionState, refused};
+use crate::actors::connection::{ConnectionContext, ConnectionState, Failed};
 use crate::actors::repair::{AskBacklog, CommitWatermark, ProposeWatermark};
 use crate::actors::ring::TryExchange;
 use crate::actors::router::PeerBatch;
@@ -27,9 +28,9 @@ use crate::base::id::RequestId;
 use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::op::{Op, OpKind, OpRef};
-use crate::base::reply::{BUSY, ReplyRef, ReplySink, STOPPING, Wire};
+use crate::base::reply::{BUSY, ReplyRef, ReplySink, Wire};
 use crate::base::slot::Partition;
-use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
+use crate::cluster::partition_set::PARTITION_SET_BYTES;
 use crate::cluster::quorum_read::abbreviate;
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{
@@ -113,8 +114,8 @@ pub(super) fn handle_frame(
             spawn_local(async move {
                 let _permit = permit;
                 let Ok(Message::Ask { ask, .. }) = frame::decode(&payload) else { unreachable!("decoded above") };
-                if let Err(Gone) = answer(&context, &entry, id, ask, &payload, &work).await {
-                    send(&work, &Message::Answer { id, answer: Answer::Failed(STOPPING) });
+                if let Err(Failed(line)) = answer(&context, &entry, id, ask, &payload, &work).await {
+                    send(&work, &Message::Answer { id, answer: Answer::Failed(line) });
                 }
             });
         }
@@ -264,7 +265,7 @@ async fn answer(
     ask: Ask<'_>,
     payload: &Bytes,
     work: &InFlightFrame,
-) -> Result<(), Gone> {
+) -> Result<(), Failed> {
     let reply = |answer: Answer<'_>| send(work, &Message::Answer { id, answer });
     let handles = &context.handles;
     match ask {
@@ -290,49 +291,37 @@ async fn answer(
             peer_requests::answer(context, entry, PeerRequest::in_admin(request, entry.is_peer()), &reply).await
         }
         Ask::Blob(request) => reply(Answer::Reply(&handles.blobs().answer_peer(request).await)),
-        Ask::Jobs(query) => match record::decode(query) {
-            Some(query) => reply(Answer::Reply(&record::encode(&handles.local.list_jobs(&query).await?))),
-            None => reply(Answer::Failed("ERR invalid job query")),
-        },
+        Ask::Jobs(query) => {
+            let query = record::decode(query).ok_or(Failed("ERR invalid job query"))?;
+            reply(Answer::Reply(&record::encode(&handles.local.list_jobs(&query).await?)));
+        }
         Ask::Waiters(message) if entry.is_peer() => reply(waiters::answer(handles, message)),
-        Ask::Watch(poll) => match record::decode(poll) {
-            Some(poll) => reply(Answer::Reply(&record::encode(&handles.local.poll_watch(&poll).await?))),
-            None => reply(Answer::Failed("ERR invalid watch poll")),
-        },
+        Ask::Waiters(_) => return Err(UNKNOWN_REQUEST),
+        Ask::Watch(poll) => {
+            let poll = record::decode(poll).ok_or(Failed("ERR invalid watch poll"))?;
+            reply(Answer::Reply(&record::encode(&handles.local.poll_watch(&poll).await?)));
+        }
         Ask::Backlog(node) => backlog(context, node, &reply).await?,
         Ask::Routes(known) => direct::routes(&handles.view.load(), &handles.settings, known, &reply),
-        Ask::Interest(_) | Ask::Publish(_) | Ask::Channels { .. } | Ask::Subscribers { .. } => {
-            pubsub::answer(context, entry, ask, payload, &reply).await?;
-        }
         Ask::Settles { partitions, routes, up_to } => {
-            let Some(partitions) = with_fingerprints(partitions, &routes) else {
-                return refused(&reply, NOT_PARTITIONS);
-            };
-            let settles = handles.sync.send(ProposeWatermark { partitions, up_to }).await?;
-            reply(Answer::Partitions(&settles.to_bytes()));
+            let proposal = ProposeWatermark { partitions: with_fingerprints(partitions, &routes)?, up_to };
+            reply(Answer::Partitions(&handles.sync.send(proposal).await?.to_bytes()));
         }
         Ask::Settle { partitions, routes, up_to } => {
-            let Some(partitions) = with_fingerprints(partitions, &routes) else {
-                return refused(&reply, NOT_PARTITIONS);
-            };
-            handles.sync.do_send(CommitWatermark { partitions, up_to });
+            handles.sync.do_send(CommitWatermark { partitions: with_fingerprints(partitions, &routes)?, up_to });
             reply(Answer::Done);
         }
-        Ask::Roots(_)
-        | Ask::Digests(_)
-        | Ask::Sums(_)
-        | Ask::Prints(_)
-        | Ask::Slice { .. }
-        | Ask::Discard { .. }
-        | Ask::CheckClock(_)
-        | Ask::Reads(_)
-        | Ask::Chunk(_)
-        | Ask::Release(_)
-        | Ask::Delivered(_)
-        | Ask::Ages { .. } => {
-            repair::answer(context, entry, ask, payload, &reply).await?;
+        Ask::Count(partitions)
+        | Ask::RandomKey(partitions)
+        | Ask::Keys { partitions, .. }
+        | Ask::Scan { partitions, .. }
+        | Ask::Flush { partitions, .. }
+        | Ask::Wait { partitions, .. } => about(context, partitions, ask, payload, &reply).await?,
+        _ if !entry.is_peer() => reply(MEMBERS_ONLY),
+        Ask::Interest(_) | Ask::Publish(_) | Ask::Channels { .. } | Ask::Subscribers { .. } => {
+            pubsub::answer(context, ask, payload, &reply).await?;
         }
-        about_keys => about(context, about_keys, payload, &reply).await?,
+        _ => repair::answer(context, ask, payload, &reply).await?,
     }
     Ok(())
 }
@@ -343,60 +332,48 @@ async fn entries(
     keys: &[(Key<'_>, Version)],
     payload: &Bytes,
     reply: &impl Fn(Answer<'_>),
-) -> Result<(), Gone> {
+) -> Result<(), Failed> {
     let have: Vec<Version> = keys.iter().map(|(_, have)| *have).collect();
     let key = |(Key(key), _): &(Key<'_>, Version)| frame::share(payload, key);
-    match context.handles.local.peek(keys.iter().map(key).collect()).await? {
-        Ok(held) => {
-            let mut holdings: Vec<_> = have.iter().zip(&held).map(holding).collect();
-            holdings.truncate(frame_limits::page(&holdings, frame_limits::ENTRIES_BYTES_TARGET));
-            reply(Answer::Entries(holdings));
-        }
-        Err(store::Unread) => reply(Answer::Failed("ERR values can't be fetched from disk now")),
-    }
+    let held = context.handles.local.peek(keys.iter().map(key).collect()).await?.map_err(|store::Unread| UNREAD)?;
+    let mut holdings: Vec<_> = have.iter().zip(&held).map(holding).collect();
+    holdings.truncate(frame_limits::page(&holdings, frame_limits::ENTRIES_BYTES_TARGET));
+    reply(Answer::Entries(holdings));
     Ok(())
 }
 
 /// Tells a member which writes it has missed.
-async fn backlog(context: &ConnectionContext, node: &str, reply: &impl Fn(Answer<'_>)) -> Result<(), Gone> {
+async fn backlog(context: &ConnectionContext, node: &str, reply: &impl Fn(Answer<'_>)) -> Result<(), Failed> {
     let peer = node.parse().ok().and_then(|id| context.handles.view.load().find(&id).map(|(peer, _)| peer));
-    let Some(peer) = peer else { return refused(reply, Answer::Failed("ERR unknown member")) };
-    let found = context.handles.sync.send(AskBacklog(peer)).await?;
+    let found = context.handles.sync.send(AskBacklog(peer.ok_or(Failed("ERR unknown member"))?)).await?;
     reply(Answer::Backlog { missed: &found.missed.to_bytes(), drained: found.drained, behind: found.behind });
     Ok(())
 }
 
-/// Pairs partitions with their route fingerprints. Returns `None` if the set is malformed or the counts differ.
-fn with_fingerprints(bits: &[u8], routes: &[u32]) -> Option<Vec<(Partition, u32)>> {
+/// Pairs partitions with their route fingerprints. Fails if the set is malformed or the counts differ.
+fn with_fingerprints(bits: &[u8], routes: &[u32]) -> Result<Vec<(Partition, u32)>, Failed> {
     let partitions = partitions(bits)?;
     let is_complete = usize::from(partitions.count()) == routes.len();
-    if is_complete { Some(partitions.iter().zip(routes.iter().copied()).collect()) } else { None }
+    if is_complete { Ok(partitions.iter().zip(routes.iter().copied()).collect()) } else { Err(NOT_PARTITIONS) }
 }
 
-/// Handles queries over a set of partitions.
+/// Handles queries over a set of partitions. A database may follow their bitmap in `bits`.
 async fn about(
     context: &Rc<ConnectionContext>,
+    bits: &[u8],
     ask: Ask<'_>,
     payload: &Bytes,
     reply: &impl Fn(Answer<'_>),
-) -> Result<(), Gone> {
+) -> Result<(), Failed> {
     let local = &context.handles.local;
-    let bits = match ask {
-        Ask::Count(bits) | Ask::RandomKey(bits) => bits,
-        Ask::Keys { partitions, .. }
-        | Ask::Scan { partitions, .. }
-        | Ask::Flush { partitions, .. }
-        | Ask::Wait { partitions, .. } => partitions,
-        _ => &PartitionSet::EMPTY.to_bytes(),
-    };
     let (bits, database) = match bits.split_at_checked(PARTITION_SET_BYTES) {
         Some((bits, [database @ 0..DATABASES])) => (bits, Some(*database)),
         _ => (bits, None),
     };
-    let Some(partitions) = partitions(bits) else { return refused(reply, NOT_PARTITIONS) };
+    let partitions = partitions(bits)?;
     let reads = !matches!(ask, Ask::Flush { .. } | Ask::Wait { .. });
     if reads && context.router.yields_any(&partitions) {
-        return refused(reply, Answer::Failed(CATCHING_UP));
+        return Err(Failed(CATCHING_UP));
     }
     match ask {
         Ask::Count(_) => reply(Answer::Count(local.count_in(database.unwrap_or(0), partitions).await?)),
@@ -420,18 +397,16 @@ async fn about(
             reply(Answer::Scanned(pages.collect()));
         }
         Ask::Flush { level, begin_by, .. } => {
-            let met = local.flush_in(database, partitions, level, begin_by).await?;
-            reply(if met {
-                Answer::Done
-            } else {
-                Answer::Failed("NOQUORUM too few replicas took it, applied: unknown")
-            });
+            if !local.flush_in(database, partitions, level, begin_by).await? {
+                return Err(Failed("NOQUORUM too few replicas took it, applied: unknown"));
+            }
+            reply(Answer::Done);
         }
         Ask::Wait { replicas, timeout_ms, .. } => {
             let timeout = Duration::from_millis(u64::from(timeout_ms));
             reply(Answer::Count(local.await_replicas(partitions, replicas as usize, timeout).await? as u64));
         }
-        _ => reply(Answer::Failed("ERR unknown request")),
+        _ => return Err(UNKNOWN_REQUEST),
     }
     Ok(())
 }

@@ -19,10 +19,9 @@ pub(super) async fn answer(
     let json = |(status, body): backup::Response| page((status, body.to_string()));
     let either = |(Ok(response) | Err(response))| json(response);
     match request {
-        PeerRequest::ZoneRead(body) => match context.router.answer_zone(body).await {
-            Some(response) => reply(Answer::Reply(&response)),
-            None => reply(Answer::Failed("ERR the replica cannot serve local reads")),
-        },
+        PeerRequest::ZoneRead(body) => {
+            encoded(context.router.answer_zone(body).await.ok_or("ERR the replica cannot serve local reads"))
+        }
         PeerRequest::Catalog(body) => encoded(handles.answer_catalog(body).await),
         PeerRequest::Usable(body) => encoded(handles.answer_usable(body).await),
         PeerRequest::Keyspaces(body) => encoded(handles.answer_rules(body).await),
@@ -33,7 +32,7 @@ pub(super) async fn answer(
         PeerRequest::Watch([b'?', query @ ..] | query @ []) => page(handles.watch_batch(user(), query).await),
         // A longer path is not a watch.
         PeerRequest::Watch(_) => page(handles.admin_as(user().as_deref(), &request.encode()).await),
-        PeerRequest::Sentinel(body) => sentinel::answer(handles, body, reply),
+        PeerRequest::Sentinel(body) => encoded(sentinel::answer(handles, body)),
         PeerRequest::StepDown => encoded(Ok(encode_payload(&failover::step_down(handles).await))),
         PeerRequest::Overview(question) => json(Box::pin(handles.answer_overview(question)).await),
         PeerRequest::Page(path) => page(handles.admin_as(user().as_deref(), path).await),

@@ -7,11 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::subscriptions::{self, MemberUnreachable};
-use crate::actors::connection::login::MEMBERS_ONLY;
-use crate::actors::connection::{ConnectionContext, ConnectionState, refused};
+use crate::actors::connection::{ConnectionContext, ConnectionState, Failed};
 use crate::actors::pubsub as hub;
 use crate::actors::pubsub::{Broadcast, Counts, Deliver, Feed, Names, Publish, Subscribe, Unsubscribe, UpdateInterest};
-use crate::actors::store::shards::Gone;
 use crate::base::channel::Kind;
 use crate::base::counters::Counter;
 use crate::base::limits::PUSH_BYTES_AHEAD;
@@ -281,19 +279,15 @@ async fn publish(context: &Rc<ConnectionContext>, entry: &ConnectionState, publi
 
 /// Handles a pub/sub request from a peer.
 pub(in crate::actors::connection) async fn answer(
-    context: &Rc<ConnectionContext>,
-    entry: &ConnectionState,
+    context: &ConnectionContext,
     ask: Ask<'_>,
     payload: &Bytes,
     reply: &impl Fn(Answer<'_>),
-) -> Result<(), Gone> {
-    if !entry.is_peer() {
-        return refused(reply, MEMBERS_ONLY);
-    }
+) -> Result<(), Failed> {
     let broker = &context.handles.hub;
     match ask {
         Ask::Interest(wanted) => {
-            let Ok(node) = wanted.node.parse() else { return refused(reply, Answer::Failed("ERR invalid node ID")) };
+            let node = wanted.node.parse().map_err(|_| Failed("ERR invalid node ID"))?;
             let request = UpdateInterest { node, incarnation: wanted.incarnation, change: hub::change(&wanted) };
             let is_applied = broker.send(request).await?;
             reply(if is_applied { Answer::Done } else { Answer::Failed("ERR full subscription state required") });
