@@ -11,7 +11,6 @@ use super::native::{PeerRequest, decode_payload, encode_payload};
 use crate::base::slot::Slot;
 use crate::base::system_key::{self, Kind};
 
-
 /// A system key and its encoded record. Each hook is a record of its own, named by its ID.
 pub type Record = (Bytes, Bytes);
 
@@ -140,7 +139,6 @@ pub struct ReadPart {
 }
 
 impl ReadPart {
-
     /// Requests the first part.
     pub fn first(key: Bytes) -> Self {
         Self { key, position: None }
@@ -175,7 +173,6 @@ pub enum CatalogRequest {
 }
 
 impl CatalogRequest {
-
     /// Stores users in one change, given their names and canonical rules. Returns `None` if there are none, or if they
     /// exceed the size of a catalog.
     #[doc(hidden)]

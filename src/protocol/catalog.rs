@@ -196,7 +196,6 @@ pub(crate) enum Request {
     Store(Bytes),
 }
 
-
 /// The catalog that a member has applied.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Status {

@@ -112,7 +112,9 @@ impl<'a> Forward<'a> {
     #[inline]
     pub(crate) fn split_holder(&self) -> (&[(u64, OpRef<'a>)], Option<RequestId>) {
         match self.ops[..] {
-            [ref ops @ .., (sequence, last)] if last == HOLDER_MARKER => (ops, Some(RequestId { router: self.router, sequence })),
+            [ref ops @ .., (sequence, last)] if last == HOLDER_MARKER => {
+                (ops, Some(RequestId { router: self.router, sequence }))
+            }
             _ => (&self.ops, None),
         }
     }

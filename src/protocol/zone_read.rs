@@ -13,4 +13,3 @@ pub(crate) enum ZoneRequest {
     /// Answered with the encoded replies.
     Read(Wire, Vec<Op>),
 }
-

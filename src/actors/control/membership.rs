@@ -14,8 +14,7 @@ use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::vec_map::VecMap;
 use crate::cluster::plan::Share;
 use crate::cluster::view::{Liveness, PeerIx};
-use crate::protocol::native::frame::{self};
-use crate::protocol::native::{PeerRequest, Answer};
+use crate::protocol::native::{Answer, PeerRequest, frame};
 
 /// Largest weight, as for `--weight`.
 const WEIGHT_MAX: u16 = 1024;
@@ -119,7 +118,8 @@ fn unknown(message: &str) -> Value {
 
 /// Forwards an admin request to `peer` and returns its reply.
 pub(super) async fn forward(handles: &Handles, peer: PeerIx, request: PeerRequest<'_>) -> (u16, Value) {
-    let payload = match call_peer_within(&handles.local.replications[0], peer, request.to_call(), REQUEST_TIMEOUT).await {
+    let answer = call_peer_within(&handles.local.replications[0], peer, request.to_call(), REQUEST_TIMEOUT);
+    let payload = match answer.await {
         Ok(payload) => payload,
         Err(PeerError::Link(refused @ (LinkError::Unreachable | LinkError::Busy))) => {
             return (503, error("unavailable", &refused.to_string()));

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::protocol::native::PeerRequest;
 use super::error::error;
 use super::membership::{forward, parameters, share_of};
 use crate::actors::connection::handles::Handles;
@@ -13,6 +12,7 @@ use crate::base::vec_map::VecMap;
 use crate::cluster::plan::{Change, Load, Moves, Plan, PlanError, Sizes, between, pending, ring_after};
 use crate::cluster::ring::Ring;
 use crate::cluster::view::View;
+use crate::protocol::native::PeerRequest;
 
 /// Default node ID for a planned join.
 const JOINER: &str = "joiner";
@@ -94,7 +94,7 @@ mod tests {
         let id = |name: &str| name.parse::<NodeId>().unwrap();
         let share = |weight: Option<u16>, zone: Option<&str>| Share {
             weight,
-            zone: zone.map(|zone| (!zone.is_empty()).then(|| zone.parse().unwrap())),
+            zone: zone.map(|zone| if zone.is_empty() { None } else { Some(zone.parse().unwrap()) }),
         };
         for (rest, expected) in [
             ("", None),

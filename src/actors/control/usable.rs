@@ -10,7 +10,7 @@ use crate::base::feature::Feature;
 use crate::cluster::membership::Member;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::frame::Call;
-use crate::protocol::native::{PeerRequest, Ask, decode_payload, encode_payload};
+use crate::protocol::native::{Ask, PeerRequest, decode_payload, encode_payload};
 
 /// Longest wait for one member's answer. Health probes often have a timeout of a second.
 const ANSWER_MAX: Duration = Duration::from_millis(400);

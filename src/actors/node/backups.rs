@@ -41,8 +41,8 @@ pub(super) async fn run(handles: Handles) {
         let finished =
             claimed.clone().finish(result.map_err(|it| it.to_string().chars().take(ERROR_CHARS_MAX).collect()));
         // The other members wait for as long as the claim stands.
-        wait_until_async(POLL_INTERVAL, &|| Box::pin(async { replace(&handles, &claimed, &finished).await.is_ok() }))
-            .await;
+        let is_replaced = async || replace(&handles, &claimed, &finished).await.is_ok();
+        wait_until_async(POLL_INTERVAL, &|| Box::pin(is_replaced())).await;
     }
 }
 

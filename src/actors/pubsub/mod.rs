@@ -116,7 +116,9 @@ impl Broker {
     /// Delivers a message to local subscribers and returns their number.
     fn deliver(&mut self, kind: Kind, channel: &Bytes, payload: &Bytes) -> u64 {
         if kind == Kind::MONITOR {
-            if let Some(node) = self.scripts.node.get().filter(|_| channel == self.identity.node.as_str()) {
+            if channel == self.identity.node.as_str()
+                && let Some(node) = self.scripts.node.get()
+            {
                 node.show_calls(payload);
             }
             return 0;

@@ -73,12 +73,12 @@ impl Broker {
         let (links, broker) = (self.local.replications[0].clone(), ctx.address());
         spawn(async move {
             // An older member refuses the counts, and needs none.
-            let has_counts = match counts {
+            let are_counts_sent = match counts {
                 Some(call) => call_peer(&links, peer, call).await.is_ok(),
                 None => true,
             };
             let is_done = |payload: Bytes| frame::decode_answer(&payload) == Some(Answer::Done);
-            let accepted = has_counts && call_peer(&links, peer, update).await.is_ok_and(is_done);
+            let accepted = are_counts_sent && call_peer(&links, peer, update).await.is_ok_and(is_done);
             broker.do_send(AdvertiseResult { peer, incarnation, accepted });
         });
     }

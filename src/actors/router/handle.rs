@@ -7,7 +7,6 @@ use actix::prelude::*;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use crate::base::id::RequestId;
 use super::context::RouterContext;
 use super::coordinator;
 use super::dispatch::Dispatcher;
@@ -19,6 +18,7 @@ use super::transport::{self, Destination};
 use crate::actors::store::{Answer, Execute};
 use crate::base::counters::Counter;
 use crate::base::feature::Feature;
+use crate::base::id::RequestId;
 use crate::base::level::Level;
 use crate::base::limits::BATCH_OPS_MAX;
 use crate::base::op::{Op, OpKind};
@@ -142,7 +142,13 @@ impl RouterHandle {
         sources: &Sources,
     ) -> Option<usize> {
         let shard = self.destinations(batch, &client).and_then(|all| self.only_shard(&all, batch.level));
-        if shard.is_none() { for request in &mut batch.requests { if let Request::One(op) = request { sources.restore(op); } } }
+        if shard.is_none() {
+            for request in &mut batch.requests {
+                if let Request::One(op) = request {
+                    sources.restore(op);
+                }
+            }
+        }
         shard
     }
 
@@ -172,12 +178,16 @@ impl RouterHandle {
     /// Returns [`Misdirected`] if this node does not currently coordinate the keys and may not relay them. Nothing is
     /// applied.
     pub async fn coordinate(&self, mut batch: PeerBatch) -> Result<ReplyBuf, Misdirected> {
-let holder = if batch.requests.len() > batch.ops.len() { batch.requests.pop().flatten() } else { None };
-self.coordinate_for(holder, batch).await
-}
+        let holder = if batch.requests.len() > batch.ops.len() { batch.requests.pop().flatten() } else { None };
+        self.coordinate_for(holder, batch).await
+    }
 
-/// Like [`Self::coordinate`], with the transaction's ID apart from those of the operations.
-pub(crate) async fn coordinate_for(&self, holder: Option<RequestId>, batch: PeerBatch) -> Result<ReplyBuf, Misdirected> {
+    /// Like [`Self::coordinate`], with the transaction's ID apart from those of the operations.
+    pub(crate) async fn coordinate_for(
+        &self,
+        holder: Option<RequestId>,
+        batch: PeerBatch,
+    ) -> Result<ReplyBuf, Misdirected> {
         let router = &self.context;
         let view = router.view.load_full();
         router.refresh(&view, router.clock.monotonic());

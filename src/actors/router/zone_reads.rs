@@ -16,7 +16,7 @@ use crate::base::vec_map::VecMap;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::native::frame::{self};
-use crate::protocol::native::{PeerRequest, encode_payload, decode_payload};
+use crate::protocol::native::{PeerRequest, decode_payload, encode_payload};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::EncodedReplies;
 use crate::protocol::zone_read::ZoneRequest;

@@ -91,7 +91,8 @@ impl Lifecycle {
                 input = self.inbox.recv() => match input {
                     Some(Input::Request(request, respond)) => drop(respond.send(self.refusal(&request))),
                     Some(Input::Report(respond)) => {
-                        let _ = respond.send(LocalReport { disk_error: self.disk_error.clone(), ..LocalReport::default() });
+                        let report = LocalReport { disk_error: self.disk_error.clone(), ..LocalReport::default() };
+                        let _ = respond.send(report);
                     }
                     Some(Input::Close) | None => return Err(Exit::Closed),
                     Some(_) => {}

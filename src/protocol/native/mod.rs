@@ -576,7 +576,7 @@ pub(crate) fn decode_extended<'a, T: Deserialize<'a>, E: Deserialize<'a>>(
     bytes: &'a [u8],
 ) -> Result<(T, Option<E>), frame::FrameError> {
     let (payload, rest) = decode_prefix(bytes)?;
-    Ok((payload, (!rest.is_empty()).then(|| decode_payload(rest)).transpose()?))
+    Ok((payload, if rest.is_empty() { None } else { Some(decode_payload(rest)?) }))
 }
 
 /// Decodes a nested payload and returns the bytes that follow it.

@@ -142,16 +142,13 @@ fn errors(text: &str, count: usize, wire: Wire) -> ReplyBuf {
     errors
 }
 
-/// Admission control rejected a query.
-struct Busy;
-
 /// Acquires an admission permit if the query needs one.
 fn admit(
     context: &ConnectionContext,
     entry: &ConnectionState,
     ask: &Ask<'_>,
     bytes: usize,
-) -> Result<Option<Permit>, Busy> {
+) -> Result<Option<Permit>, Failed> {
     let keys = match ask {
         Ask::Admin(request) if matches!(PeerRequest::in_admin(request, entry.is_peer()), PeerRequest::Blob(_)) => 1,
         // Liveness, membership and admin queries must work under any load. A command acquires its own permit.
@@ -165,7 +162,7 @@ fn admit(
         _ => 1,
     };
     let room = if entry.is_peer() { &context.query_admission } else { &context.admission };
-    room.admit(keys, bytes).map(Some).ok_or(Busy)
+    room.admit(keys, bytes).map(Some).ok_or(Failed(BUSY))
 }
 
 fn send(work: &InFlightFrame, message: &Message<'_>) {

@@ -28,7 +28,10 @@ pub(super) async fn answer(
         PeerRequest::Backup(body) => either(backup::records(context, entry, body).await),
         PeerRequest::BackupPart(body) => either(backup::part(context, entry, body).await),
         PeerRequest::BackupCatalog(body) => either(backup::catalog(context, entry, body).await),
-        PeerRequest::Blob(body) => blob_requests::answer(context, entry, body, reply).await,
+        PeerRequest::Blob(body) => match blob_requests::answer(context, entry, body).await {
+            Ok(response) => reply(Answer::Reply(&response)),
+            Err(line) => reply(Answer::Failed(&line)),
+        },
         PeerRequest::Watch([b'?', query @ ..] | query @ []) => page(handles.watch_batch(user(), query).await),
         // A longer path is not a watch.
         PeerRequest::Watch(_) => page(handles.admin_as(user().as_deref(), &request.encode()).await),

@@ -16,8 +16,7 @@ use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::partition_set::PartitionSet;
 use crate::protocol::chunk::ChunkRequest;
 use crate::protocol::native::{
-    Answer, Ask, Digests, EntryFingerprints, Key, PartitionDigest, RangeDigests, Roots, SUM_BYTES, decode_payload,
-    divergent_indices,
+    Answer, Ask, Digests, EntryFingerprints, Key, RangeDigests, Roots, SUM_BYTES, decode_payload, divergent_indices,
 };
 use crate::protocol::retention;
 use crate::storage::{Ranges, position};
@@ -91,9 +90,7 @@ async fn digests(context: &ConnectionContext, request: &Digests<'_>) -> Result<A
     let (partitions, node) = (partitions(request.partitions)?, request.node.parse().map_err(|_| NOT_PARTITIONS)?);
     let free = context.handles.sync.send(LockForRepair { node, partitions }).await?;
     let mut found = context.handles.local.digests(free, request.recent).await?.into_iter().peekable();
-    let digest = |partition: Partition| -> Option<PartitionDigest> {
-        found.next_if(|(at, _)| *at == partition).map(|(_, digest)| digest)
-    };
+    let digest = |partition| found.next_if(|(at, _)| *at == partition).map(|(_, digest)| digest);
     Ok(Answer::Digests(partitions.iter().map(digest).collect()))
 }
 
@@ -190,6 +187,6 @@ fn checked(partition: u16) -> Result<Partition, Failed> {
     if partition < PARTITIONS { Ok(Partition(partition)) } else { Err(NOT_PARTITIONS) }
 }
 
-pub(in crate::actors::connection) fn partitions(bits: &[u8]) -> Result<PartitionSet, Failed> {
+pub(super) fn partitions(bits: &[u8]) -> Result<PartitionSet, Failed> {
     bits.try_into().map(PartitionSet::from_bytes).map_err(|_| NOT_PARTITIONS)
 }

@@ -1,4 +1,4 @@
-//! Polls a member's watch logs.
+//! Asks members for records, such as the pages of their watch logs.
 
 use std::time::Duration;
 

@@ -99,7 +99,8 @@ fn ending(entry: &ConnectionState) -> Option<Unsubscribe> {
     let mut session = entry.session.borrow_mut();
     session.note_subscribed([0; 3]);
     let names = Kind::ALL.map(|kind| subscriptions.known(kind, &[]));
-    (subscriptions.counts() != [0; 3] && !entry.is_sentinel()).then(|| Unsubscribe { id: session.id(), names })
+    let is_subscribed = subscriptions.counts() != [0; 3] && !entry.is_sentinel();
+    if is_subscribed { Some(Unsubscribe { id: session.id(), names }) } else { None }
 }
 
 /// Removes all subscriptions of a closed connection.

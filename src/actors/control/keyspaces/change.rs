@@ -56,8 +56,8 @@ async fn await_conversion(handles: &Handles, name: &str) -> Result<()> {
     let Some(rule) = handles.view.load().keyspaces.named(name).filter(|rule| rule.is_converting).cloned() else {
         return Ok(());
     };
-    wait_until(POLL_INTERVAL, &|| handles.view.load().rules.stage(rule.id).is_none_or(|stage| stage == Stage::Active))
-        .await;
+    let is_over = || handles.view.load().rules.stage(rule.id).is_none_or(|stage| stage == Stage::Active);
+    wait_until(POLL_INTERVAL, &is_over).await;
     match &handles.live.keyspaces.lock().failure {
         Some((id, error)) if *id == rule.id => Err(Error::new(503, "unavailable", error)),
         _ => Ok(()),

@@ -21,8 +21,7 @@ use crate::cluster::rules::RuleTable;
 use crate::cluster::view::Liveness;
 use crate::protocol::key_range::{KeyRange, Search, SearchCursor};
 use crate::protocol::keyspace::{GroupId, Keyspace};
-use crate::protocol::native::frame::{self};
-use crate::protocol::native::{PeerRequest, Answer, decode_payload, encode_payload};
+use crate::protocol::native::{Answer, PeerRequest, decode_payload, encode_payload, frame};
 use crate::protocol::strong::call::Task;
 use crate::storage::repair::key_state::KeyState;
 
@@ -51,8 +50,8 @@ pub(super) async fn ask_encoded(handles: &Handles, node: &NodeId, request: &Requ
                 if member.liveness == Liveness::Down {
                     return Err(unavailable(node, "is down; start it or forget it"));
                 }
-                let answer = call_peer(&handles.local.replications[0], peer, PeerRequest::Keyspaces(&request).to_call()).await;
-                match answer.as_deref().map(frame::decode_answer) {
+                let call = PeerRequest::Keyspaces(&request).to_call();
+                match call_peer(&handles.local.replications[0], peer, call).await.as_deref().map(frame::decode_answer) {
                     Ok(Some(Answer::Reply(reply))) => return Ok(reply.to_vec()),
                     Ok(Some(Answer::Failed(line))) => return Err(failed(line)),
                     _ => {}

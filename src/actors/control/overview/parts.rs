@@ -20,7 +20,7 @@ use crate::base::hlc::UnixMs;
 use crate::base::id::NodeId;
 use crate::cluster::reach;
 use crate::cluster::view::{Peer, PeerIx, View};
-use crate::protocol::native::{PeerRequest, };
+use crate::protocol::native::PeerRequest;
 
 pub(super) const CLUSTER: &str = "cluster";
 pub(super) const JOBS: &str = "jobs";
@@ -140,7 +140,7 @@ pub(super) async fn ask_members<'a>(
     argument: &str,
 ) -> Vec<(&'a NodeId, Result<Value, Absence>)> {
     let body = format!("{question}/{argument}").into_bytes();
-let request = PeerRequest::Overview(&body);
+    let request = PeerRequest::Overview(&body);
     let ask = async |ix: PeerIx| {
         let response = async {
             if ix == view.me { handles.answer_overview(&body).await } else { forward(handles, ix, request).await }

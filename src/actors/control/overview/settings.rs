@@ -27,8 +27,8 @@ impl Handles {
     pub(crate) async fn config_set(&self, mut values: Vec<(&'static str, String)>) {
         let shared: Vec<_> = values.iter().filter(|(name, _)| is_cluster_wide(name)).cloned().collect();
         if !shared.is_empty() {
-            wait_until(POLL_INTERVAL, &|| self.view.load().bootstrap().is_some() || self.clock.uptime() >= FORMING_MAX)
-                .await;
+            let is_over = || self.view.load().bootstrap().is_some() || self.clock.uptime() >= FORMING_MAX;
+            wait_until(POLL_INTERVAL, &is_over).await;
             let changes = shared.iter().map(|(name, value)| change(name, Some(value.clone().into()))).collect();
             match store(self, changes).await {
                 Ok(()) => {

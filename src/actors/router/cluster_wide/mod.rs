@@ -16,7 +16,6 @@ pub use self::scan::cursor_at;
 pub(super) use self::scan::scan;
 use super::context::{NOT_JOINED, RouterContext};
 use super::ops::RequestOptions;
-use crate::actors::runtime::wait::wait_until;
 use crate::actors::store::shards::{remix, weighted};
 use crate::base::counters::Counter;
 use crate::base::database::split;
@@ -116,13 +115,11 @@ pub(super) async fn keys(cluster: Cluster<'_>, pattern: Bytes) -> Result<Vec<Byt
 /// Flushes the groups first, because the partitions report the flush to watchers and client-side caches.
 async fn flush(cluster: Cluster<'_>, database: Option<u8>) -> Result<ReplyRef<'static>, RequestError<'static>> {
     // A flush must not fall between the last copy of a conversion and the activation of its groups.
-    let is_converting = || cluster.router.view.load().keyspaces.iter().any(|rule| !rule.is_active && rule.shards > 0);
-    wait_until(CONVERSION_POLL_INTERVAL, &|| {
-        !is_converting() || cluster.router.clock.is_past(cluster.options.deadline)
-    })
-    .await;
-    if is_converting() {
-        return Err(UNREACHABLE);
+    while cluster.router.view.load().keyspaces.iter().any(|rule| !rule.is_active && rule.shards > 0) {
+        if cluster.router.clock.is_past(cluster.options.deadline) {
+            return Err(UNREACHABLE);
+        }
+        tokio::time::sleep(CONVERSION_POLL_INTERVAL).await;
     }
     let kept = Selection::of(cluster, database).flush().await?;
     if cluster.ask(PartitionSet::FULL, &Query::Flush(database)).await?.iter().any(|found| found.is_unconfirmed) {

@@ -11,8 +11,8 @@ fn pin(request: Request, expected: &'static str) -> Pin {
         Request::Store(_) => (2, "catalog::Request::Store"),
     };
     let body = encode_payload(&request);
-assert_eq!(decode_payload(&body).ok(), Some(request));
-let encoded = PeerRequest::Catalog(&body).encode();
+    assert_eq!(decode_payload(&body).ok(), Some(request));
+    let encoded = PeerRequest::Catalog(&body).encode();
     Pin { name, number, bytes: to_bytes(&Message::Ask { id: 1, ask: Ask::Rules(&encoded) }).to_vec(), expected }
 }
 
