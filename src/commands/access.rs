@@ -3,16 +3,16 @@
 
 use std::borrow::Cow;
 
+use super::action::{PubSubCommand, TransactionCommand};
+pub use super::equivalents::key;
 use super::request::{ClusterOp, MultiKeyCommand, Request};
-use super::session::subscriptions::PubSubCommand;
-use super::session::transaction::TransactionCommand;
 use super::{Command, Parsed, equivalents, generic};
 use crate::base::channel::Kind;
-use crate::base::database;
 use crate::base::op::Op;
 use crate::base::user::{Denied, Right, User};
 use crate::protocol::key_query::KeyQuery;
 use crate::protocol::memcached::{self, Action, binary};
+use crate::protocol::resp::value::Value;
 
 /// The error for an unauthenticated client.
 pub const NOAUTH: &str = "NOAUTH Authentication required.";
@@ -23,15 +23,6 @@ pub const NOAUTH_HELLO: &str = "NOAUTH HELLO must be called with the client alre
 pub const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 /// The error for a throttled login. The password is not checked.
 pub const TOO_MANY: &str = "BUSY too many wrong passwords came from this address, try again in some seconds";
-
-/// Checks that `user` may use `key`.
-///
-/// # Errors
-/// [`Denied`].
-pub fn key(user: &User, key: &[u8], writes: bool) -> Result<(), Denied> {
-    user.needs(if writes { Right::Write } else { Right::Read })?;
-    if user.has(database::split(key).1) { Ok(()) } else { Err(Denied::Key) }
-}
 
 fn op(user: &User, op: &Op) -> Result<(), Denied> {
     equivalents::operation(user, op)?;
@@ -144,7 +135,7 @@ pub fn rules(user: &User) -> String {
 }
 
 /// The rules for commands, keys and channels that come closest to a user's right and prefixes.
-pub(super) fn describe(user: &User) -> [String; 3] {
+fn describe(user: &User) -> [String; 3] {
     let names = |mark: char| match user.prefixes() {
         [] => format!("{mark}*"),
         own => own.iter().map(|prefix| format!("{mark}{}*", prefix.escape_ascii())).collect::<Vec<_>>().join(" "),
@@ -155,6 +146,27 @@ pub(super) fn describe(user: &User) -> [String; 3] {
         Right::Admin => "+@all",
     };
     [commands.to_owned(), names('~'), names('&')]
+}
+
+/// The reply to `ACL GETUSER`. The password hashes of a user from the file are not shown.
+pub(crate) fn describe_user(user: &User) -> Value {
+    let (flags, hashes, selectors) = match user.rules() {
+        Some(rules) => {
+            (rules.flags(), rules.password_hashes(), rules.selectors().iter().map(|one| one.describe()).collect())
+        }
+        None => (vec!["on"], Vec::new(), vec![describe(user).map(String::into_bytes)]),
+    };
+    let mut selectors = selectors.into_iter().map(|texts| {
+        let fields = ["commands", "keys", "channels"].into_iter().zip(texts);
+        fields.map(|(name, text)| (Value::bulk(name), Value::Bulk(text.into()))).collect::<Vec<_>>()
+    });
+    let mut fields = vec![
+        (Value::bulk("flags"), Value::Set(flags.into_iter().map(Value::bulk).collect())),
+        (Value::bulk("passwords"), Value::Array(hashes.into_iter().map(|hash| Value::Bulk(hash.into())).collect())),
+    ];
+    fields.extend(selectors.next().unwrap_or_default());
+    fields.push((Value::bulk("selectors"), Value::Array(selectors.map(Value::Map).collect())));
+    Value::Map(fields)
 }
 
 #[cfg(test)]

@@ -2,15 +2,13 @@
 
 use bytes::Bytes;
 
-use super::rules::{self, Refusal};
-use super::session::SessionCommand;
-use super::table::{Command, Parse};
+use super::action::SessionCommand;
+use super::spec::{Command, Parse, Table};
 use super::tracking::defer;
-use super::{Context, ErrorText, Parsed, access, answer, container, for_session, integer, introspect, is, parse};
+use super::{Context, ErrorText, Parsed, for_session, integer, introspect, is};
 use crate::base::limits::USER_BYTES_MAX;
 use crate::base::number::c_text;
-use crate::base::rules::{CATEGORIES, Rules};
-use crate::base::user::User;
+use crate::base::rules::CATEGORIES;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 
@@ -19,10 +17,8 @@ const PASSWORD_BITS_DEFAULT: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
 const LOG_COUNT_DEFAULT: usize = 10;
 
-pub(super) const COMMANDS: &[Command] = &[Command::new("acl", -2, container)
-    .flags("", "@slow")
-    .about("server", "6.0.0", "Depends on subcommand.", "A container for Access List Control commands")
-    .subcommands(&[
+pub(super) const COMMANDS: &[Command] =
+    &[Command::container("acl", "server", "6.0.0", "A container for Access List Control commands").subcommands(&[
         Command::new("acl|whoami", 2, |_, _| for_session(SessionCommand::WhoAmI))
             .flags("noscript loading stale", "@slow")
             .about("server", "6.0.0", "O(1)", "Return the name of the user associated to the current connection"),
@@ -38,7 +34,7 @@ pub(super) const COMMANDS: &[Command] = &[Command::new("acl", -2, container)
             "O(N)",
             "List the username of all the configured ACL rules",
         ),
-        Command::new("acl|cat", -2, cat).flags("noscript loading stale", "@slow").about(
+        Command::introspect("acl|cat", -2, cat).flags("noscript loading stale", "@slow").about(
             "server",
             "6.0.0",
             "O(1)",
@@ -62,12 +58,7 @@ pub(super) const COMMANDS: &[Command] = &[Command::new("acl", -2, container)
             "O(1)",
             "Generate a random password",
         ),
-        Command::new("acl|help", 2, help).flags("loading stale", "@slow").about(
-            "server",
-            "6.0.0",
-            "O(1)",
-            "Show helpful text about the different subcommands",
-        ),
+        Command::help("acl|help", HELP, "@slow", "server", "6.0.0"),
     ])];
 
 const fn for_admins(name: &'static str, arity: i32, parse: Parse) -> Command {
@@ -90,18 +81,7 @@ pub(crate) fn user_name(name: &[u8]) -> Result<&str, ErrorText> {
     }
 }
 
-/// The rules that `ACL SETUSER` would store for a new user, as `ACL LIST` shows them after the name.
-///
-/// # Errors
-/// The error line of `ACL SETUSER`, which omits passwords.
-pub fn canonical_rules(name: &[u8], words: &[Bytes]) -> Result<Vec<u8>, Bytes> {
-    match user_name(name).and(Rules::default().with(words, rules::check_name)) {
-        Ok(rules) => Ok(rules.to_text()),
-        Err(ErrorText(line)) => Err(line),
-    }
-}
-
-fn at_most_one_argument(args: &Args) -> Result<(), ErrorText> {
+fn at_most_one_argument(args: &[Bytes]) -> Result<(), ErrorText> {
     if args.len() <= 3 {
         return Ok(());
     }
@@ -114,12 +94,12 @@ fn defer_one(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
 }
 
 /// Lists all categories, or the commands in one category.
-fn cat(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+fn cat(table: &Table, args: &[Bytes]) -> Result<Value, ErrorText> {
     at_most_one_argument(args)?;
     match args.get(2) {
-        None => answer(Value::Array(CATEGORIES.split(' ').map(Value::bulk).collect())),
+        None => Ok(Value::Array(CATEGORIES.split(' ').map(Value::bulk).collect())),
         Some(wanted) if CATEGORIES.split(' ').any(|name| is(wanted, name)) => {
-            answer(introspect::list(&introspect::Filter::Category(wanted)))
+            Ok(introspect::list(table, &introspect::Filter::Category(wanted)))
         }
         Some(wanted) => Err(format!("ERR Unknown category '{}'", shown(wanted)).into()),
     }
@@ -146,77 +126,28 @@ pub(crate) fn log_count(args: &[Bytes]) -> Result<Option<usize>, ErrorText> {
     }
 }
 
-/// The reply to `ACL GETUSER`. The password hashes of a user from the file are not shown.
-pub(crate) fn describe(user: &User) -> Value {
-    let (flags, hashes, selectors) = match user.rules() {
-        Some(rules) => {
-            (rules.flags(), rules.password_hashes(), rules.selectors().iter().map(|one| one.describe()).collect())
-        }
-        None => (vec!["on"], Vec::new(), vec![access::describe(user).map(String::into_bytes)]),
-    };
-    let mut selectors = selectors.into_iter().map(|texts| {
-        let fields = ["commands", "keys", "channels"].into_iter().zip(texts);
-        fields.map(|(name, text)| (Value::bulk(name), Value::Bulk(text.into()))).collect::<Vec<_>>()
-    });
-    let mut fields = vec![
-        (Value::bulk("flags"), Value::Set(flags.into_iter().map(Value::bulk).collect())),
-        (Value::bulk("passwords"), Value::Array(hashes.into_iter().map(|hash| Value::Bulk(hash.into())).collect())),
-    ];
-    fields.extend(selectors.next().unwrap_or_default());
-    fields.push((Value::bulk("selectors"), Value::Array(selectors.map(Value::Map).collect())));
-    Value::Map(fields)
-}
-
-/// The reply to `ACL DRYRUN` for the command in `args`.
-pub(crate) fn dry_run(user: &User, args: &[Bytes], context: &Context) -> Result<Value, ErrorText> {
-    let command = rules::command_of(args).ok_or_else(|| format!("ERR Command '{}' not found", shown(&args[0])))?;
-    if !command.takes(args.len()) {
-        return Err(format!("ERR wrong number of arguments for '{}' command", command.name).into());
-    }
-    let Some(rules) = user.rules() else {
-        let (_, parsed) = parse(&mut args.iter().cloned().collect(), context).map_err(|error| ErrorText(error.text))?;
-        let Err(denied) = access::command(user, command, &parsed) else { return Ok(Value::OK) };
-        return Ok(Value::Bulk(access::text(denied, command.name).replacen("NOPERM ", "", 1).into()));
-    };
-    let Some((_, refusal)) = rules::refusal(&rules, args) else { return Ok(Value::OK) };
-    let (verb, noun) = match refusal {
-        Refusal::Command => ("run", "' command"),
-        Refusal::Key(_) => ("access", "' key"),
-        Refusal::Channel(_) => ("access", "' channel"),
-        // Redis checks these options only when it executes the command.
-        Refusal::SortOption(_) => return Ok(Value::OK),
-    };
-    let start = format!("User {} has no permissions to {verb} the '", user.name());
-    Ok(Value::Bulk([start.as_bytes(), refusal.object(command, args), noun.as_bytes()].concat().into()))
-}
-
-fn help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::help(
-        "ACL",
-        &[
-            "CAT [<category>]",
-            "    List all commands that belong to <category>, or all command categories",
-            "    when no category is specified.",
-            "DELUSER <username> [<username> ...]",
-            "    Delete users on all nodes, and disconnect them.",
-            "DRYRUN <username> <command> [<arg> ...]",
-            "    Check whether the user may run the command, without running it.",
-            "GENPASS [<bits>]",
-            "    Generate a random password, of 256 bits by default.",
-            "GETUSER <username>",
-            "    Show the rules of a user.",
-            "LIST",
-            "    Show users details in config file format.",
-            "LOG [<count> | RESET]",
-            "    Show or clear this node's recent denials and failed logins.",
-            "SAVE",
-            "    Confirm that this node persists users. Each change is saved when it is made.",
-            "SETUSER <username> [<rule> ...]",
-            "    Create or change a user on all nodes.",
-            "USERS",
-            "    List all the registered usernames.",
-            "WHOAMI",
-            "    Return the current connection username.",
-        ],
-    ))
-}
+const HELP: &[&str] = &[
+    "CAT [<category>]",
+    "    List all commands that belong to <category>, or all command categories",
+    "    when no category is specified.",
+    "DELUSER <username> [<username> ...]",
+    "    Delete users on all nodes, and disconnect them.",
+    "DRYRUN <username> <command> [<arg> ...]",
+    "    Check whether the user may run the command, without running it.",
+    "GENPASS [<bits>]",
+    "    Generate a random password, of 256 bits by default.",
+    "GETUSER <username>",
+    "    Show the rules of a user.",
+    "LIST",
+    "    Show users details in config file format.",
+    "LOG [<count> | RESET]",
+    "    Show or clear this node's recent denials and failed logins.",
+    "SAVE",
+    "    Confirm that this node persists users. Each change is saved when it is made.",
+    "SETUSER <username> [<rule> ...]",
+    "    Create or change a user on all nodes.",
+    "USERS",
+    "    List all the registered usernames.",
+    "WHOAMI",
+    "    Return the current connection username.",
+];

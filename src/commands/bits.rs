@@ -7,8 +7,7 @@ use smallvec::SmallVec;
 
 use super::request::Request;
 use super::store::{Access, CommandResult, Reply, Transaction};
-use super::table::Command;
-use super::{Context, ErrorText, MALFORMED, Parsed, SYNTAX, integer, is, one, take};
+use super::{Command, Context, ErrorText, MALFORMED, Parsed, SYNTAX, integer, is, one, take};
 use crate::base::bitfield::{self, Field, Overflow, Verb};
 use crate::base::limits::{BITFIELD_OPS_MAX, VALUE_BYTES_MAX};
 use crate::base::notify::Classes;

@@ -4,25 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::dispatch::{RESUME, resolve};
 use super::generic::{self, ArgRefs};
-use super::internal::RESUME;
 use super::per_key::PerKey;
 use super::{Command, ErrorText};
 use crate::base::database;
 use crate::base::op::Op;
 use crate::protocol::waiters::{Ticket, Wait, Wanted};
 use crate::types::collection::CollectionType;
-use crate::types::double;
-
-/// Parses a timeout in seconds. Zero means no timeout.
-pub(crate) fn timeout_ms(arg: &[u8]) -> Result<u64, ErrorText> {
-    let seconds = double::parse(arg);
-    match (seconds.ok_or("ERR timeout is not a float or out of range")? * 1000.0).ceil() {
-        ms if ms < 0.0 => Err("ERR timeout is negative".into()),
-        ms if ms >= i64::MAX as f64 => Err("ERR timeout is out of range".into()),
-        ms => Ok(ms as u64),
-    }
-}
 
 /// If the operation is a blocking pop, returns the first result of `test` for the stored keys that it pops from.
 pub(crate) fn find_in_popped_keys<T>(op: &Op, test: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
@@ -42,7 +31,7 @@ pub(crate) struct Blocking<'a> {
 impl<'a> Blocking<'a> {
     /// Returns `None` unless the operation has a valid timeout.
     pub(crate) fn parse<'o: 'a>(op: &'o Op, args: &'a mut ArgRefs<'o>) -> Option<Self> {
-        let (command, _) = generic::resolve(op, args).ok()?;
+        let (command, _) = resolve(op, args).ok()?;
         let split = PerKey::parse(command, &args[..])?;
         let timeout = Some(split.timeout_ms?).filter(|ms| *ms > 0).map(Duration::from_millis);
         Some(Self { command, database: database::split(&op.key).0, split, timeout })

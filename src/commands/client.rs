@@ -2,13 +2,11 @@
 
 use bytes::Bytes;
 
-use super::session::SessionCommand;
-use super::session::control::{ClientFilter, ClientKind, KillFilter, Pause, Replies};
-use super::table::{Command, Parse};
-use super::tracking::{Options, defer};
-use super::{
-    Context, ErrorText, Parsed, SYNTAX, answer, check_length, container, for_session, integer, introspect, is, take,
-};
+use super::action::SessionCommand;
+use super::action::control::{ClientFilter, ClientKind, KillFilter, Pause, Replies};
+use super::spec::{Command, Parse};
+use super::tracking::{Options, defer, switch};
+use super::{Context, ErrorText, Parsed, SYNTAX, answer, check_length, for_session, integer, is, take};
 use crate::base::limits::CLIENT_NAME_BYTES_MAX;
 use crate::base::number::c_text;
 use crate::protocol::resp::value::Value;
@@ -17,10 +15,8 @@ use crate::protocol::resp::{Args, number};
 const BAD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 
 pub(super) const COMMANDS: &[Command] =
-    &[Command::new("client", -2, container)
-        .flags("", "@slow")
-        .about("connection", "2.4.0", "Depends on subcommand.", "A container for client connection commands")
-        .subcommands(&[
+    &[Command::container("client", "connection", "2.4.0", "A container for client connection commands").subcommands(
+        &[
             Command::new("client|id", 2, |_, _| for_session(SessionCommand::ClientId))
                 .flags("noscript loading stale", "@slow @connection")
                 .about("connection", "5.0.0", "O(1)", "Returns the client ID for the current connection"),
@@ -122,13 +118,9 @@ pub(super) const COMMANDS: &[Command] =
                 "O(1)",
                 "Choose whether the keys of the next command are tracked",
             ),
-            Command::new("client|help", 2, client_help).flags("loading stale", "@slow @connection").about(
-                "connection",
-                "5.0.0",
-                "O(1)",
-                "Show helpful text about the different subcommands",
-            ),
-        ])];
+            Command::help("client|help", CLIENT_HELP, "@slow @connection", "connection", "5.0.0"),
+        ],
+    )];
 
 /// Defines a subcommand that affects only the current connection.
 const fn connection_subcommand(
@@ -269,14 +261,6 @@ fn client_reply(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     for_session(SessionCommand::ClientReply(mode.1))
 }
 
-pub(super) fn switch(arg: &[u8]) -> Result<bool, ErrorText> {
-    match arg {
-        arg if is(arg, "on") => Ok(true),
-        arg if is(arg, "off") => Ok(false),
-        _ => Err(SYNTAX.into()),
-    }
-}
-
 /// Has no effect, because clients are not evicted under `maxmemory`.
 fn client_no_evict(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     switch(&args[2]).and_then(|_| answer(Value::OK))
@@ -304,66 +288,61 @@ fn client_unblock(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     answer(Value::Int(0))
 }
 
-fn client_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::help(
-        "CLIENT",
-        &[
-            "CACHING (YES|NO)",
-            "    Enable/disable tracking of the keys for next command in OPTIN/OPTOUT modes.",
-            "GETREDIR",
-            "    Return the client ID we are redirecting to when tracking is enabled.",
-            "GETNAME",
-            "    Return the name of the current connection.",
-            "ID",
-            "    Return the ID of the current connection.",
-            "INFO",
-            "    Return information about the current client connection.",
-            "KILL <ip:port>",
-            "    Kill connection made from <ip:port>.",
-            "KILL <option> <value> [<option> <value> [...]]",
-            "    Kill connections. Options are:",
-            "    * ADDR (<ip:port>|<unixsocket>:0)",
-            "      Kill connections made from the specified address",
-            "    * LADDR (<ip:port>|<unixsocket>:0)",
-            "      Kill connections made to specified local address",
-            "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
-            "      Kill connections by type.",
-            "    * USER <username>",
-            "      Kill connections authenticated by <username>.",
-            "    * SKIPME (YES|NO)",
-            "      Skip killing current connection (default: yes).",
-            "    * MAXAGE <seconds>",
-            "      Kill connections that are at least this old.",
-            "LIST [options ...]",
-            "    Return information about client connections. Options:",
-            "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
-            "      Return clients of specified type.",
-            "UNPAUSE",
-            "    Stop the current client pause, resuming traffic.",
-            "PAUSE <timeout> [WRITE|ALL]",
-            "    Suspend all, or just write, clients for <timeout> milliseconds.",
-            "REPLY (ON|OFF|SKIP)",
-            "    Control the replies sent to the current connection.",
-            "SETINFO <option> <value>",
-            "    Set client meta attr. Options are:",
-            "    * LIB-NAME: the client lib name.",
-            "    * LIB-VER: the client lib version.",
-            "SETNAME <name>",
-            "    Assign the name <name> to the current connection.",
-            "UNBLOCK <clientid> [TIMEOUT|ERROR]",
-            "    Unblock the specified blocked client.",
-            "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]]",
-            "         [OPTIN] [OPTOUT] [NOLOOP]",
-            "    Control server assisted client side caching.",
-            "TRACKINGINFO",
-            "    Report tracking status for the current connection.",
-            "NO-EVICT (ON|OFF)",
-            "    Protect current client connection from eviction.",
-            "NO-TOUCH (ON|OFF)",
-            "    Will not touch LRU/LFU stats when this mode is on.",
-        ],
-    ))
-}
+const CLIENT_HELP: &[&str] = &[
+    "CACHING (YES|NO)",
+    "    Enable/disable tracking of the keys for next command in OPTIN/OPTOUT modes.",
+    "GETREDIR",
+    "    Return the client ID we are redirecting to when tracking is enabled.",
+    "GETNAME",
+    "    Return the name of the current connection.",
+    "ID",
+    "    Return the ID of the current connection.",
+    "INFO",
+    "    Return information about the current client connection.",
+    "KILL <ip:port>",
+    "    Kill connection made from <ip:port>.",
+    "KILL <option> <value> [<option> <value> [...]]",
+    "    Kill connections. Options are:",
+    "    * ADDR (<ip:port>|<unixsocket>:0)",
+    "      Kill connections made from the specified address",
+    "    * LADDR (<ip:port>|<unixsocket>:0)",
+    "      Kill connections made to specified local address",
+    "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
+    "      Kill connections by type.",
+    "    * USER <username>",
+    "      Kill connections authenticated by <username>.",
+    "    * SKIPME (YES|NO)",
+    "      Skip killing current connection (default: yes).",
+    "    * MAXAGE <seconds>",
+    "      Kill connections that are at least this old.",
+    "LIST [options ...]",
+    "    Return information about client connections. Options:",
+    "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
+    "      Return clients of specified type.",
+    "UNPAUSE",
+    "    Stop the current client pause, resuming traffic.",
+    "PAUSE <timeout> [WRITE|ALL]",
+    "    Suspend all, or just write, clients for <timeout> milliseconds.",
+    "REPLY (ON|OFF|SKIP)",
+    "    Control the replies sent to the current connection.",
+    "SETINFO <option> <value>",
+    "    Set client meta attr. Options are:",
+    "    * LIB-NAME: the client lib name.",
+    "    * LIB-VER: the client lib version.",
+    "SETNAME <name>",
+    "    Assign the name <name> to the current connection.",
+    "UNBLOCK <clientid> [TIMEOUT|ERROR]",
+    "    Unblock the specified blocked client.",
+    "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]]",
+    "         [OPTIN] [OPTOUT] [NOLOOP]",
+    "    Control server assisted client side caching.",
+    "TRACKINGINFO",
+    "    Report tracking status for the current connection.",
+    "NO-EVICT (ON|OFF)",
+    "    Protect current client connection from eviction.",
+    "NO-TOUCH (ON|OFF)",
+    "    Will not touch LRU/LFU stats when this mode is on.",
+];
 
 /// Validates a client name, which must fit in one field of a `CLIENT LIST` line.
 pub(super) fn client_name(name: Bytes) -> Result<Bytes, ErrorText> {

@@ -2,64 +2,55 @@
 //!
 //! Subcommands that reconfigure a Redis cluster are rejected: members join through a seed and the ring assigns slots.
 
+use super::action::{ClusterQuery, SessionCommand};
 use super::request::{ClusterOp, Request};
-use super::session::SessionCommand;
-use super::session::topology::ClusterQuery;
-use super::table::{Command, Parse};
-use super::{Context, ErrorText, Parsed, container, for_session, integer, introspect, take};
+use super::spec::{Command, Parse};
+use super::{Context, ErrorText, Parsed, for_session, integer, take};
 use crate::base::slot::{SLOTS, Slot};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("cluster", -2, container)
-        .flags("", "@slow")
-        .about("cluster", "3.0.0", "Depends on subcommand.", "A container for cluster commands")
-        .subcommands(&[
-            cluster_query("cluster|slots", parse_query, "Get array of Cluster slot to node mappings"),
-            cluster_query("cluster|shards", parse_query, "Get array of cluster slots to node mappings"),
-            cluster_query("cluster|nodes", parse_query, "Get Cluster config for the node"),
-            cluster_query("cluster|info", parse_query, "Provides info about Redis Cluster node state"),
-            cluster_query(
-                "cluster|links",
-                parse_query,
-                "Returns a list of the TCP links to and from peer nodes in the cluster",
-            ),
-            cluster_query("cluster|myid", parse_query, "Return the node id").tips(""),
-            cluster_query("cluster|myshardid", parse_query, "Return the node shard id").tips(""),
-            node_query("cluster|replicas", "List replica nodes of the specified master node"),
-            node_query("cluster|slaves", "List replica nodes of the specified master node"),
-            node_query("cluster|count-failure-reports", "Return the number of failure reports active for a given node"),
-            slot_query("cluster|keyslot", 3, keyslot, "Returns the hash slot of the specified key"),
-            slot_query(
-                "cluster|countkeysinslot",
-                3,
-                count_in_slot,
-                "Return the number of local keys in the specified hash slot",
-            ),
-            slot_query("cluster|getkeysinslot", 4, keys_in_slot, "Return local key names in the specified hash slot")
-                .tips("nondeterministic_output"),
-            change("cluster|addslots", -3),
-            change("cluster|addslotsrange", -4),
-            change("cluster|bumpepoch", 2),
-            change("cluster|delslots", -3),
-            change("cluster|delslotsrange", -4),
-            change("cluster|failover", -2),
-            change("cluster|flushslots", 2),
-            change("cluster|forget", 3),
-            change("cluster|meet", -4),
-            change("cluster|replicate", 3),
-            change("cluster|reset", -2),
-            change("cluster|saveconfig", 2),
-            change("cluster|set-config-epoch", 3),
-            change("cluster|setslot", -4),
-            Command::new("cluster|help", 2, help).flags("loading stale", "@slow").about(
-                "cluster",
-                "5.0.0",
-                "O(1)",
-                "Show helpful text about the different subcommands",
-            ),
-        ]),
+    Command::container("cluster", "cluster", "3.0.0", "A container for cluster commands").subcommands(&[
+        cluster_query("cluster|slots", parse_query, "Get array of Cluster slot to node mappings"),
+        cluster_query("cluster|shards", parse_query, "Get array of cluster slots to node mappings"),
+        cluster_query("cluster|nodes", parse_query, "Get Cluster config for the node"),
+        cluster_query("cluster|info", parse_query, "Provides info about Redis Cluster node state"),
+        cluster_query(
+            "cluster|links",
+            parse_query,
+            "Returns a list of the TCP links to and from peer nodes in the cluster",
+        ),
+        cluster_query("cluster|myid", parse_query, "Return the node id").tips(""),
+        cluster_query("cluster|myshardid", parse_query, "Return the node shard id").tips(""),
+        node_query("cluster|replicas", "List replica nodes of the specified master node"),
+        node_query("cluster|slaves", "List replica nodes of the specified master node"),
+        node_query("cluster|count-failure-reports", "Return the number of failure reports active for a given node"),
+        slot_query("cluster|keyslot", 3, keyslot, "Returns the hash slot of the specified key"),
+        slot_query(
+            "cluster|countkeysinslot",
+            3,
+            count_in_slot,
+            "Return the number of local keys in the specified hash slot",
+        ),
+        slot_query("cluster|getkeysinslot", 4, keys_in_slot, "Return local key names in the specified hash slot")
+            .tips("nondeterministic_output"),
+        change("cluster|addslots", -3),
+        change("cluster|addslotsrange", -4),
+        change("cluster|bumpepoch", 2),
+        change("cluster|delslots", -3),
+        change("cluster|delslotsrange", -4),
+        change("cluster|failover", -2),
+        change("cluster|flushslots", 2),
+        change("cluster|forget", 3),
+        change("cluster|meet", -4),
+        change("cluster|replicate", 3),
+        change("cluster|reset", -2),
+        change("cluster|saveconfig", 2),
+        change("cluster|set-config-epoch", 3),
+        change("cluster|setslot", -4),
+        Command::help("cluster|help", HELP, "@slow", "cluster", "5.0.0"),
+    ]),
     Command::new("readonly", 1, reply_ok).flags("loading stale fast", "@fast @connection").about(
         "cluster",
         "3.0.0",
@@ -158,37 +149,32 @@ fn keys_in_slot(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Ok(Parsed::Request(Request::Cluster(ClusterOp::KeysInSlot { slot, count })))
 }
 
-fn help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::Answer(introspect::help(
-        "CLUSTER",
-        &[
-            "COUNT-FAILURE-REPORTS <node-id>",
-            "    Return number of failure reports for <node-id>.",
-            "COUNTKEYSINSLOT <slot>",
-            "    Return the number of keys in <slot>.",
-            "GETKEYSINSLOT <slot> <count>",
-            "    Return key names in a slot.",
-            "INFO",
-            "    Return information about the cluster.",
-            "KEYSLOT <key>",
-            "    Return the hash slot for <key>.",
-            "MYID",
-            "    Return the node id.",
-            "MYSHARDID",
-            "    Return the node's shard id.",
-            "NODES",
-            "    Return cluster configuration seen by node. Output format:",
-            "    <id> <ip:port> <flags> <master> <pings> <pongs> <epoch> <link> <slot> ...",
-            "REPLICAS <node-id>",
-            "    Return <node-id> replicas.",
-            "SLOTS",
-            "    Return information about slots range mappings. Each range is made of:",
-            "    start, end, master and replicas IP addresses, ports and ids",
-            "SHARDS",
-            "    Return information about slot range mappings and the nodes associated with them.",
-            "LINKS",
-            "    Return information about all network links between this node and its peers.",
-            "    Output format is an array where each array element is a map containing attributes of a link",
-        ],
-    )))
-}
+const HELP: &[&str] = &[
+    "COUNT-FAILURE-REPORTS <node-id>",
+    "    Return number of failure reports for <node-id>.",
+    "COUNTKEYSINSLOT <slot>",
+    "    Return the number of keys in <slot>.",
+    "GETKEYSINSLOT <slot> <count>",
+    "    Return key names in a slot.",
+    "INFO",
+    "    Return information about the cluster.",
+    "KEYSLOT <key>",
+    "    Return the hash slot for <key>.",
+    "MYID",
+    "    Return the node id.",
+    "MYSHARDID",
+    "    Return the node's shard id.",
+    "NODES",
+    "    Return cluster configuration seen by node. Output format:",
+    "    <id> <ip:port> <flags> <master> <pings> <pongs> <epoch> <link> <slot> ...",
+    "REPLICAS <node-id>",
+    "    Return <node-id> replicas.",
+    "SLOTS",
+    "    Return information about slots range mappings. Each range is made of:",
+    "    start, end, master and replicas IP addresses, ports and ids",
+    "SHARDS",
+    "    Return information about slot range mappings and the nodes associated with them.",
+    "LINKS",
+    "    Return information about all network links between this node and its peers.",
+    "    Output format is an array where each array element is a map containing attributes of a link",
+];

@@ -4,9 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::store::{Access, CommandResult, Reply, Transaction};
-use super::strings::one_with_value;
-use super::table::Command;
-use super::{Context, ErrorText, Parsed, is, one, take, wrong_arity};
+use super::{Command, Context, ErrorText, Parsed, is, one, one_with_value, take, wrong_arity};
 use crate::base::notify::Classes;
 use crate::base::op::{Comparison, OpKind, When};
 use crate::protocol::resp::Args;

@@ -1,10 +1,9 @@
 //! Parses connection commands such as `PING`, `HELLO` and `AUTH`, which the session executes.
 
+use super::action::{Hello, SessionCommand};
 use super::client::client_name;
 use super::database::select;
-use super::session::{Hello, SessionCommand};
-use super::table::Command;
-use super::{Context, ErrorText, Parsed, SYNTAX, answer, for_session, is, take, wrong_arity};
+use super::{Command, Context, ErrorText, Parsed, SYNTAX, answer, for_session, is, take, wrong_arity};
 use crate::base::number::c_text;
 use crate::base::reply::Wire;
 use crate::protocol::resp::value::Value;

@@ -5,11 +5,9 @@
 
 use bytes::Bytes;
 
+use super::action::{SessionCommand, TransactionCommand};
 use super::request::{ClusterOp, MultiKeyCommand, Request};
-use super::session::SessionCommand;
-use super::session::transaction::TransactionCommand;
-use super::table::Command;
-use super::{Context, ErrorText, ParseError, Parsed, answer, integer, take};
+use super::{Command, Context, ErrorText, ParseError, Parsed, answer, integer, take};
 use crate::base::database::{DATABASES, is_reserved, split, stored_key, with_prefix};
 use crate::protocol::key_query::{Action, KeyQuery};
 use crate::protocol::resp::value::Value;

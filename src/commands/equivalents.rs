@@ -1,14 +1,23 @@
 //! Maps the requests of memcached, HTTP, gRPC and native clients to the Redis commands that a run-time user's rules
 //! must allow. A request without an equivalent is denied. For a user from the file, the right and the prefixes decide.
 
+use super::generic;
 use super::table::{lookup, lookup_full};
-use super::{access, generic};
 use crate::base::database;
 use crate::base::item::{ItemOpKind, ItemOptions};
 use crate::base::op::{Expiry, Op, OpKind};
 use crate::base::rules::{KeyAccess, Rules, Selector};
 use crate::base::user::{Denied, Right, User};
 use crate::protocol::blob_request::Action;
+
+/// Checks that `user` may use `key`.
+///
+/// # Errors
+/// [`Denied`].
+pub fn key(user: &User, key: &[u8], writes: bool) -> Result<(), Denied> {
+    user.needs(if writes { Right::Write } else { Right::Read })?;
+    if user.has(database::split(key).1) { Ok(()) } else { Err(Denied::Key) }
+}
 
 /// Checks that one selector allows all of `commands` and satisfies `has_keys`.
 fn check(rules: &Rules, commands: &[&str], has_keys: &dyn Fn(&Selector) -> bool) -> Result<(), Denied> {
@@ -87,7 +96,7 @@ fn commands_of(op: &Op) -> Option<&'static [&'static str]> {
 
 /// Checks an operation on one key.
 pub(crate) fn operation(user: &User, op: &Op) -> Result<(), Denied> {
-    let Some(rules) = user.rules() else { return access::key(user, &op.key, op.act.writes()) };
+    let Some(rules) = user.rules() else { return key(user, &op.key, op.act.writes()) };
     if rules.is_admin() {
         return Ok(());
     }
@@ -101,7 +110,7 @@ pub(crate) fn resource(user: &User, name: &[u8], method: &str) -> Result<(), Den
         "DELETE" => "del",
         _ => "set",
     };
-    let Some(rules) = user.rules() else { return access::key(user, name, command != "get") };
+    let Some(rules) = user.rules() else { return key(user, name, command != "get") };
     check_key(&rules, &[command], name)
 }
 

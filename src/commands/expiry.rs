@@ -2,8 +2,7 @@
 
 use super::expiry_args::{self, ExpiryFormat};
 use super::store::{Access, CommandResult, Reply, Transaction};
-use super::table::Command;
-use super::{Context, ErrorText, Parsed, is, one, take};
+use super::{Command, Context, ErrorText, Parsed, is, one, take};
 use crate::base::hlc::UnixMs;
 use crate::base::notify::Classes;
 use crate::base::number::c_text;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::scripting::{FLAGS, GROUP, READ_ONLY_FLAGS, defer, find_keys};
-use super::{Command, Context, ErrorText, Parsed, answer, check_length, container, is};
+use super::{Command, Context, ErrorText, Parsed, answer, check_length, is};
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::number::c_text;
 use crate::protocol::resp::Args;
@@ -29,55 +29,54 @@ pub(super) const COMMANDS: &[Command] =
             "That of the function",
             "Call a function that only reads",
         ),
-        Command::new("function", -2, container)
-            .flags("", "@slow")
-            .about(GROUP, "7.0.0", "Depends on subcommand.", "Manage function libraries")
-            .subcommands(&[
-                Command::new("function|load", -3, defer)
-                    .flags("write denyoom noscript", WRITES)
-                    .tips(ON_ALL_SHARDS)
-                    .about(GROUP, "7.0.0", "O(N)", "Store a library on all nodes"),
-                Command::new("function|delete", 3, defer).flags("write noscript", WRITES).tips(ON_ALL_SHARDS).about(
-                    GROUP,
-                    "7.0.0",
-                    "O(N)",
-                    "Delete a library",
-                ),
-                Command::new("function|flush", -2, defer).flags("write noscript", WRITES).tips(ON_ALL_SHARDS).about(
-                    GROUP,
-                    "7.0.0",
-                    "O(N)",
-                    "Delete all libraries",
-                ),
-                Command::new("function|restore", -3, defer)
-                    .flags("write denyoom noscript", WRITES)
-                    .tips(ON_ALL_SHARDS)
-                    .about(GROUP, "7.0.0", "O(N)", "Load the libraries in a payload"),
-                Command::new("function|list", -2, defer)
-                    .flags("noscript", READS)
-                    .tips("nondeterministic_output_order")
-                    .about(GROUP, "7.0.0", "O(N)", "List the libraries and their functions"),
-                Command::new("function|dump", 2, defer).flags("noscript", READS).about(
-                    GROUP,
-                    "7.0.0",
-                    "O(N)",
-                    "Return all libraries as a payload",
-                ),
-                Command::new("function|stats", 2, defer)
-                    .flags("noscript allow_busy", READS)
-                    .tips("nondeterministic_output request_policy:all_shards response_policy:special")
-                    .about(GROUP, "7.0.0", "O(1)", "Show a long-running function, and count the libraries"),
-                Command::new("function|kill", 2, defer)
-                    .flags("noscript allow_busy", READS)
-                    .tips("request_policy:all_shards response_policy:one_succeeded")
-                    .about(GROUP, "7.0.0", "O(1)", "Stop and undo the long functions on all nodes"),
-                Command::new("function|help", 2, help).flags("loading stale", READS).about(
-                    GROUP,
-                    "7.0.0",
-                    "O(1)",
-                    "List the subcommands",
-                ),
-            ]),
+        Command::container("function", GROUP, "7.0.0", "Manage function libraries").subcommands(&[
+            Command::new("function|load", -3, defer).flags("write denyoom noscript", WRITES).tips(ON_ALL_SHARDS).about(
+                GROUP,
+                "7.0.0",
+                "O(N)",
+                "Store a library on all nodes",
+            ),
+            Command::new("function|delete", 3, defer).flags("write noscript", WRITES).tips(ON_ALL_SHARDS).about(
+                GROUP,
+                "7.0.0",
+                "O(N)",
+                "Delete a library",
+            ),
+            Command::new("function|flush", -2, defer).flags("write noscript", WRITES).tips(ON_ALL_SHARDS).about(
+                GROUP,
+                "7.0.0",
+                "O(N)",
+                "Delete all libraries",
+            ),
+            Command::new("function|restore", -3, defer)
+                .flags("write denyoom noscript", WRITES)
+                .tips(ON_ALL_SHARDS)
+                .about(GROUP, "7.0.0", "O(N)", "Load the libraries in a payload"),
+            Command::new("function|list", -2, defer)
+                .flags("noscript", READS)
+                .tips("nondeterministic_output_order")
+                .about(GROUP, "7.0.0", "O(N)", "List the libraries and their functions"),
+            Command::new("function|dump", 2, defer).flags("noscript", READS).about(
+                GROUP,
+                "7.0.0",
+                "O(N)",
+                "Return all libraries as a payload",
+            ),
+            Command::new("function|stats", 2, defer)
+                .flags("noscript allow_busy", READS)
+                .tips("nondeterministic_output request_policy:all_shards response_policy:special")
+                .about(GROUP, "7.0.0", "O(1)", "Show a long-running function, and count the libraries"),
+            Command::new("function|kill", 2, defer)
+                .flags("noscript allow_busy", READS)
+                .tips("request_policy:all_shards response_policy:one_succeeded")
+                .about(GROUP, "7.0.0", "O(1)", "Stop and undo the long functions on all nodes"),
+            Command::new("function|help", 2, help).flags("loading stale", READS).about(
+                GROUP,
+                "7.0.0",
+                "O(1)",
+                "List the subcommands",
+            ),
+        ]),
     ];
 
 /// What happens to the existing libraries when others are added.

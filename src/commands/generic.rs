@@ -7,13 +7,13 @@
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
+// For `storage`, until it imports them from `dispatch`.
+pub(crate) use super::dispatch::{combines_keys, only_removes, resolve};
 use super::request::Request;
-use super::table::{self, Command, Handler, Keys, Run};
-use super::{Context, ErrorText, MALFORMED, Parsed, internal, sort, take, wrong_arity};
+use super::{Command, ErrorText, Keys, MALFORMED, Parsed, sort, take};
 use crate::base::arena::Arena;
 use crate::base::database::{self, RESERVED_KEY, is_reserved};
 use crate::base::limits::{ARGS_MAX, KEY_BYTES_MAX, LARGE_VALUE_BYTES, VALUE_BYTES_MAX};
-use crate::base::number::c_text;
 use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
@@ -28,7 +28,7 @@ const VARINT_BYTES_MAX: usize = 5;
 pub(crate) const TOO_LARGE: &str = "ERR the arguments together exceed the maximum allowed size";
 
 /// Builds the operation.
-pub(super) fn encode(command: &Command, args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+pub(super) fn encode(command: &Command, args: &mut Args) -> Result<Parsed, ErrorText> {
     let keys: SmallVec<[usize; 4]> = match command.find_keys {
         Some(find) => find(&args.iter().map(|arg| &arg[..]).collect::<ArgRefs<'_>>())?.into(),
         None => match command.keys {
@@ -131,44 +131,17 @@ pub(crate) fn spans_partitions(op: &Op) -> bool {
 /// The prefixes of the keys that `SORT` reads through `BY` and `GET`.
 #[inline]
 pub(crate) fn pattern_prefixes(op: &Op) -> Vec<&[u8]> {
-    let is_sort = name(op).is_some_and(|name| super::is(name, "sort") || super::is(name, "sort_ro"));
-    if is_sort { sort_prefixes(op) } else { Vec::new() }
+    name(op).and_then(sort::lookup_command).map_or_else(Vec::new, |command| sort_prefixes(command, op))
 }
 
 #[cold]
-fn sort_prefixes(op: &Op) -> Vec<&[u8]> {
+fn sort_prefixes<'a>(command: &Command, op: &'a Op) -> Vec<&'a [u8]> {
     let mut args = ArgRefs::new();
-    if resolve(op, &mut args).is_ok() { sort::pattern_prefixes(&args) } else { Vec::new() }
-}
-
-/// Returns true for the name of a command that computes its result from whole values, and writes only its first key.
-pub(crate) fn combines_keys(name: &[u8]) -> bool {
-    const NAMES: [&str; 23] = [
-        "georadius",
-        "georadiusbymember",
-        "geosearchstore",
-        "pfcount",
-        "pfmerge",
-        "sdiff",
-        "sdiffstore",
-        "sinter",
-        "sintercard",
-        "sinterstore",
-        "sort",
-        "sort_ro",
-        "sunion",
-        "sunionstore",
-        "trellis.bitop",
-        "zdiff",
-        "zdiffstore",
-        "zinter",
-        "zintercard",
-        "zinterstore",
-        "zrangestore",
-        "zunion",
-        "zunionstore",
-    ];
-    NAMES.iter().any(|known| super::is(name, known))
+    if command.writes() == op.act.writes() && decode(op, &mut args).is_ok() {
+        sort::pattern_prefixes(&args)
+    } else {
+        Vec::new()
+    }
 }
 
 /// The command name in a generic operation, as the client wrote it.
@@ -204,16 +177,9 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), ErrorText> {
     if is_reserved(key) || is_system(key) { Err(RESERVED_KEY.into()) } else { Ok(()) }
 }
 
-/// Returns true for a generic write that is allowed when memory is full, such as `LPOP`.
-pub(crate) fn only_removes(op: &Op) -> bool {
-    op.act == OpKind::Command { writes: true }
-        && resolve(op, &mut ArgRefs::new())
-            .is_ok_and(|(command, _)| !command.needs_memory && command.group != "scripting")
-}
-
-/// Finds and validates the command in an operation, which may come from a newer node, and fills `args`.
-#[inline]
-pub(crate) fn resolve<'a>(op: &'a Op, args: &mut ArgRefs<'a>) -> Result<(&'static Command, Run), ErrorText> {
+/// Fills `args` with the name and arguments in an operation.
+#[inline(always)]
+pub(super) fn decode<'a>(op: &'a Op, args: &mut ArgRefs<'a>) -> Result<(), ErrorText> {
     let mut value = &op.value[..];
     for _ in 0..take_varint(&mut value).ok_or(MALFORMED)? {
         take_bytes(&mut value).ok_or(MALFORMED)?;
@@ -221,26 +187,16 @@ pub(crate) fn resolve<'a>(op: &'a Op, args: &mut ArgRefs<'a>) -> Result<(&'stati
     while !value.is_empty() || args.is_empty() {
         args.push(take_bytes(&mut value).filter(|_| args.len() < ARGS_MAX).ok_or(MALFORMED)?);
     }
-    let (command, run) = find(args)?;
-    // Permissions and leases were checked against the operation's flag.
-    if command.writes() == op.act.writes() { Ok((command, run)) } else { Err(MALFORMED.into()) }
+    Ok(())
 }
 
-/// Looks up the generic command that `args` starts with, and checks its arity.
-#[inline]
-pub(crate) fn find(args: &[&[u8]]) -> Result<(&'static Command, Run), ErrorText> {
-    let command = match table::lookup(args[0]) {
-        Some(command) if command.subcommands.is_empty() => Some(command),
-        Some(command) => args.get(1).and_then(|name| command.subcommand(name)).or(Some(command)),
-        None => internal::lookup(args[0]),
-    };
-    let Some(command @ &Command { handler: Handler::Generic(run), .. }) = command else {
-        let name = String::from_utf8_lossy(c_text(args[0], 128));
-        return Err(format!("ERR unknown command '{name}' on the key's coordinator; upgrade every member").into());
-    };
-    if !command.takes(args.len()) {
-        return Err(wrong_arity(command.name));
-    }
+/// The argument of an operation that has exactly one.
+pub(super) fn only_argument(op: &Op) -> Option<&[u8]> {
+    let mut args = ArgRefs::new();
+    if let (Ok(()), &[_, argument]) = (decode(op, &mut args), &args[..]) { Some(argument) } else { None }
+}
 
-    Ok((command, run))
+/// Returns true if the operation names this internal command, and writes only if the command does.
+pub(super) fn calls(op: &Op, command: &Command) -> bool {
+    name(op) == Some(command.name.as_bytes()) && command.writes() == op.act.writes()
 }

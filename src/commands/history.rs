@@ -32,7 +32,9 @@ pub(crate) fn is_op(op: &Op) -> bool {
 
 /// Decodes the result of [`op`]. The request must match the command, because permissions were checked against that.
 pub(crate) fn request(op: &Op) -> Option<Request> {
-    let mut args = is_op(op).then(generic::ArgRefs::new)?;
-    let (named, _) = generic::resolve(op, &mut args).ok()?;
-    decode(args[1]).filter(|request| command(request).name == named.name)
+    if is_op(op) {
+        decode(generic::only_argument(op)?).filter(|request| generic::calls(op, command(request)))
+    } else {
+        None
+    }
 }

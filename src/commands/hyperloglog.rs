@@ -1,8 +1,7 @@
 //! HyperLogLog commands. The values are strings that Redis can read, and give the same counts there.
 
-use super::ErrorText;
 use super::store::{Access, Metadata, NewValue, Transaction};
-use super::table::Command;
+use super::{Command, ErrorText};
 use crate::base::notify::Classes;
 use crate::protocol::resp::writer::ReplyWriter;
 use crate::types::hyperloglog::estimate::{REGISTERS, Registers, cardinality, register_of};

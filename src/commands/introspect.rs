@@ -3,10 +3,12 @@
 use bytes::Bytes;
 
 use super::ErrorText;
-use super::module::MODULES;
-use super::table::{COMMANDS, Command, Keys, lookup, lookup_full};
+use super::spec::{Command, Keys, Table};
 use crate::base::glob;
 use crate::protocol::resp::value::Value;
+
+/// The names of the modules in Redis, and the prefixes of their commands.
+pub(super) const MODULES: [(&str, &str); 2] = [("ReJSON", "json."), ("bf", "bf.")];
 
 /// The filter of `COMMAND LIST`.
 pub(super) enum Filter<'a> {
@@ -20,29 +22,24 @@ pub(super) enum Filter<'a> {
     Pattern(&'a [u8]),
 }
 
-/// `COMMAND COUNT`.
-pub(crate) fn count() -> Value {
-    Value::Int(COMMANDS.len() as i64)
-}
-
 /// `COMMAND INFO`. Describes every command if `names` is empty.
-pub(super) fn info(names: &[Bytes]) -> Value {
+pub(super) fn info(table: &Table, names: &[Bytes]) -> Value {
     if names.is_empty() {
-        return Value::Array(COMMANDS.iter().map(command_info).collect());
+        return Value::Array(table.commands.iter().map(command_info).collect());
     }
-    Value::Array(names.iter().map(|name| lookup_full(name).map_or(Value::Null, command_info)).collect())
+    Value::Array(names.iter().map(|name| table.lookup_full(name).map_or(Value::Null, command_info)).collect())
 }
 
 /// `COMMAND DOCS`. Describes every command if `names` is empty, and omits unknown names.
-pub(super) fn docs(names: &[Bytes]) -> Value {
+pub(super) fn docs(table: &Table, names: &[Bytes]) -> Value {
     if names.is_empty() {
-        return Value::Map(COMMANDS.iter().map(command_docs).collect());
+        return Value::Map(table.commands.iter().map(command_docs).collect());
     }
-    Value::Map(names.iter().filter_map(|name| lookup_full(name)).map(command_docs).collect())
+    Value::Map(names.iter().filter_map(|name| table.lookup_full(name)).map(command_docs).collect())
 }
 
 /// `COMMAND LIST`. Includes subcommands, as in Redis.
-pub(super) fn list(filter: &Filter<'_>) -> Value {
+pub(super) fn list(table: &Table, filter: &Filter<'_>) -> Value {
     let fits = |command: &Command| match filter {
         Filter::None => true,
         Filter::Module(wanted) => {
@@ -53,19 +50,20 @@ pub(super) fn list(filter: &Filter<'_>) -> Value {
         }
         Filter::Pattern(pattern) => glob::matches(&pattern.to_ascii_lowercase(), command.name.as_bytes()),
     };
-    let with_subcommands = COMMANDS.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands));
+    let with_subcommands =
+        table.commands.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands));
     Value::Array(with_subcommands.filter(|command| fits(command)).map(|command| Value::bulk(command.name)).collect())
 }
 
 /// `COMMAND GETKEYS` for the command in `args`.
-pub(super) fn keys_of(args: &[Bytes]) -> Result<Value, ErrorText> {
-    let (_, indices) = command_with_keys(args)?;
+pub(super) fn keys_of(table: &Table, args: &[Bytes]) -> Result<Value, ErrorText> {
+    let (_, indices) = command_with_keys(table, args)?;
     Ok(Value::Array(indices.into_iter().map(|index| Value::Bulk(args[index].clone())).collect()))
 }
 
 /// `COMMAND GETKEYSANDFLAGS` for the command in `args`.
-pub(super) fn keys_and_flags_of(args: &[Bytes]) -> Result<Value, ErrorText> {
-    let (command, indices) = command_with_keys(args)?;
+pub(super) fn keys_and_flags_of(table: &Table, args: &[Bytes]) -> Result<Value, ErrorText> {
+    let (command, indices) = command_with_keys(table, args)?;
     let key = |index: usize| {
         // The flags are already resolved for these arguments.
         let flags = words(key_flags(command, args, index)).filter(|flag| *flag != "variable_flags");
@@ -113,8 +111,8 @@ fn bitfield_reads(args: &[Bytes]) -> bool {
 }
 
 /// Looks up the command in `args` and its key positions. Fails if it takes no keys.
-fn command_with_keys(args: &[Bytes]) -> Result<(&'static Command, Vec<usize>), ErrorText> {
-    let mut command = args.first().and_then(|name| lookup(name)).ok_or("ERR Invalid command specified")?;
+fn command_with_keys(table: &Table, args: &[Bytes]) -> Result<(&'static Command, Vec<usize>), ErrorText> {
+    let mut command = args.first().and_then(|name| (table.lookup)(name)).ok_or("ERR Invalid command specified")?;
     if let Some(sub) = args.get(1).and_then(|name| command.subcommand(name)) {
         command = sub;
     }
@@ -130,8 +128,9 @@ fn command_with_keys(args: &[Bytes]) -> Result<(&'static Command, Vec<usize>), E
     Ok((command, indices))
 }
 
-/// Builds the `HELP` reply of a container command.
-pub(super) fn help(container: &str, lines: &[&'static str]) -> Value {
+/// Builds the reply of a `HELP` subcommand.
+pub(super) fn help(command: &Command, lines: &[&'static str]) -> Value {
+    let container = command.name.split('|').next().unwrap_or_default().to_uppercase();
     let title = format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
     let lines = lines.iter().chain(&["HELP", "    Prints this help."]).map(|line| Value::simple(line));
     Value::Array(std::iter::once(Value::Simple(title.into())).chain(lines).collect())

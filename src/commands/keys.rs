@@ -2,8 +2,7 @@
 
 use super::request::{ClusterOp, Gather, Request};
 use super::store::{Access, CommandResult, Reply, Transaction};
-use super::table::Command;
-use super::{Context, ErrorText, Parsed, SYNTAX, check_length, integer, is, one, take};
+use super::{Command, Context, ErrorText, Parsed, SYNTAX, check_length, integer, is, one, take};
 use crate::base::encoding::CollectionType;
 use crate::base::limits::PATTERN_BYTES_MAX;
 use crate::base::notify::Classes;

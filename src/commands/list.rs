@@ -4,19 +4,17 @@
 
 use std::ops::Range;
 
-use super::blocking::timeout_ms;
+use super::moves::{self, ENDS};
 use super::sequence::End::{self, Back, Front};
-use super::sequence::{MultiPop, NOT_POSITIVE, at_least, index_range, signed_count, update_first};
+use super::sequence::{MultiPop, NOT_POSITIVE, at_least, index_range, signed_count, timeout_ms, update_first};
 use super::store::{Access, Transaction};
-use super::table::Command;
-use super::{ErrorText, SYNTAX, integer, is, wrong_arity};
+use super::{Command, ErrorText, SYNTAX, integer, is, wrong_arity};
 use crate::base::notify::Classes;
 use crate::protocol::resp::writer::ReplyWriter;
 use crate::types::collection::CollectionType::List;
 use crate::types::collection::Editor;
 use crate::types::list::ELEMENTS;
 
-pub(super) const ENDS: [&str; 2] = ["left", "right"];
 const ZERO_RANK: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
     negative to start from the end of the list";
 
@@ -219,7 +217,7 @@ fn lmpop(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) ->
 
 /// `LMOVE`, `RPOPLPUSH` and their blocking forms: `source destination [from to] [timeout]`.
 fn lmove(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (from, to) = super::moves::ends(args)?;
+    let (from, to) = moves::ends(args)?;
     let source = tx.read(List, Access::Update)?.section(ELEMENTS);
     // Push first: the push can fail, and a list that is rotated must not become empty and lose its expiry time.
     if let Some(element) = source.get(from.window(0..source.len(), 0, 1).start).map(|pair| pair.key.to_vec()) {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::generic;
+use super::{dispatch, generic};
 use crate::base::op::{Op, OpKind};
 
 /// Estimates the memory that a write needs, without knowing the value.
@@ -16,7 +16,7 @@ pub(crate) fn estimate_growth(op: &Op) -> i64 {
             | OpKind::Expire { .. }
             | OpKind::Persist
             | OpKind::GetEx { .. }
-    ) || generic::only_removes(op);
+    ) || dispatch::only_removes(op);
     if only_removes || !op.act.writes() { 0 } else { (op.key.len() + op.value.len() + ENTRY_BYTES) as i64 }
 }
 

@@ -2,19 +2,18 @@
 //!
 //! A family of key commands holds their syntax, key positions, flags, execution and keyspace events. Execution runs
 //! against `store::Transaction`, which `storage` implements. Error texts and the order of checks match Redis.
+//!
+//! Imports go down these layers: `request`, `action` and `spec`; argument parsing and `generic`; the families; `table`;
+//! and the modules that look commands up, such as `parser`, `dispatch`, `rules`, `plan` and `session`.
 //! ADR 0026 explains how to add a command.
 
 use bytes::Bytes;
 
+use self::action::{PubSubCommand, SessionCommand, TransactionCommand};
 use self::request::Request;
-use self::session::SessionCommand;
-use self::session::subscriptions::PubSubCommand;
-use self::session::transaction::TransactionCommand;
-use crate::base::database::{RESERVED_KEY, is_reserved};
 use crate::base::hlc::UnixMs;
-use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::number::{self, NOT_AN_INTEGER};
-use crate::base::op::{Expiry, Op, OpKind, SetReply, When};
+use crate::base::op::{Op, OpKind};
 use crate::base::reply::ReplyKind;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -22,6 +21,7 @@ use crate::protocol::resp::value::Value;
 
 pub mod access;
 pub(crate) mod acl;
+mod action;
 mod array;
 mod bitop;
 pub(crate) mod bits;
@@ -34,6 +34,7 @@ pub(crate) mod conditions;
 mod connection;
 pub(crate) mod database;
 pub(crate) mod database_op;
+pub(crate) mod dispatch;
 mod elements;
 pub(crate) mod equivalents;
 pub(crate) mod eval;
@@ -47,7 +48,6 @@ pub(crate) mod hash;
 pub(crate) mod history;
 mod hyperloglog;
 mod increx;
-pub(crate) mod internal;
 pub mod introspect;
 pub(crate) mod json;
 pub(crate) mod keys;
@@ -63,6 +63,7 @@ pub(crate) mod numbers;
 pub(crate) mod objects;
 mod observe;
 pub(crate) mod overlay;
+mod parser;
 pub(crate) mod per_key;
 pub(crate) mod plan;
 mod pubsub;
@@ -81,6 +82,7 @@ pub mod session;
 pub(crate) mod set;
 pub(crate) mod sort;
 pub(crate) mod sorted_set;
+pub(crate) mod spec;
 pub(crate) mod steps;
 pub(crate) mod store;
 pub(crate) mod stream;
@@ -97,10 +99,12 @@ pub(crate) mod untouched;
 pub(crate) mod upgrade;
 
 pub(crate) use crate::base::error::ErrorText;
+pub(crate) use parser::get_or_set;
+pub use parser::parse;
 #[doc(hidden)]
-pub use acl::canonical_rules;
-use table::Handler;
-pub use table::{COMMANDS, Command, Keys, lookup, lookup_full};
+pub use rules::canonical_rules;
+pub use spec::{Command, Keys};
+pub use table::{COMMANDS, lookup, lookup_full};
 
 /// A parsed command, classified by the component that executes it.
 #[derive(Clone, Debug, PartialEq)]
@@ -158,73 +162,6 @@ const SYNTAX: &str = "ERR syntax error";
 /// The error for an operation whose value does not have the format that its kind requires.
 const MALFORMED: &str = "ERR malformed operation";
 
-/// Looks up and parses the command in `args`. May move arguments out of `args`.
-///
-/// # Errors
-/// Returns [`ParseError`] if the command is unknown or its arguments are invalid.
-///
-/// # Panics
-/// Panics if `args` is empty. The decoder never produces an empty command.
-#[inline]
-pub fn parse(args: &mut Args, context: &Context) -> Result<(&'static Command, Parsed), ParseError> {
-    let name = args.first().expect("a command has a name");
-    if let Some((command, act)) = args.get(1).and_then(|key| get_or_set(name, key, args.len())) {
-        let value = args.get_mut(2).map(std::mem::take).unwrap_or_default();
-        return Ok((command, Parsed::Request(Request::One(Op { key: take(args, 1), act, value }))));
-    }
-    parse_any(args, context)
-}
-
-/// Recognizes a valid `GET`, or `SET` without options. `count` includes the name.
-#[inline]
-pub(crate) fn get_or_set(name: &[u8], key: &[u8], count: usize) -> Option<(&'static Command, OpKind)> {
-    let &[a, b, c] = name else { return None };
-    match ([a | 0x20, b | 0x20, c | 0x20], count) {
-        _ if key.len() > KEY_BYTES_MAX || is_reserved(key) => None,
-        ([b'g', b'e', b't'], 2) => Some((&COMMANDS[strings::GET], OpKind::Get)),
-        ([b's', b'e', b't'], 3) => {
-            Some((&COMMANDS[strings::SET], strings::set(Expiry::Clear, When::Always, SetReply::Done)))
-        }
-        _ => None,
-    }
-}
-
-fn parse_any(args: &mut Args, context: &Context) -> Result<(&'static Command, Parsed), ParseError> {
-    let Some(mut command) = table::lookup(&args[0]) else {
-        return Err(ParseError { command: None, text: table::unknown_command(args), is_late: false });
-    };
-    let fail = |command, text| Err(ParseError { command: Some(command), text, is_late: false });
-    if !command.subcommands.is_empty() && args.len() > 1 {
-        match command.subcommand(&args[1]) {
-            Some(sub) => command = sub,
-            None => return fail(command, unknown_subcommand(command, &args[1])),
-        }
-    }
-    if !command.takes(args.len()) {
-        return fail(command, wrong_arity(command.name).0);
-    }
-    if command.key_indices(args.len()).any(|index| args[index].len() > KEY_BYTES_MAX) {
-        return fail(command, format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes").into());
-    }
-    if command.key_indices(args.len()).any(|index| is_reserved(&args[index])) {
-        return fail(command, RESERVED_KEY.into());
-    }
-    let parsed = match command.handler {
-        Handler::Parse(parse) => parse(args, context),
-        Handler::Generic(_) => generic::encode(command, args, context),
-    };
-    match parsed {
-        Ok(parsed) => Ok((command, parsed)),
-        Err(text) => Err(ParseError { command: Some(command), text: text.0, is_late: true }),
-    }
-}
-
-fn unknown_subcommand(command: &Command, name: &[u8]) -> Bytes {
-    let container = command.name.to_uppercase();
-    let name = number::c_text(name, 128);
-    [b"ERR unknown subcommand '", name, b"'. Try ", container.as_bytes(), b" HELP."].concat().into()
-}
-
 fn wrong_arity(name: &str) -> ErrorText {
     // An invalid `EXEC` also discards the transaction.
     let word = if name == "exec" { "EXECABORT Transaction discarded because of:" } else { "ERR" };
@@ -260,6 +197,10 @@ fn answer(value: Value) -> Result<Parsed, ErrorText> {
 
 fn one(key: Bytes, act: OpKind) -> Parsed {
     Parsed::Request(Request::One(Op::new(key, act)))
+}
+
+fn one_with_value(args: &mut Args, act: OpKind, value: usize) -> Parsed {
+    Parsed::Request(Request::One(Op { key: take(args, 1), act, value: take(args, value) }))
 }
 
 /// Compares an argument with an option name, ignoring case.

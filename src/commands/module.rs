@@ -1,24 +1,21 @@
 //! `MODULE`, and the attributes of the built-in commands that are modules in Redis. Libraries list the modules to
 //! detect those commands.
 
-use super::table::{Command, Parse, Run};
-use super::{Context, ErrorText, Parsed, answer, container, introspect};
+use super::introspect::MODULES;
+use super::spec::{Command, Parse, Run};
+use super::{Context, ErrorText, Parsed, answer};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 
-pub(super) const COMMANDS: &[Command] = &[Command::new("module", -2, container)
-    .flags("", "@slow")
-    .about("server", "4.0.0", "Depends on subcommand.", "A container for module commands")
-    .subcommands(&[
+pub(super) const COMMANDS: &[Command] =
+    &[Command::container("module", "server", "4.0.0", "A container for module commands").subcommands(&[
         subcommand("module|list", 2, |_, _| answer(list()), "List the built-in modules"),
         subcommand("module|load", -3, refuse, "Refused: use FUNCTION LOAD"),
         subcommand("module|loadex", -3, refuse, "Refused: use FUNCTION LOAD"),
         subcommand("module|unload", 3, refuse, "Refused: use FUNCTION DELETE"),
-        subcommand("module|help", 2, help, "List the subcommands").flags("loading stale", "@slow"),
+        Command::help("module|help", HELP, "@slow", "server", "4.0.0").summary("List the subcommands"),
     ])];
 
-/// The names of the modules in Redis, and the prefixes of their commands.
-pub(super) const MODULES: [(&str, &str); 2] = [("ReJSON", "json."), ("bf", "bf.")];
 /// Release 8.8.0, whose commands they have.
 pub(super) const VERSION: i64 = 80_800;
 
@@ -67,6 +64,4 @@ fn refuse(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Err("ERR modules cannot be loaded or unloaded; use Lua with FUNCTION LOAD or EVAL".into())
 }
 
-fn help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::help("MODULE", &["LIST", "    List the built-in modules."]))
-}
+const HELP: &[&str] = &["LIST", "    List the built-in modules."];

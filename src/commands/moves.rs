@@ -1,8 +1,9 @@
 //! Splits `LMOVE`, `SMOVE` and their variants into commands on one key, for a transaction to execute.
 
-use super::blocking::timeout_ms;
-use super::sequence::End;
+use super::sequence::{End, timeout_ms};
 use super::{Command, ErrorText};
+
+pub(super) const ENDS: [&str; 2] = ["left", "right"];
 
 /// A command's name, key and further arguments.
 pub(crate) type Words<'a> = Vec<&'a [u8]>;
@@ -25,7 +26,7 @@ pub(crate) enum Move<'a> {
 /// Parses the ends and the timeout of `LMOVE`, `RPOPLPUSH` and their blocking forms.
 pub(super) fn ends(args: &[&[u8]]) -> Result<(End, End), ErrorText> {
     let (from, to, rest) = match &args[3..] {
-        [from, to, rest @ ..] => (End::parse(from, super::list::ENDS)?, End::parse(to, super::list::ENDS)?, rest),
+        [from, to, rest @ ..] => (End::parse(from, ENDS)?, End::parse(to, ENDS)?, rest),
         rest => (End::Back, End::Front, rest),
     };
     if let [timeout] = rest {

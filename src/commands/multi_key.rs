@@ -1,8 +1,7 @@
 //! Parses commands whose result depends on multiple keys. The router splits them into single-key operations.
 
 use super::request::{LcsOptions, LcsOutput, MultiKeyCommand, Request};
-use super::table::Command;
-use super::{Context, ErrorText, Parsed, SYNTAX, database, integer, is, take};
+use super::{Command, Context, ErrorText, Parsed, SYNTAX, database, integer, is, take};
 use crate::base::database::with_prefix;
 use crate::base::op::BitOp;
 use crate::protocol::resp::Args;

@@ -1,9 +1,7 @@
 //! Commands that treat a string as a number: `INCR`, `DECR` and their variants.
 
 use super::store::{Access, CommandResult, Metadata, NewValue, Reply, Transaction};
-use super::strings::one_with_value;
-use super::table::Command;
-use super::{Context, ErrorText, Parsed, integer, one, take};
+use super::{Command, Context, ErrorText, Parsed, integer, one, one_with_value, take};
 use crate::base::notify::Classes;
 use crate::base::op::OpKind;
 use crate::protocol::resp::{Args, number};

@@ -3,11 +3,9 @@
 use super::expiry_args::{self, ExpiryFormat};
 use super::request::Request;
 use super::restore::{self, BAD_PAYLOAD};
-use super::session::SessionCommand;
 use super::store::{Access, CommandResult, Reply, Transaction};
-use super::table::Command;
 use super::tracking::defer;
-use super::{Context, ErrorText, Parsed, SYNTAX, container, integer, introspect, is, one, take};
+use super::{Command, Context, ErrorText, Parsed, SYNTAX, integer, is, one, take};
 use crate::base::op::{Aspect, Expiry, Op, OpKind, SetReply, When};
 use crate::protocol::dump;
 use crate::protocol::rdb::payload;
@@ -27,104 +25,89 @@ const BAD_TTL: &str = "ERR Invalid TTL value, must be >= 0";
 const BAD_IDLE_TIME: &str = "ERR Invalid IDLETIME value, must be >= 0";
 const BAD_FREQUENCY: &str = "ERR Invalid FREQ value, must be >= 0 and <= 255";
 
-const fn of_key(name: &'static str, parse: super::table::Parse) -> Command {
+const fn of_key(name: &'static str, parse: super::spec::Parse) -> Command {
     Command::new(name, 3, parse)
         .flags("readonly", "@keyspace @read @slow")
         .keys(2, 2, 1, "RO")
         .tips("nondeterministic_output")
 }
 
-pub(super) const COMMANDS: &[Command] =
-    &[
-        Command::new("dump", 2, |args, _| aspect(args, 1, Aspect::Dump))
-            .flags("readonly", "@keyspace @read @slow")
-            .keys(1, 1, 1, "RO access")
-            .tips("nondeterministic_output")
-            .about("generic", "2.6.0", "O(N)", "Return a serialized version of the value stored at the specified key."),
-        Command::new("restore", -4, restore)
-            .flags("write denyoom", "@keyspace @write @slow @dangerous")
-            .keys(1, 1, 1, "OW update")
-            .about(
-                "generic",
-                "2.6.0",
-                "O(N)",
-                "Create a key using the provided serialized value, previously obtained using DUMP.",
-            ),
-        Command::new("object", -2, container)
-            .flags("", "@slow")
-            .about("generic", "2.2.3", "Depends on subcommand.", "A container for object introspection commands")
-            .subcommands(&[
-                of_key("object|encoding", |args, _| aspect(args, 2, Aspect::Encoding)).about(
-                    "generic",
-                    "2.2.3",
-                    "O(1)",
-                    "Inspect the internal encoding of a Redis object",
-                ),
-                of_key("object|freq", |args, _| aspect(args, 2, Aspect::Frequency)).about(
-                    "generic",
-                    "4.0.0",
-                    "O(1)",
-                    "Get the logarithmic access frequency counter of a Redis object",
-                ),
-                of_key("object|idletime", |args, _| aspect(args, 2, Aspect::IdleSeconds)).about(
-                    "generic",
-                    "2.2.3",
-                    "O(1)",
-                    "Get the time since a Redis object was last accessed",
-                ),
-                of_key("object|refcount", |args, _| aspect(args, 2, Aspect::References)).about(
-                    "generic",
-                    "2.2.3",
-                    "O(1)",
-                    "Get the number of references to the value of the key",
-                ),
-                Command::new("object|help", 2, object_help).flags("loading stale", "@keyspace @slow").about(
-                    "generic",
-                    "6.2.0",
-                    "O(1)",
-                    "Show helpful text about the different subcommands",
-                ),
-            ]),
-        Command::new("memory", -2, container)
-            .flags("", "@slow")
-            .about("server", "4.0.0", "Depends on subcommand.", "A container for memory diagnostics commands")
-            .subcommands(&[
-                Command::new("memory|usage", -3, memory_usage)
-                    .flags("readonly", "@read @slow")
-                    .keys(2, 2, 1, "RO")
-                    .about("server", "4.0.0", "O(1)", "Estimate the memory usage of a key"),
-                Command::new("memory|help", 2, memory_help).flags("loading stale", "@slow").about(
-                    "server",
-                    "4.0.0",
-                    "O(1)",
-                    "Show helpful text about the different subcommands",
-                ),
-                Command::new("memory|doctor", 2, defer).flags("", "@slow").about(
-                    "server",
-                    "4.0.0",
-                    "O(1)",
-                    "Report memory problems of this node",
-                ),
-                Command::new("memory|malloc-stats", 2, |_, _| Err(NO_ALLOCATOR_STATS.into())).flags("", "@slow").about(
-                    "server",
-                    "4.0.0",
-                    "O(1)",
-                    "Refused: see INFO memory",
-                ),
-                Command::new("memory|purge", 2, defer).flags("", "@slow").about(
-                    "server",
-                    "4.0.0",
-                    "O(N) for N free pages",
-                    "Return free pages to the system",
-                ),
-                Command::new("memory|stats", 2, defer).flags("", "@slow").tips("nondeterministic_output").about(
-                    "server",
-                    "4.0.0",
-                    "O(1)",
-                    "Show the memory usage of this node",
-                ),
-            ]),
-    ];
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("dump", 2, |args, _| aspect(args, 1, Aspect::Dump))
+        .flags("readonly", "@keyspace @read @slow")
+        .keys(1, 1, 1, "RO access")
+        .tips("nondeterministic_output")
+        .about("generic", "2.6.0", "O(N)", "Return a serialized version of the value stored at the specified key."),
+    Command::new("restore", -4, restore)
+        .flags("write denyoom", "@keyspace @write @slow @dangerous")
+        .keys(1, 1, 1, "OW update")
+        .about(
+            "generic",
+            "2.6.0",
+            "O(N)",
+            "Create a key using the provided serialized value, previously obtained using DUMP.",
+        ),
+    Command::container("object", "generic", "2.2.3", "A container for object introspection commands").subcommands(&[
+        of_key("object|encoding", |args, _| aspect(args, 2, Aspect::Encoding)).about(
+            "generic",
+            "2.2.3",
+            "O(1)",
+            "Inspect the internal encoding of a Redis object",
+        ),
+        of_key("object|freq", |args, _| aspect(args, 2, Aspect::Frequency)).about(
+            "generic",
+            "4.0.0",
+            "O(1)",
+            "Get the logarithmic access frequency counter of a Redis object",
+        ),
+        of_key("object|idletime", |args, _| aspect(args, 2, Aspect::IdleSeconds)).about(
+            "generic",
+            "2.2.3",
+            "O(1)",
+            "Get the time since a Redis object was last accessed",
+        ),
+        of_key("object|refcount", |args, _| aspect(args, 2, Aspect::References)).about(
+            "generic",
+            "2.2.3",
+            "O(1)",
+            "Get the number of references to the value of the key",
+        ),
+        Command::help("object|help", OBJECT_HELP, "@keyspace @slow", "generic", "6.2.0"),
+    ]),
+    Command::container("memory", "server", "4.0.0", "A container for memory diagnostics commands").subcommands(&[
+        Command::new("memory|usage", -3, memory_usage).flags("readonly", "@read @slow").keys(2, 2, 1, "RO").about(
+            "server",
+            "4.0.0",
+            "O(1)",
+            "Estimate the memory usage of a key",
+        ),
+        Command::help("memory|help", MEMORY_HELP, "@slow", "server", "4.0.0"),
+        Command::new("memory|doctor", 2, defer).flags("", "@slow").about(
+            "server",
+            "4.0.0",
+            "O(1)",
+            "Report memory problems of this node",
+        ),
+        Command::new("memory|malloc-stats", 2, |_, _| Err(NO_ALLOCATOR_STATS.into())).flags("", "@slow").about(
+            "server",
+            "4.0.0",
+            "O(1)",
+            "Refused: see INFO memory",
+        ),
+        Command::new("memory|purge", 2, defer).flags("", "@slow").about(
+            "server",
+            "4.0.0",
+            "O(N) for N free pages",
+            "Return free pages to the system",
+        ),
+        Command::new("memory|stats", 2, defer).flags("", "@slow").tips("nondeterministic_output").about(
+            "server",
+            "4.0.0",
+            "O(1)",
+            "Show the memory usage of this node",
+        ),
+    ]),
+];
 
 fn aspect(args: &mut Args, key: usize, aspect: Aspect) -> Result<Parsed, ErrorText> {
     Ok(one(take(args, key), OpKind::Describe { aspect }))
@@ -174,25 +157,20 @@ fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     Ok(Parsed::Request(Request::One(Op { key: take(args, 1), act, value })))
 }
 
-fn object_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(Parsed::Session(SessionCommand::Answer(introspect::help(
-        "OBJECT",
-        &[
-            "ENCODING <key>",
-            "    Return the kind of internal representation used in order to store the value",
-            "    associated with a <key>.",
-            "FREQ <key>",
-            "    Return the access frequency index of the <key>. The returned integer is",
-            "    proportional to the logarithm of the recent access frequency of the key.",
-            "IDLETIME <key>",
-            "    Return the idle time of the <key>, that is the approximated number of",
-            "    seconds elapsed since the last access to the key.",
-            "REFCOUNT <key>",
-            "    Return the number of references of the value associated with the specified",
-            "    <key>.",
-        ],
-    ))))
-}
+const OBJECT_HELP: &[&str] = &[
+    "ENCODING <key>",
+    "    Return the kind of internal representation used in order to store the value",
+    "    associated with a <key>.",
+    "FREQ <key>",
+    "    Return the access frequency index of the <key>. The returned integer is",
+    "    proportional to the logarithm of the recent access frequency of the key.",
+    "IDLETIME <key>",
+    "    Return the idle time of the <key>, that is the approximated number of",
+    "    seconds elapsed since the last access to the key.",
+    "REFCOUNT <key>",
+    "    Return the number of references of the value associated with the specified",
+    "    <key>.",
+];
 
 /// `SAMPLES` is validated, but has no effect: sizes are known without sampling.
 fn memory_usage(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
@@ -209,22 +187,17 @@ fn memory_usage(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     aspect(args, 2, Aspect::MemoryBytes)
 }
 
-fn memory_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(Parsed::Session(SessionCommand::Answer(introspect::help(
-        "MEMORY",
-        &[
-            "DOCTOR",
-            "    Report memory problems of this node.",
-            "PURGE",
-            "    Return free pages to the operating system.",
-            "STATS",
-            "    Return information about the memory usage of this node.",
-            "USAGE <key> [SAMPLES <count>]",
-            "    Return memory in bytes used by <key> and its value. Nested values are",
-            "    sampled up to <count> times (default: 5, 0 means sample all).",
-        ],
-    ))))
-}
+const MEMORY_HELP: &[&str] = &[
+    "DOCTOR",
+    "    Report memory problems of this node.",
+    "PURGE",
+    "    Return free pages to the operating system.",
+    "STATS",
+    "    Return information about the memory usage of this node.",
+    "USAGE <key> [SAMPLES <count>]",
+    "    Return memory in bytes used by <key> and its value. Nested values are",
+    "    sampled up to <count> times (default: 5, 0 means sample all).",
+];
 
 pub(crate) fn run_describe(tx: &mut dyn Transaction, aspect: Aspect) -> CommandResult {
     let (now, wall) = (tx.now(), tx.wall());

@@ -1,11 +1,11 @@
 //! Parses `SLOWLOG`, `LATENCY`, `MONITOR`, `ROLE`, `SAVE`, `BGSAVE`, `BGREWRITEAOF`, `LASTSAVE`, `LOLWUT` and `DEBUG`.
 
+use super::action::{SLOWLOG_SHOWN_DEFAULT, SessionCommand, SlowLogCommand};
 use super::database::{move_key, swapdb};
-use super::session::slowlog::{SLOWLOG_SHOWN_DEFAULT, SlowLogCommand};
-use super::session::{REDIS_VERSION, SessionCommand};
-use super::table::{Command, Parse};
+use super::server::REDIS_VERSION;
+use super::spec::{Command, Parse};
 use super::tracking::defer;
-use super::{Context, ErrorText, Parsed, SYNTAX, answer, container, for_session, integer, introspect, is};
+use super::{Context, ErrorText, Parsed, SYNTAX, answer, for_session, integer, is};
 use crate::protocol::resp::value::Value;
 use crate::protocol::resp::{Args, number};
 
@@ -56,37 +56,31 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("loading stale fast", "@admin @fast @dangerous")
         .tips("nondeterministic_output")
         .about("server", "1.0.0", "O(1)", "Get the time at which data was last saved"),
-    Command::new("slowlog", -2, container)
-        .flags("", "@slow")
-        .about("server", "2.2.12", "Depends on subcommand.", "A container for slow log commands")
-        .subcommands(&[
-            Command::new("slowlog|get", -2, slowlog_get)
-                .flags("admin loading stale", "@admin @slow @dangerous")
-                .tips("request_policy:all_nodes nondeterministic_output")
-                .about("server", "2.2.12", "O(N)", "Get the slow log's entries"),
-            Command::new("slowlog|len", 2, |_, _| for_session(SessionCommand::SlowLog(SlowLogCommand::Len)))
-                .flags("admin loading stale", "@admin @slow @dangerous")
-                .tips("request_policy:all_nodes response_policy:agg_sum nondeterministic_output")
-                .about("server", "2.2.12", "O(1)", "Get the slow log's length"),
-            Command::new("slowlog|reset", 2, |_, _| for_session(SessionCommand::SlowLog(SlowLogCommand::Reset)))
-                .flags("admin loading stale", "@admin @slow @dangerous")
-                .tips("request_policy:all_nodes response_policy:all_succeeded")
-                .about("server", "2.2.12", "O(N)", "Clear all entries from the slow log"),
-            help("slowlog|help", slowlog_help),
-        ]),
-    Command::new("latency", -2, container)
-        .flags("", "@slow")
-        .about("server", "2.8.13", "Depends on subcommand.", "A container for latency diagnostics commands")
-        .subcommands(&[
-            latency("latency|latest", 2, none, "Return the latest latency samples for all events."),
-            latency("latency|history", 3, none, "Return timestamp-latency samples for the event."),
-            latency("latency|reset", -2, |_, _| answer(Value::Int(0)), "Reset latency data for one or more events.")
-                .tips("request_policy:all_nodes response_policy:all_succeeded"),
-            latency("latency|doctor", 2, doctor, "Return a human readable latency analysis report."),
-            latency("latency|graph", 3, graph, "Return a latency graph for the event."),
-            latency("latency|histogram", -2, histogram, "Return the cumulative distribution of latencies of commands."),
-            help("latency|help", latency_help),
-        ]),
+    Command::container("slowlog", "server", "2.2.12", "A container for slow log commands").subcommands(&[
+        Command::new("slowlog|get", -2, slowlog_get)
+            .flags("admin loading stale", "@admin @slow @dangerous")
+            .tips("request_policy:all_nodes nondeterministic_output")
+            .about("server", "2.2.12", "O(N)", "Get the slow log's entries"),
+        Command::new("slowlog|len", 2, |_, _| for_session(SessionCommand::SlowLog(SlowLogCommand::Len)))
+            .flags("admin loading stale", "@admin @slow @dangerous")
+            .tips("request_policy:all_nodes response_policy:agg_sum nondeterministic_output")
+            .about("server", "2.2.12", "O(1)", "Get the slow log's length"),
+        Command::new("slowlog|reset", 2, |_, _| for_session(SessionCommand::SlowLog(SlowLogCommand::Reset)))
+            .flags("admin loading stale", "@admin @slow @dangerous")
+            .tips("request_policy:all_nodes response_policy:all_succeeded")
+            .about("server", "2.2.12", "O(N)", "Clear all entries from the slow log"),
+        Command::help("slowlog|help", SLOWLOG_HELP, "@slow", "server", "6.2.0"),
+    ]),
+    Command::container("latency", "server", "2.8.13", "A container for latency diagnostics commands").subcommands(&[
+        latency("latency|latest", 2, none, "Return the latest latency samples for all events."),
+        latency("latency|history", 3, none, "Return timestamp-latency samples for the event."),
+        latency("latency|reset", -2, |_, _| answer(Value::Int(0)), "Reset latency data for one or more events.")
+            .tips("request_policy:all_nodes response_policy:all_succeeded"),
+        latency("latency|doctor", 2, doctor, "Return a human readable latency analysis report."),
+        latency("latency|graph", 3, graph, "Return a latency graph for the event."),
+        latency("latency|histogram", -2, histogram, "Return the cumulative distribution of latencies of commands."),
+        Command::help("latency|help", LATENCY_HELP, "@slow", "server", "6.2.0"),
+    ]),
     Command::new("debug", -2, |_, _| Err(NO_DEBUG.into()))
         .flags("admin noscript loading stale", "@admin @slow @dangerous")
         .about("server", "1.0.0", "Depends on subcommand.", "Refused: a command for Redis's own developers"),
@@ -107,15 +101,6 @@ const fn latency(name: &'static str, arity: i32, parse: Parse, summary: &'static
         .flags("admin noscript loading stale", "@admin @slow @dangerous")
         .tips("nondeterministic_output request_policy:all_nodes response_policy:special")
         .about("server", "2.8.13", "O(N)", summary)
-}
-
-const fn help(name: &'static str, parse: Parse) -> Command {
-    Command::new(name, 2, parse).flags("loading stale", "@slow").about(
-        "server",
-        "6.2.0",
-        "O(1)",
-        "Show helpful text about the different subcommands",
-    )
 }
 
 fn bgsave(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
@@ -170,41 +155,31 @@ fn histogram(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     for_session(SessionCommand::Histograms(args.drain(2..).collect()))
 }
 
-fn slowlog_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::help(
-        "SLOWLOG",
-        &[
-            "GET [<count>]",
-            "    Return top <count> entries from the slowlog (default: 10, -1 mean all).",
-            "    Entries are made of:",
-            "    id, timestamp, time in microseconds, arguments array, client IP and port,",
-            "    client name",
-            "LEN",
-            "    Return the length of the slowlog.",
-            "RESET",
-            "    Reset the slowlog.",
-        ],
-    ))
-}
+const SLOWLOG_HELP: &[&str] = &[
+    "GET [<count>]",
+    "    Return top <count> entries from the slowlog (default: 10, -1 mean all).",
+    "    Entries are made of:",
+    "    id, timestamp, time in microseconds, arguments array, client IP and port,",
+    "    client name",
+    "LEN",
+    "    Return the length of the slowlog.",
+    "RESET",
+    "    Reset the slowlog.",
+];
 
-fn latency_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::help(
-        "LATENCY",
-        &[
-            "DOCTOR",
-            "    Return a human readable latency analysis report.",
-            "GRAPH <event>",
-            "    Return an ASCII latency graph for the <event> class.",
-            "HISTORY <event>",
-            "    Return time-latency samples for the <event> class.",
-            "LATEST",
-            "    Return the latest latency samples for all events.",
-            "RESET [<event> ...]",
-            "    Reset latency data of one or more <event> classes.",
-            "    (default: reset all data for all event classes)",
-            "HISTOGRAM [COMMAND ...]",
-            "    Return a cumulative distribution of latencies in the format of a histogram for the specified command names.",
-            "    If no commands are specified then all histograms are replied.",
-        ],
-    ))
-}
+const LATENCY_HELP: &[&str] = &[
+    "DOCTOR",
+    "    Return a human readable latency analysis report.",
+    "GRAPH <event>",
+    "    Return an ASCII latency graph for the <event> class.",
+    "HISTORY <event>",
+    "    Return time-latency samples for the <event> class.",
+    "LATEST",
+    "    Return the latest latency samples for all events.",
+    "RESET [<event> ...]",
+    "    Reset latency data of one or more <event> classes.",
+    "    (default: reset all data for all event classes)",
+    "HISTOGRAM [COMMAND ...]",
+    "    Return a cumulative distribution of latencies in the format of a histogram for the specified command names.",
+    "    If no commands are specified then all histograms are replied.",
+];

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use serde::{Deserialize, Serialize};
 
+use super::spec::{Command, Run};
 use super::store::{Access, CROSS_SLOT, Metadata, NewValue, Stored, Transaction, WRONG_TYPE};
-use super::{ErrorText, MALFORMED, generic};
+use super::{ErrorText, MALFORMED};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::notify::Classes;
 use crate::base::reply::{ReplyKind, Wire};
@@ -72,11 +73,11 @@ impl<'a> Copied<'a> {
 pub(crate) fn run(
     tx: &mut dyn Transaction,
     sources: &[(Bytes, Source)],
+    (command, run): (&Command, Run),
     args: &[&[u8]],
     writes: bool,
     is_resp3: bool,
 ) -> Result<Computed, ErrorText> {
-    let (command, run) = generic::find(args)?;
     let first_key = args[*command.all_key_indices(args)?.first().ok_or(MALFORMED)?];
     let mut copies = BTreeMap::new();
     for (key, source) in sources {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::generic::ArgRefs;
 use super::stream::ReadArgs;
-use super::{Command, blocking};
+use super::{Command, sequence};
 use crate::base::number;
 use crate::types::collection::CollectionType;
 
@@ -40,7 +40,7 @@ impl<'a> PerKey<'a> {
             _ => return None,
         };
         let kind = if command.group == "list" { CollectionType::List } else { CollectionType::SortedSet };
-        let timeout_ms = timeout.and_then(|seconds| blocking::timeout_ms(seconds).ok());
+        let timeout_ms = timeout.and_then(|seconds| sequence::timeout_ms(seconds).ok());
         Some(Self { args, keys, is_counted, kind, timeout_ms, group: None, claims: false })
     }
 

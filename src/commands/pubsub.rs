@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::session::subscriptions::PubSubCommand;
-use super::table::{Command, Parse};
-use super::{Context, ErrorText, Parsed, answer, check_length, container, introspect, take};
+use super::action::PubSubCommand;
+use super::spec::{Command, Parse};
+use super::{Context, ErrorText, Parsed, check_length, take};
 use crate::base::channel::Kind;
 use crate::base::limits::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX, SUBSCRIPTIONS_BYTES_MAX, SUBSCRIPTIONS_MAX};
 use crate::base::number::c_text;
@@ -62,9 +62,7 @@ pub(super) const COMMANDS: &[Command] = &[
         "O(N) where N is the number of clients subscribed to the receiving shard channel.",
         "Post a message to a shard channel",
     ),
-    Command::new("pubsub", -2, container)
-        .flags("", "@slow")
-        .about("pubsub", "2.8.0", "Depends on subcommand.", "A container for Pub/Sub commands")
+    Command::container("pubsub", "pubsub", "2.8.0", "A container for Pub/Sub commands")
         .subcommands(&[
             asking("pubsub|shardchannels", -2, |args, _| list(Kind::Shard, args)).about(
                 "pubsub",
@@ -84,12 +82,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 "O(1)",
                 "Get the count of unique patterns pattern subscriptions",
             ),
-            Command::new("pubsub|help", 2, help).flags("loading stale", "@slow").about(
-                "pubsub",
-                "6.2.0",
-                "O(1)",
-                "Show helpful text about the different subcommands",
-            ),
+            Command::help("pubsub|help", HELP, "@slow", "pubsub", "6.2.0"),
             asking("pubsub|shardnumsub", -2, |args, _| count(Kind::Shard, args)).about(
                 "pubsub",
                 "7.0.0",
@@ -175,21 +168,16 @@ fn count(kind: Kind, args: &mut Args) -> Result<Parsed, ErrorText> {
     of(PubSubCommand::Subscribers(kind, names))
 }
 
-fn help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::help(
-        "PUBSUB",
-        &[
-            "CHANNELS [<pattern>]",
-            "    Return the currently active channels matching a <pattern> (default: '*').",
-            "NUMPAT",
-            "    Return number of subscriptions to patterns.",
-            "NUMSUB [<channel> ...]",
-            "    Return the number of subscribers for the specified channels, excluding",
-            "    pattern subscriptions(default: no channels).",
-            "SHARDCHANNELS [<pattern>]",
-            "    Return the currently active shard level channels matching a <pattern> (default: '*').",
-            "SHARDNUMSUB [<shardchannel> ...]",
-            "    Return the number of subscribers for the specified shard level channel(s)",
-        ],
-    ))
-}
+const HELP: &[&str] = &[
+    "CHANNELS [<pattern>]",
+    "    Return the currently active channels matching a <pattern> (default: '*').",
+    "NUMPAT",
+    "    Return number of subscriptions to patterns.",
+    "NUMSUB [<channel> ...]",
+    "    Return the number of subscribers for the specified channels, excluding",
+    "    pattern subscriptions(default: no channels).",
+    "SHARDCHANNELS [<pattern>]",
+    "    Return the currently active shard level channels matching a <pattern> (default: '*').",
+    "SHARDNUMSUB [<shardchannel> ...]",
+    "    Return the number of subscribers for the specified shard level channel(s)",
+];

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
+use super::restore_part::{self, BAD_FORMAT};
 use super::store::{Access, Transaction};
 use super::strings::BUSY_KEY;
-use super::{Command, ErrorText, MALFORMED, generic, is, restore_part};
+use super::{Command, ErrorText, MALFORMED, generic, is};
 use crate::base::database;
 use crate::base::notify::Classes;
 use crate::base::op::{Expiry, Op, SetReply, When};
@@ -14,7 +15,6 @@ use crate::protocol::{dump, rdb};
 use crate::types::{is_valid, shift_times};
 
 pub(super) const BAD_PAYLOAD: &str = "ERR DUMP payload version or checksum are wrong";
-pub(super) const BAD_FORMAT: &str = "ERR Bad data format";
 
 /// `options payload`
 pub(super) const RESTORE: Command =

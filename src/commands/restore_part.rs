@@ -4,7 +4,6 @@
 //! refuse it. Repeating a part has no effect.
 
 use super::ErrorText;
-use super::restore::BAD_FORMAT;
 use super::store::{Access, Transaction};
 use super::strings::BUSY_KEY;
 use crate::base::hlc::UnixMs;
@@ -12,6 +11,7 @@ use crate::protocol::dump::Part;
 use crate::types::collection::{Collection, CollectionType, Edit, Editor, INCOMPLETE, PACKED_BYTES_MAX};
 use crate::types::{is_valid, shift_times};
 
+pub(super) const BAD_FORMAT: &str = "ERR Bad data format";
 pub(crate) const IS_INCOMPLETE: &str = "LOADING the key is being restored, nothing was done";
 
 /// How a part is stored.

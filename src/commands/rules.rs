@@ -3,11 +3,14 @@
 
 use bytes::Bytes;
 
+use super::acl::{shown, user_name};
 use super::generic::ArgRefs;
-use super::table::{Command, lookup, lookup_full};
-use super::{ParseError, introspect, is, unsupported};
+use super::parser::parse;
+use super::table::{lookup, lookup_full};
+use super::{Command, Context, ErrorText, ParseError, access, introspect, is, unsupported};
 use crate::base::rules::{KeyAccess, Rules, SYNTAX, Selector, UNKNOWN_NAME, is_listed};
-use crate::base::user::Denied;
+use crate::base::user::{Denied, User};
+use crate::protocol::resp::value::Value;
 
 /// Commands of Redis 6.2 to 8.8 and Valkey 9.1 that Trellis lacks, besides those for which it suggests an alternative.
 const OTHER_ABSENT_COMMANDS: &str = "client|capa client|import-source clusterscan \
@@ -165,6 +168,40 @@ pub(crate) fn check_name(name: &str, is_allowed: bool) -> Result<(), &'static st
         Some(command) if command.subcommands.is_empty() => Ok(()),
         _ => Err(UNKNOWN_NAME),
     }
+}
+
+/// The rules that `ACL SETUSER` would store for a new user, as `ACL LIST` shows them after the name.
+///
+/// # Errors
+/// The error line of `ACL SETUSER`, which omits passwords.
+pub fn canonical_rules(name: &[u8], words: &[Bytes]) -> Result<Vec<u8>, Bytes> {
+    match user_name(name).and(Rules::default().with(words, check_name)) {
+        Ok(rules) => Ok(rules.to_text()),
+        Err(ErrorText(line)) => Err(line),
+    }
+}
+
+/// The reply to `ACL DRYRUN` for the command in `args`.
+pub(crate) fn dry_run(user: &User, args: &[Bytes], context: &Context) -> Result<Value, ErrorText> {
+    let command = command_of(args).ok_or_else(|| format!("ERR Command '{}' not found", shown(&args[0])))?;
+    if !command.takes(args.len()) {
+        return Err(format!("ERR wrong number of arguments for '{}' command", command.name).into());
+    }
+    let Some(rules) = user.rules() else {
+        let (_, parsed) = parse(&mut args.iter().cloned().collect(), context).map_err(|error| ErrorText(error.text))?;
+        let Err(denied) = access::command(user, command, &parsed) else { return Ok(Value::OK) };
+        return Ok(Value::Bulk(access::text(denied, command.name).replacen("NOPERM ", "", 1).into()));
+    };
+    let Some((_, refusal)) = refusal(&rules, args) else { return Ok(Value::OK) };
+    let (verb, noun) = match refusal {
+        Refusal::Command => ("run", "' command"),
+        Refusal::Key(_) => ("access", "' key"),
+        Refusal::Channel(_) => ("access", "' channel"),
+        // Redis checks these options only when it executes the command.
+        Refusal::SortOption(_) => return Ok(Value::OK),
+    };
+    let start = format!("User {} has no permissions to {verb} the '", user.name());
+    Ok(Value::Bulk([start.as_bytes(), refusal.object(command, args), noun.as_bytes()].concat().into()))
 }
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
-//! Finds the keyspaces and scopes that a request accesses.
+//! Finds the keys, partitions, keyspaces and scopes that a request accesses.
 
 use bytes::Bytes;
 
+use super::eval::is_keyless;
 use super::generic;
 use super::request::Request;
 use super::store::CROSS_SLOT;
 use crate::base::database;
 use crate::base::op::Op;
+use crate::base::slot::Partition;
 use crate::protocol::keyspace::{Keyspaces, Scope};
 
 impl Keyspaces {
@@ -55,4 +57,37 @@ impl Keyspaces {
             Request::Cluster(_) => None,
         }
     }
+}
+
+impl Request {
+    /// Visits the declared keys, in stored form.
+    pub(crate) fn for_each_key(&self, mut visit: impl FnMut(&Bytes)) {
+        match self {
+            Self::One(op) if is_keyless(op) => {}
+            Self::One(op) => {
+                visit(&op.key);
+                generic::other_stored_keys(op).for_each(|key| visit(&key));
+            }
+            Self::Many(_, ops) => ops.iter().for_each(|op| visit(&op.key)),
+            Self::Several(command) => command.keys().into_iter().for_each(visit),
+            Self::Cluster(_) => {}
+        }
+    }
+
+    /// Returns the partition if all keys share one.
+    pub fn partition(&self) -> Option<Partition> {
+        match self {
+            Self::One(op) => (!generic::spans_partitions(op)).then(|| Partition::of(&op.key)),
+            Self::Many(_, ops) => shared_partition(ops.iter().map(|op| &op.key)),
+            Self::Several(command) => shared_partition(command.keys()),
+            Self::Cluster(_) => None,
+        }
+    }
+}
+
+/// Returns the partition if all keys share one.
+fn shared_partition<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Option<Partition> {
+    let mut partitions = keys.into_iter().map(|key| Partition::of(key));
+    let first = partitions.next()?;
+    partitions.all(|partition| partition == first).then_some(first)
 }

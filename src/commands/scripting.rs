@@ -1,8 +1,8 @@
 //! `EVAL`, `EVALSHA` and `SCRIPT`. They need the node's script cache, so parsing only wraps their arguments. The
 //! connection takes them with [`take_deferred`] when the command is due.
 
-use super::session::SessionCommand;
-use super::{Command, Context, ErrorText, Parsed, answer, container, integer, is};
+use super::action::SessionCommand;
+use super::{Command, Context, ErrorText, Parsed, answer, integer, is};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 
@@ -35,39 +35,36 @@ pub(super) const COMMANDS: &[Command] = &[
         "That of the script",
         "Run a cached Lua script that only reads",
     ),
-    Command::new("script", -2, container)
-        .flags("", "@slow")
-        .about(GROUP, "2.6.0", "Depends on subcommand.", "Manage the script cache")
-        .subcommands(&[
-            Command::new("script|load", 3, defer)
-                .flags("noscript stale", "@slow @scripting")
-                .tips("request_policy:all_nodes response_policy:all_succeeded")
-                .about(GROUP, "2.6.0", "O(N)", "Cache a script on all nodes"),
-            Command::new("script|exists", -3, defer)
-                .flags("noscript", "@slow @scripting")
-                .tips("request_policy:all_shards response_policy:agg_logical_and")
-                .about(GROUP, "2.6.0", "O(N)", "Check whether scripts are cached"),
-            Command::new("script|flush", -2, flush)
-                .flags("noscript", "@slow @scripting")
-                .tips("request_policy:all_nodes response_policy:all_succeeded")
-                .about(GROUP, "2.6.0", "O(N)", "Empty the script cache of all nodes"),
-            Command::new("script|kill", 2, defer)
-                .flags("noscript allow_busy", "@slow @scripting")
-                .tips("request_policy:all_shards response_policy:one_succeeded")
-                .about(GROUP, "2.6.0", "O(1)", "Stop and undo the long scripts on all nodes"),
-            Command::new("script|debug", 3, debug).flags("noscript", "@slow @scripting").about(
-                GROUP,
-                "3.2.0",
-                "O(1)",
-                "Accepts only NO: there is no debugger",
-            ),
-            Command::new("script|help", 2, help).flags("loading stale", "@slow @scripting").about(
-                GROUP,
-                "5.0.0",
-                "O(1)",
-                "List the subcommands",
-            ),
-        ]),
+    Command::container("script", GROUP, "2.6.0", "Manage the script cache").subcommands(&[
+        Command::new("script|load", 3, defer)
+            .flags("noscript stale", "@slow @scripting")
+            .tips("request_policy:all_nodes response_policy:all_succeeded")
+            .about(GROUP, "2.6.0", "O(N)", "Cache a script on all nodes"),
+        Command::new("script|exists", -3, defer)
+            .flags("noscript", "@slow @scripting")
+            .tips("request_policy:all_shards response_policy:agg_logical_and")
+            .about(GROUP, "2.6.0", "O(N)", "Check whether scripts are cached"),
+        Command::new("script|flush", -2, flush)
+            .flags("noscript", "@slow @scripting")
+            .tips("request_policy:all_nodes response_policy:all_succeeded")
+            .about(GROUP, "2.6.0", "O(N)", "Empty the script cache of all nodes"),
+        Command::new("script|kill", 2, defer)
+            .flags("noscript allow_busy", "@slow @scripting")
+            .tips("request_policy:all_shards response_policy:one_succeeded")
+            .about(GROUP, "2.6.0", "O(1)", "Stop and undo the long scripts on all nodes"),
+        Command::new("script|debug", 3, debug).flags("noscript", "@slow @scripting").about(
+            GROUP,
+            "3.2.0",
+            "O(1)",
+            "Accepts only NO: there is no debugger",
+        ),
+        Command::new("script|help", 2, help).flags("loading stale", "@slow @scripting").about(
+            GROUP,
+            "5.0.0",
+            "O(1)",
+            "List the subcommands",
+        ),
+    ]),
 ];
 
 /// Parses `numkeys`, which `remaining` arguments follow.

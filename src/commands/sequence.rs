@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use super::blocking::timeout_ms;
 use super::elements::sample_count;
 use super::store::{Access, Transaction};
 use super::{ErrorText, SYNTAX, is};
@@ -10,6 +9,7 @@ use crate::base::notify::Classes;
 use crate::protocol::resp::number;
 use crate::protocol::resp::writer::ReplyWriter;
 use crate::types::collection::{Collection, CollectionType, Editor};
+use crate::types::double;
 
 pub(super) const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
 
@@ -122,4 +122,14 @@ pub(super) fn store_result(
         tx.notify(Classes::GENERIC, "del");
     }
     Ok(())
+}
+
+/// Parses a timeout in seconds. Zero means no timeout.
+pub(super) fn timeout_ms(arg: &[u8]) -> Result<u64, ErrorText> {
+    let seconds = double::parse(arg);
+    match (seconds.ok_or("ERR timeout is not a float or out of range")? * 1000.0).ceil() {
+        ms if ms < 0.0 => Err("ERR timeout is negative".into()),
+        ms if ms >= i64::MAX as f64 => Err("ERR timeout is out of range".into()),
+        ms => Ok(ms as u64),
+    }
 }

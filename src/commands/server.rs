@@ -1,74 +1,70 @@
 //! Parses commands that apply to the server or to the whole keyspace.
 
+use bytes::Bytes;
+
+use super::action::SessionCommand;
 use super::request::{ClusterOp, Request};
-use super::session::SessionCommand;
-use super::table::Command;
-use super::{Context, ErrorText, Parsed, SYNTAX, answer, container, for_session, integer, introspect, is, wrong_arity};
+use super::spec::Table;
+use super::{
+    Command, Context, ErrorText, Parsed, SYNTAX, answer, container, for_session, integer, introspect, is, wrong_arity,
+};
 use crate::protocol::resp::value::Value;
 use crate::protocol::resp::{Args, number};
 
+/// The advertised Redis version, which clients use to detect features. `INFO` also reports `trellis_version`.
+pub const REDIS_VERSION: &str = "7.4.0";
+
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("command", -1, |_, _| answer(introspect::info(&[])))
+    Command::introspect("command", -1, |table, _| Ok(introspect::info(table, &[])))
         .flags("loading stale", "@slow @connection")
         .tips("nondeterministic_output_order")
         .about("server", "2.8.13", "O(N)", "Get array of Redis command details")
         .subcommands(&[
-            Command::new("command|count", 2, |_, _| answer(introspect::count()))
+            Command::introspect("command|count", 2, |table, _| Ok(Value::Int(table.commands.len() as i64)))
                 .flags("loading stale", "@slow @connection")
                 .about("server", "2.8.13", "O(1)", "Get total number of Redis commands"),
-            Command::new("command|docs", -2, |args, _| answer(introspect::docs(&args[2..])))
+            Command::introspect("command|docs", -2, |table, args| Ok(introspect::docs(table, &args[2..])))
                 .flags("loading stale", "@slow @connection")
                 .tips("nondeterministic_output_order")
                 .about("server", "7.0.0", "O(N)", "Get array of specific Redis command documentation"),
-            Command::new("command|info", -2, |args, _| answer(introspect::info(&args[2..])))
+            Command::introspect("command|info", -2, |table, args| Ok(introspect::info(table, &args[2..])))
                 .flags("loading stale", "@slow @connection")
                 .tips("nondeterministic_output_order")
                 .about("server", "2.8.13", "O(N)", "Get array of specific Redis command details"),
-            Command::new("command|list", -2, command_list)
+            Command::introspect("command|list", -2, command_list)
                 .flags("loading stale", "@slow @connection")
                 .tips("nondeterministic_output_order")
                 .about("server", "7.0.0", "O(N)", "Get an array of Redis command names"),
-            Command::new("command|getkeys", -4, |args, _| answer(introspect::keys_of(&args[2..])?))
+            Command::introspect("command|getkeys", -4, |table, args| introspect::keys_of(table, &args[2..]))
                 .flags("loading stale", "@slow @connection")
                 .about("server", "2.8.13", "O(N)", "Extract keys given a full Redis command"),
-            Command::new("command|getkeysandflags", -4, |args, _| answer(introspect::keys_and_flags_of(&args[2..])?))
-                .flags("loading stale", "@slow @connection")
-                .about("server", "7.0.0", "O(N)", "Extract keys and access flags given a full Redis command"),
-            Command::new("command|help", 2, command_help).flags("loading stale", "@slow @connection").about(
-                "server",
-                "5.0.0",
-                "O(1)",
-                "Show helpful text about the different subcommands",
-            ),
+            Command::introspect("command|getkeysandflags", -4, |table, args| {
+                introspect::keys_and_flags_of(table, &args[2..])
+            })
+            .flags("loading stale", "@slow @connection")
+            .about("server", "7.0.0", "O(N)", "Extract keys and access flags given a full Redis command"),
+            Command::help("command|help", COMMAND_HELP, "@slow @connection", "server", "5.0.0"),
         ]),
     Command::new("info", -1, |args, _| for_session(SessionCommand::Info(args.drain(1..).collect())))
         .flags("loading stale", "@slow @dangerous")
         .tips("nondeterministic_output request_policy:all_shards response_policy:special")
         .about("server", "1.0.0", "O(1)", "Get information and statistics about the server"),
-    Command::new("config", -2, container)
-        .flags("", "@slow")
-        .about("server", "2.0.0", "Depends on subcommand.", "A container for server configuration commands")
-        .subcommands(&[
-            Command::new("config|get", -3, |args, _| for_session(SessionCommand::ConfigGet(args.drain(2..).collect())))
-                .flags("admin noscript loading stale", "@admin @slow @dangerous")
-                .about("server", "2.0.0", "O(N)", "Get the values of configuration parameters"),
-            Command::new("config|set", -4, config_set)
-                .flags("admin noscript loading stale", "@admin @slow @dangerous")
-                .tips("request_policy:all_nodes response_policy:all_succeeded")
-                .about("server", "2.0.0", "O(N)", "Set configuration parameters to the given values"),
-            Command::new("config|resetstat", 2, |_, _| for_session(SessionCommand::ResetStatistics))
-                .flags("admin noscript loading stale", "@admin @slow @dangerous")
-                .about("server", "2.0.0", "O(1)", "Reset the stats returned by INFO"),
-            Command::new("config|rewrite", 2, config_rewrite)
-                .flags("admin noscript loading stale", "@admin @slow @dangerous")
-                .about("server", "2.8.0", "O(N)", "Refused: settings are not written to a file"),
-            Command::new("config|help", 2, config_help).flags("loading stale", "@slow").about(
-                "server",
-                "5.0.0",
-                "O(1)",
-                "Show helpful text about the different subcommands",
-            ),
-        ]),
+    Command::container("config", "server", "2.0.0", "A container for server configuration commands").subcommands(&[
+        Command::new("config|get", -3, |args, _| for_session(SessionCommand::ConfigGet(args.drain(2..).collect())))
+            .flags("admin noscript loading stale", "@admin @slow @dangerous")
+            .about("server", "2.0.0", "O(N)", "Get the values of configuration parameters"),
+        Command::new("config|set", -4, config_set)
+            .flags("admin noscript loading stale", "@admin @slow @dangerous")
+            .tips("request_policy:all_nodes response_policy:all_succeeded")
+            .about("server", "2.0.0", "O(N)", "Set configuration parameters to the given values"),
+        Command::new("config|resetstat", 2, |_, _| for_session(SessionCommand::ResetStatistics))
+            .flags("admin noscript loading stale", "@admin @slow @dangerous")
+            .about("server", "2.0.0", "O(1)", "Reset the stats returned by INFO"),
+        Command::new("config|rewrite", 2, config_rewrite)
+            .flags("admin noscript loading stale", "@admin @slow @dangerous")
+            .about("server", "2.8.0", "O(N)", "Refused: settings are not written to a file"),
+        Command::help("config|help", CONFIG_HELP, "@slow", "server", "5.0.0"),
+    ]),
     Command::new("dbsize", 1, |_, _| cluster(ClusterOp::DbSize))
         .flags("readonly fast", "@keyspace @read @fast")
         .tips("request_policy:all_shards response_policy:agg_sum")
@@ -106,12 +102,7 @@ pub(super) const COMMANDS: &[Command] = &[
             Command::new("trellis|readfrom", -2, super::tracking::defer)
                 .flags("noscript loading stale fast", "@fast @connection")
                 .about("server", "7.0.0", "O(1)", "Show or set the node that answers the connection's reads"),
-            Command::new("trellis|help", 2, trellis_help).flags("loading stale", "@slow @connection").about(
-                "server",
-                "7.0.0",
-                "O(1)",
-                "Show helpful text about the different subcommands",
-            ),
+            Command::help("trellis|help", TRELLIS_HELP, "@slow @connection", "server", "7.0.0"),
         ]),
 ];
 
@@ -119,7 +110,7 @@ fn cluster(op: ClusterOp) -> Result<Parsed, ErrorText> {
     Ok(Parsed::Request(Request::Cluster(op)))
 }
 
-fn command_list(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+fn command_list(table: &Table, args: &[Bytes]) -> Result<Value, ErrorText> {
     use introspect::Filter;
     let filter = match &args[2..] {
         [] => Filter::None,
@@ -128,34 +119,29 @@ fn command_list(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         [by, kind, pattern] if is(by, "filterby") && is(kind, "pattern") => Filter::Pattern(pattern),
         _ => return Err(SYNTAX.into()),
     };
-    answer(introspect::list(&filter))
+    Ok(introspect::list(table, &filter))
 }
 
-fn command_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::help(
-        "COMMAND",
-        &[
-            "(no subcommand)",
-            "    Return details about all Redis commands.",
-            "COUNT",
-            "    Return the total number of commands in this Redis server.",
-            "LIST",
-            "    Return a list of all commands in this Redis server.",
-            "INFO [<command-name> ...]",
-            "    Return details about multiple Redis commands.",
-            "    If no command names are given, documentation details for all",
-            "    commands are returned.",
-            "DOCS [<command-name> ...]",
-            "    Return documentation details about multiple Redis commands.",
-            "    If no command names are given, documentation details for all",
-            "    commands are returned.",
-            "GETKEYS <full-command>",
-            "    Return the keys from a full Redis command.",
-            "GETKEYSANDFLAGS <full-command>",
-            "    Return the keys and the access flags from a full Redis command.",
-        ],
-    ))
-}
+const COMMAND_HELP: &[&str] = &[
+    "(no subcommand)",
+    "    Return details about all Redis commands.",
+    "COUNT",
+    "    Return the total number of commands in this Redis server.",
+    "LIST",
+    "    Return a list of all commands in this Redis server.",
+    "INFO [<command-name> ...]",
+    "    Return details about multiple Redis commands.",
+    "    If no command names are given, documentation details for all",
+    "    commands are returned.",
+    "DOCS [<command-name> ...]",
+    "    Return documentation details about multiple Redis commands.",
+    "    If no command names are given, documentation details for all",
+    "    commands are returned.",
+    "GETKEYS <full-command>",
+    "    Return the keys from a full Redis command.",
+    "GETKEYSANDFLAGS <full-command>",
+    "    Return the keys and the access flags from a full Redis command.",
+];
 
 fn config_set(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     if !args.len().is_multiple_of(2) {
@@ -170,21 +156,16 @@ fn config_rewrite(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Err("ERR The server is running without a config file".into())
 }
 
-fn config_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::help(
-        "CONFIG",
-        &[
-            "GET <pattern>",
-            "    Return parameters matching the glob-like <pattern> and their values.",
-            "SET <directive> <value>",
-            "    Set the configuration <directive> to <value>.",
-            "RESETSTAT",
-            "    Reset statistics reported by the INFO command.",
-            "REWRITE",
-            "    Rewrite the configuration file.",
-        ],
-    ))
-}
+const CONFIG_HELP: &[&str] = &[
+    "GET <pattern>",
+    "    Return parameters matching the glob-like <pattern> and their values.",
+    "SET <directive> <value>",
+    "    Set the configuration <directive> to <value>.",
+    "RESETSTAT",
+    "    Reset statistics reported by the INFO command.",
+    "REWRITE",
+    "    Rewrite the configuration file.",
+];
 
 fn flushall(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     match &args[1..] {
@@ -229,16 +210,11 @@ fn trellis_consistency(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText
 
 const BAD_LEVEL: &str = "ERR a consistency level is one, quorum or all";
 
-fn trellis_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::help(
-        "TRELLIS",
-        &[
-            "CONSISTENCY [ONE|QUORUM|ALL]",
-            "    Show or set the consistency level of this connection.",
-            "ORDER [RELAXED|STRICT]",
-            "    Show or set the order in which pipelined commands take effect.",
-            "READFROM [COORDINATOR|LOCAL]",
-            "    Show or set the node that answers reads at level one.",
-        ],
-    ))
-}
+const TRELLIS_HELP: &[&str] = &[
+    "CONSISTENCY [ONE|QUORUM|ALL]",
+    "    Show or set the consistency level of this connection.",
+    "ORDER [RELAXED|STRICT]",
+    "    Show or set the order in which pipelined commands take effect.",
+    "READFROM [COORDINATOR|LOCAL]",
+    "    Show or set the node that answers reads at level one.",
+];

@@ -7,8 +7,7 @@ use bytes::Bytes;
 
 use super::sequence::{End, store_result};
 use super::store::{Access, Transaction};
-use super::table::Command;
-use super::{ErrorText, integer, is};
+use super::{Command, ErrorText, integer, is};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::base::notify::Classes;
 use crate::base::number::c_text;
@@ -39,6 +38,12 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(1, 1, 1, "RO access")
         .about("generic", "7.0.0", "O(N log N)", "Order the elements of a collection and return them"),
 ];
+
+/// Finds a command of this family. Routing asks for every generic operation, so this avoids the table.
+#[inline]
+pub(super) fn lookup_command(name: &[u8]) -> Option<&'static Command> {
+    COMMANDS.iter().find(|command| is(name, command.name))
+}
 
 /// `[BY pattern] [LIMIT offset count] [GET pattern]... [ASC|DESC] [ALPHA] [STORE destination]`
 struct Options<'a> {

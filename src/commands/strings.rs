@@ -11,8 +11,9 @@ use super::expiry::change_expiry;
 use super::expiry_args::{self, ExpiryFormat};
 use super::request::{Gather, Request};
 use super::store::{Access, CommandResult, Metadata, NewValue, Reply, Transaction};
-use super::table::Command;
-use super::{Context, ErrorText, MALFORMED, Parsed, SYNTAX, integer, is, one, take, wrong_arity};
+use super::{
+    Command, Context, ErrorText, MALFORMED, Parsed, SYNTAX, integer, is, one, one_with_value, take, wrong_arity,
+};
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::notify::Classes;
 use crate::base::op::{Comparison, Expiry, Op, OpKind, SetReply, When};
@@ -104,10 +105,6 @@ pub(super) const COMMANDS: &[Command] =
 
 pub(crate) fn set(expiry: Expiry, when: When, answer: SetReply) -> OpKind {
     OpKind::Set { expiry, when, answer, flags: 0 }
-}
-
-pub(super) fn one_with_value(args: &mut Args, act: OpKind, value: usize) -> Parsed {
-    Parsed::Request(Request::One(Op { key: take(args, 1), act, value: take(args, value) }))
 }
 
 /// Options of `SET`, `MSETEX` and `GETEX`, which share a grammar in Redis.

@@ -1,9 +1,8 @@
 //! Parses `REPLCONF` and `SYNC`, with which `redis-cli --rdb` asks for an RDB file. Replication is refused.
 
-use super::session::SessionCommand;
-use super::table::Command;
+use super::action::SessionCommand;
 use super::tracking::{arguments, defer};
-use super::{Context, ErrorText, Parsed, SYNTAX, answer, is};
+use super::{Command, Context, ErrorText, Parsed, SYNTAX, answer, is};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 

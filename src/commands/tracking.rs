@@ -5,7 +5,7 @@ use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
 
-use super::session::SessionCommand;
+use super::action::SessionCommand;
 use super::{Command, Context, ErrorText, Parsed, SYNTAX, answer, check_length, integer, is};
 use crate::base::reply::ReplyKind;
 use crate::protocol::resp::Args;
@@ -30,7 +30,7 @@ impl Options {
     /// Parses the arguments after the subcommand. Returns `None` for `OFF`.
     pub(crate) fn parse(args: &[Bytes]) -> Result<Option<Self>, ErrorText> {
         let (mut options, mut args) = (Self::default(), args.iter());
-        let switch = args.next().ok_or(SYNTAX)?;
+        let mode = args.next().ok_or(SYNTAX)?;
         while let Some(arg) = args.next() {
             match &arg.to_ascii_lowercase()[..] {
                 b"bcast" => options.broadcast = true,
@@ -50,7 +50,7 @@ impl Options {
                 _ => return Err(SYNTAX.into()),
             }
         }
-        Ok(super::client::switch(switch)?.then_some(options))
+        Ok(switch(mode)?.then_some(options))
     }
 
     /// Checks the options against each other and against those in effect, whose prefixes are kept.
@@ -152,4 +152,12 @@ pub(super) fn defer(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 pub(crate) fn arguments(action: &SessionCommand) -> Vec<Bytes> {
     let SessionCommand::Answer(Value::Set(args)) = action else { return Vec::new() };
     args.iter().filter_map(|arg| if let Value::Bulk(arg) = arg { Some(arg.clone()) } else { None }).collect()
+}
+
+pub(super) fn switch(arg: &[u8]) -> Result<bool, ErrorText> {
+    match arg {
+        arg if is(arg, "on") => Ok(true),
+        arg if is(arg, "off") => Ok(false),
+        _ => Err(SYNTAX.into()),
+    }
 }

@@ -1,8 +1,7 @@
 //! Parses `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`. Their state is in `commands::session::transaction`.
 
-use super::session::transaction::TransactionCommand;
-use super::table::Command;
-use super::{ErrorText, Parsed};
+use super::action::TransactionCommand;
+use super::{Command, ErrorText, Parsed};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("multi", 1, |_, _| of(TransactionCommand::Multi))

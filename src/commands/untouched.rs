@@ -1,7 +1,7 @@
 //! The operation that wraps a read of a client with `CLIENT NO-TOUCH`, so that it does not count as a use of its key.
 
 use super::request::Request;
-use super::{eval, generic};
+use super::{eval, generic, table};
 use crate::base::op::{Expiry, Op, OpKind};
 use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::record::{decode, encode};
@@ -40,7 +40,7 @@ fn is_use(op: &Op) -> bool {
         GetBit { .. } | BitCount { .. } | BitPos { .. } | BitFieldGet => true,
         Command { writes: false } => {
             let is_plain = generic::other_keys(&op.value).next().is_none() && generic::pattern_prefixes(op).is_empty();
-            is_plain && !eval::is_script(op) && generic::name(op).and_then(super::lookup).is_some()
+            is_plain && !eval::is_script(op) && generic::name(op).and_then(table::lookup).is_some()
         }
         _ => false,
     }

@@ -1,8 +1,8 @@
 //! Recognizes the writes that release 0.3.0 cannot execute. A coordinator ignores the errors of the commands that it
 //! repeats for a transaction, so it would lose such a write.
 
+use super::dispatch::{UPDATE, find};
 use super::generic::{self, ArgRefs};
-use super::internal::UPDATE;
 use super::restore::{IMPORT, RESTORE};
 use super::stream::{ReadArgs, has_producer};
 use super::{bitop, is};
@@ -19,7 +19,7 @@ pub(crate) fn needs_extended_commands(op: &Op) -> bool {
         [name, _, inner @ ..] if is(name, UPDATE.name) => inner,
         args => args,
     };
-    let Some((command, _)) = args.first().and_then(|_| generic::find(args).ok()) else { return false };
+    let Some((command, _)) = args.first().and_then(|_| find(args).ok()) else { return false };
     match command.name {
         "increx" | "xnack" | "xcfgset" => true,
         _ if matches!(command.group, "array" | "module") => command.writes(),

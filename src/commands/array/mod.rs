@@ -3,9 +3,9 @@
 mod search;
 
 use super::elements::check_reply_size;
+use super::spec::Run;
 use super::steps::NO_SUCH_KEY;
 use super::store::{Access, Transaction};
-use super::table::Run;
 use super::{Command, ErrorText, SYNTAX, is, wrong_arity};
 use crate::base::notify::Classes;
 use crate::base::number;

@@ -11,8 +11,9 @@ use bytes::Bytes;
 use super::units;
 use crate::base::op::{Op, OpKind};
 use crate::commands::eval::is_script;
+use crate::commands::generic;
 use crate::commands::request::{MultiKeyCommand, Request};
-use crate::commands::{generic, lookup};
+use crate::commands::table::lookup;
 use crate::protocol::keyspace::{Keyspaces, Scope};
 
 /// Identifies a command well enough to tell whether a pipeline repeats it.

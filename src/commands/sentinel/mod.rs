@@ -6,9 +6,9 @@ pub(crate) mod topology;
 use bytes::Bytes;
 
 use self::topology::Topology;
-use super::session::REDIS_VERSION;
-use super::table::{self, Command};
-use super::{Context, ParseError, Parsed, container, introspect, is, unknown_subcommand, wrong_arity};
+use super::parser::{self, unknown_command, unknown_subcommand};
+use super::server::REDIS_VERSION;
+use super::{Command, Context, ParseError, Parsed, container, introspect, is, table, wrong_arity};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
@@ -114,7 +114,7 @@ fn lookup(name: &[u8]) -> Option<&'static Command> {
 /// Parses a command. The result has no [`Parsed`] if [`answer`] executes the command.
 pub(crate) fn parse(args: &mut Args, context: &Context) -> Result<(&'static Command, Option<Parsed>), ParseError> {
     let fail = |command, text| Err(ParseError { command, text, is_late: false });
-    let Some(mut command) = lookup(&args[0]) else { return fail(None, table::unknown_command(args)) };
+    let Some(mut command) = lookup(&args[0]) else { return fail(None, unknown_command(args)) };
     let is_query = matches!(command.name, "sentinel" | "role" | "info" | "command");
     if let Some(name) = args.get(1).filter(|_| !command.subcommands.is_empty()) {
         let is_own = command.name == SENTINEL.name;
@@ -141,7 +141,7 @@ pub(crate) fn parse(args: &mut Args, context: &Context) -> Result<(&'static Comm
     if is_query || command.name == "client|tracking" {
         Ok((command, None))
     } else {
-        super::parse(args, context).map(|(it, parsed)| (it, Some(parsed)))
+        parser::parse(args, context).map(|(it, parsed)| (it, Some(parsed)))
     }
 }
 
@@ -155,7 +155,7 @@ pub(crate) fn answer(command: &Command, args: &[Bytes], topology: &Topology, fac
         (subcommand, _) if subcommand.starts_with("command") => describe(command, args.get(2..).unwrap_or_default()),
         // Some libraries turn it on for every connection. There are no keys to track.
         ("client|tracking", _) => Value::OK,
-        ("help", _) => introspect::help("SENTINEL", &HELP),
+        ("help", _) => introspect::help(command, &HELP),
         ("myid", _) => text(&topology.my_id),
         ("masters" | "primaries", _) => Value::Array(names.map(|name| topology.master_state(name, facts)).collect()),
         // After a null, clients ask their next Sentinel.

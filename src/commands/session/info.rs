@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::REDIS_VERSION;
 use super::role::Role;
 use crate::base::database::KeyCount;
-use crate::commands::module::{MODULES, VERSION};
+use crate::commands::introspect::MODULES;
+use crate::commands::module::VERSION;
 use crate::protocol::resp::value::Value;
 
 /// The values reported by `INFO`, in Redis's units.

@@ -8,17 +8,16 @@ use self::control::{ClientFilter, ClientKind, KillFilter, Pause, Replies};
 use self::info::Sections;
 use self::login::Login;
 use self::settings::Change;
-use self::slowlog::SlowLogCommand;
-use self::topology::ClusterQuery;
 use super::access::NOAUTH_HELLO;
+use super::action::{ClusterQuery, SlowLogCommand};
+pub use super::action::{Hello, SessionCommand, control};
+pub use super::server::REDIS_VERSION;
 use super::{Command, ParseError};
 use crate::base::hlc::UnixMs;
 use crate::base::level::Level;
 use crate::base::reply::Wire;
-use crate::base::user::DEFAULT_USER;
 use crate::protocol::resp::value::Value;
 
-pub mod control;
 pub mod info;
 pub mod login;
 pub(crate) mod role;
@@ -30,108 +29,9 @@ mod tests;
 pub mod topology;
 pub mod transaction;
 
-/// The advertised Redis version, which clients use to detect features. `INFO` also reports `trellis_version`.
-pub const REDIS_VERSION: &str = "7.4.0";
-
 /// Commands allowed on a subscribed RESP2 connection.
 const SUBSCRIBER_COMMANDS: [&str; 9] =
     ["ping", "subscribe", "ssubscribe", "unsubscribe", "sunsubscribe", "psubscribe", "punsubscribe", "quit", "reset"];
-
-/// A command the connection answers itself.
-#[derive(Clone, Debug, PartialEq)]
-pub enum SessionCommand {
-    /// A constant reply.
-    Answer(Value),
-    /// `PING`.
-    Ping(Option<Bytes>),
-    /// `HELLO`.
-    Hello(Hello),
-    /// `AUTH`.
-    Auth {
-        /// The default user unless named.
-        user: Option<Bytes>,
-        /// The password.
-        password: Bytes,
-    },
-    /// `ACL WHOAMI`.
-    WhoAmI,
-    /// `ACL LIST`, or the names alone.
-    Users {
-        /// `ACL USERS`.
-        names: bool,
-    },
-    /// `QUIT`.
-    Quit,
-    /// `RESET`.
-    Reset,
-    /// `CLIENT ID`.
-    ClientId,
-    /// `CLIENT GETNAME`.
-    ClientName,
-    /// `CLIENT SETNAME`; empty removes it.
-    ClientSetName(Bytes),
-    /// `CLIENT SETINFO lib-name`.
-    ClientLibName(Bytes),
-    /// `CLIENT SETINFO lib-ver`.
-    ClientLibVersion(Bytes),
-    /// `CLIENT INFO`.
-    ClientInfo,
-    /// `CLIENT LIST`.
-    ClientList(ClientFilter),
-    /// `INFO` of these sections.
-    Info(Vec<Bytes>),
-    /// `CONFIG GET` of these patterns.
-    ConfigGet(Vec<Bytes>),
-    /// `TIME`.
-    Time,
-    /// `TRELLIS CONSISTENCY`. `None` returns the current level.
-    Consistency(Option<Level>),
-    /// A `CLUSTER` topology query.
-    Cluster(ClusterQuery),
-    /// `CLIENT KILL`.
-    ClientKill(KillFilter),
-    /// `CLIENT PAUSE`.
-    ClientPause(Pause),
-    /// `CLIENT UNPAUSE`.
-    ClientUnpause,
-    /// `CLIENT REPLY`.
-    ClientReply(Replies),
-    /// `CONFIG SET` of these names and values.
-    ConfigSet(Vec<(Bytes, Bytes)>),
-    /// `CONFIG RESETSTAT`.
-    ResetStatistics,
-    /// `SLOWLOG`.
-    SlowLog(SlowLogCommand),
-    /// `LATENCY HISTOGRAM` of these commands, or of all.
-    Histograms(Vec<Bytes>),
-}
-
-/// Arguments of `HELLO`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Hello {
-    /// The version asked for.
-    pub wire: Option<Wire>,
-    /// User and password.
-    pub auth: Option<(Bytes, Bytes)>,
-    /// The connection's name.
-    pub name: Option<Bytes>,
-}
-
-impl SessionCommand {
-    /// Returns true if the command re-enables replies, including its own.
-    pub fn unmutes(&self) -> bool {
-        matches!(self, Self::ClientReply(Replies::On) | Self::Reset)
-    }
-
-    /// Returns the user name and password, if the command carries them.
-    pub fn credentials(&self) -> Option<(&[u8], &[u8])> {
-        match self {
-            Self::Auth { user, password } => Some((user.as_deref().unwrap_or(DEFAULT_USER.as_bytes()), password)),
-            Self::Hello(Hello { auth: Some((user, password)), .. }) => Some((user, password)),
-            _ => None,
-        }
-    }
-}
 
 /// Node state needed by session commands.
 #[derive(Clone, Copy, Debug)]

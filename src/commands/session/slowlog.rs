@@ -6,6 +6,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::base::database;
+pub use crate::commands::action::{SLOWLOG_SHOWN_DEFAULT, SlowLogCommand};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::raw::RawCommand;
 use crate::protocol::resp::value::Value;
@@ -16,21 +17,8 @@ const ARGS_SHOWN_MAX: usize = 32;
 const ARG_BYTES_MAX: usize = 128;
 /// Upper bound for `slowlog-max-len`, about 50 MB with the largest entries.
 pub const SLOWLOG_LEN_MAX: u64 = 10_000;
-/// Default count of `SLOWLOG GET`.
-pub const SLOWLOG_SHOWN_DEFAULT: usize = 10;
 
 const REDACTED: &[u8] = b"(redacted)";
-
-/// A `SLOWLOG` subcommand.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SlowLogCommand {
-    /// `GET` with a count.
-    Entries(usize),
-    /// `LEN`.
-    Len,
-    /// `RESET`.
-    Reset,
-}
 
 /// A command's leading arguments, retained until its duration is known.
 #[derive(Clone, Debug)]

@@ -9,34 +9,11 @@ use crate::base::channel::Kind;
 use crate::base::glob;
 use crate::base::limits::{LARGE_VALUE_BYTES, SUBSCRIPTIONS_BYTES_MAX, SUBSCRIPTIONS_MAX};
 use crate::base::reply::{ReplyKind, Wire};
+pub use crate::commands::action::PubSubCommand;
 use crate::protocol::resp::encode::{ReplyBuf, bulk, header};
 use crate::protocol::resp::value::Value;
 
 const TOO_MANY: &str = "ERR subscription limit exceeded for this connection, nothing was added";
-
-/// A command about channels.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PubSubCommand {
-    /// `SUBSCRIBE`, `PSUBSCRIBE`, `SSUBSCRIBE`.
-    Subscribe(Kind, Vec<Bytes>),
-    /// `UNSUBSCRIBE`, `PUNSUBSCRIBE`, `SUNSUBSCRIBE`. An empty list means all.
-    Unsubscribe(Kind, Vec<Bytes>),
-    /// `PUBLISH`, `SPUBLISH`.
-    Publish {
-        /// The channel kind.
-        kind: Kind,
-        /// The channel name.
-        channel: Bytes,
-        /// The message body.
-        payload: Bytes,
-    },
-    /// `PUBSUB CHANNELS` or `PUBSUB SHARDCHANNELS` with a pattern.
-    Channels(Kind, Bytes),
-    /// `PUBSUB NUMPAT`.
-    CountPatterns,
-    /// `PUBSUB NUMSUB`, `PUBSUB SHARDNUMSUB`.
-    Subscribers(Kind, Vec<Bytes>),
-}
 
 impl PubSubCommand {
     /// Returns true if the reply is a push message, which is sent even with `CLIENT REPLY OFF`.

@@ -2,34 +2,10 @@
 
 use std::fmt::Write as _;
 
-use bytes::Bytes;
-
 use crate::base::slot::SLOTS;
 use crate::base::vec_map::VecMap;
+pub use crate::commands::action::ClusterQuery;
 use crate::protocol::resp::value::Value;
-
-/// A `CLUSTER` topology subcommand.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClusterQuery {
-    /// `SLOTS`.
-    Slots,
-    /// `SHARDS`.
-    Shards,
-    /// `NODES`.
-    Nodes,
-    /// `INFO`.
-    Info,
-    /// `MYID`.
-    MyId,
-    /// `MYSHARDID`.
-    MyShardId,
-    /// `LINKS`.
-    Links,
-    /// `REPLICAS` of the node with this id.
-    Replicas(Bytes),
-    /// `COUNT-FAILURE-REPORTS` of the node with this id.
-    FailureReports(Bytes),
-}
 
 /// A member's health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,6 +11,7 @@ use crate::base::limits::{
 use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
 use crate::base::watch::WatchedVersion;
+pub use crate::commands::action::TransactionCommand;
 use crate::commands::database::selected;
 use crate::commands::eval::{is_keyless, run_beside};
 use crate::commands::request::Request;
@@ -32,21 +33,6 @@ const ATOMIC_BATCH_TOO_LARGE: &str =
     "EXECABORT Transaction discarded because of: too many bytes under one hash tag, send it in parts";
 const HELLO_INSIDE: &str = "EXECABORT Transaction discarded because of: in strong mode, send HELLO before MULTI";
 const TOO_MANY_WATCHED: &str = "ERR too many keys are watched, none was added";
-
-/// A command about the transaction.
-#[derive(Clone, Debug, PartialEq)]
-pub enum TransactionCommand {
-    /// `MULTI`.
-    Multi,
-    /// `EXEC`.
-    Exec,
-    /// `DISCARD`.
-    Discard,
-    /// `WATCH` of these keys.
-    Watch(Vec<Bytes>),
-    /// `UNWATCH`.
-    Unwatch,
-}
 
 /// A command that waits for `EXEC`.
 #[derive(Debug)]

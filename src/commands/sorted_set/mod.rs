@@ -9,8 +9,8 @@ mod reply;
 use self::algebra::Operation::{Difference, Intersection, Union};
 pub(super) use self::members::add;
 use self::range::By;
+use super::Command;
 use super::sequence::End::{Back, Front};
-use super::table::Command;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::generic("zadd", -4, |tx, args, out| members::add(tx, args, out, false))

@@ -2,8 +2,7 @@
 
 use super::reply::Scores;
 use crate::base::notify::Classes;
-use crate::commands::blocking::timeout_ms;
-use crate::commands::sequence::{End, MultiPop, NOT_POSITIVE, at_least, update_first};
+use crate::commands::sequence::{End, MultiPop, NOT_POSITIVE, at_least, timeout_ms, update_first};
 use crate::commands::store::Transaction;
 use crate::commands::{ErrorText, SYNTAX};
 use crate::protocol::resp::writer::ReplyWriter;

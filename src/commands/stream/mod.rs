@@ -11,9 +11,7 @@ mod read;
 
 pub(super) use self::add::has_producer;
 pub(crate) use self::read::{ReadArgs, last_entry_id};
-use super::table::Command;
-use super::{Context, ErrorText, Parsed, answer, container, introspect};
-use crate::protocol::resp::Args;
+use super::Command;
 
 pub(super) const COMMANDS: &[Command] =
     &[
@@ -90,14 +88,8 @@ pub(super) const COMMANDS: &[Command] =
             .keys(1, 1, 1, "RW delete")
             .tips("nondeterministic_output")
             .about("stream", "6.2.0", "O(M log N) for M entries", "Find idle pending entries and claim them"),
-        Command::new("xgroup", -2, container)
-            .flags("", "@slow")
-            .about("stream", "5.0.0", "Depends on subcommand.", "Manage consumer groups")
-            .subcommands(XGROUP),
-        Command::new("xinfo", -2, container)
-            .flags("", "@slow")
-            .about("stream", "5.0.0", "Depends on subcommand.", "Inspect a stream")
-            .subcommands(XINFO),
+        Command::container("xgroup", "stream", "5.0.0", "Manage consumer groups").subcommands(XGROUP),
+        Command::container("xinfo", "stream", "5.0.0", "Inspect a stream").subcommands(XINFO),
     ];
 
 const XGROUP: &[Command] = &[
@@ -121,12 +113,7 @@ const XGROUP: &[Command] = &[
         .flags("write", "@write @stream @slow")
         .keys(2, 2, 1, "RW delete")
         .about("stream", "5.0.0", "O(M log N) for M entries", "Remove a consumer and its pending entries"),
-    Command::new("xgroup|help", 2, xgroup_help).flags("loading stale", "@stream @slow").about(
-        "stream",
-        "5.0.0",
-        "O(1)",
-        "List the subcommands",
-    ),
+    Command::help("xgroup|help", XGROUP_HELP, "@stream @slow", "stream", "5.0.0").summary("List the subcommands"),
 ];
 
 const XINFO: &[Command] = &[
@@ -143,42 +130,27 @@ const XINFO: &[Command] = &[
         .keys(2, 2, 1, "RO access")
         .tips("nondeterministic_output")
         .about("stream", "5.0.0", "O(log N) per consumer", "Describe the consumers of a group"),
-    Command::new("xinfo|help", 2, xinfo_help).flags("loading stale", "@stream @slow").about(
-        "stream",
-        "5.0.0",
-        "O(1)",
-        "List the subcommands",
-    ),
+    Command::help("xinfo|help", XINFO_HELP, "@stream @slow", "stream", "5.0.0").summary("List the subcommands"),
 ];
 
-fn xgroup_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::help(
-        "XGROUP",
-        &[
-            "CREATE <key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]",
-            "    Create a group that reads after <id>. MKSTREAM creates a missing stream.",
-            "CREATECONSUMER <key> <group> <consumer>",
-            "    Add a consumer to a group.",
-            "DELCONSUMER <key> <group> <consumer>",
-            "    Remove a consumer and its pending entries.",
-            "DESTROY <key> <group>",
-            "    Remove a group and its pending entries.",
-            "SETID <key> <group> <id|$> [ENTRIESREAD <count>]",
-            "    Make a group read after <id>.",
-        ],
-    ))
-}
+const XGROUP_HELP: &[&str] = &[
+    "CREATE <key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]",
+    "    Create a group that reads after <id>. MKSTREAM creates a missing stream.",
+    "CREATECONSUMER <key> <group> <consumer>",
+    "    Add a consumer to a group.",
+    "DELCONSUMER <key> <group> <consumer>",
+    "    Remove a consumer and its pending entries.",
+    "DESTROY <key> <group>",
+    "    Remove a group and its pending entries.",
+    "SETID <key> <group> <id|$> [ENTRIESREAD <count>]",
+    "    Make a group read after <id>.",
+];
 
-fn xinfo_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::help(
-        "XINFO",
-        &[
-            "CONSUMERS <key> <group>",
-            "    Describe the consumers of a group.",
-            "GROUPS <key>",
-            "    Describe the groups of a stream.",
-            "STREAM <key> [FULL [COUNT <count>]]",
-            "    Describe a stream. FULL includes entries, groups and consumers.",
-        ],
-    ))
-}
+const XINFO_HELP: &[&str] = &[
+    "CONSUMERS <key> <group>",
+    "    Describe the consumers of a group.",
+    "GROUPS <key>",
+    "    Describe the groups of a stream.",
+    "STREAM <key> [FULL [COUNT <count>]]",
+    "    Describe a stream. FULL includes entries, groups and consumers.",
+];

@@ -39,12 +39,12 @@ pub(super) async fn execute(
             entry.is_changing_users.set(entry.is_stock_client() && users::has_lost_access(entry));
             reply
         }
-        "getuser" => Ok(find(context, &args[0]).map_or(Value::Null, |user| acl::describe(&user))),
+        "getuser" => Ok(find(context, &args[0]).map_or(Value::Null, |user| access::describe_user(&user))),
         "dryrun" => {
             let unknown = || format!("ERR User '{}' not found", acl::shown(&args[0]));
             let parse_context =
                 Context { now: context.now(), value_bytes_max: context.handles.settings.value_bytes_max };
-            acl::dry_run(&*find(context, &args[0]).ok_or_else(unknown)?, &args[1..], &parse_context)
+            rules::dry_run(&*find(context, &args[0]).ok_or_else(unknown)?, &args[1..], &parse_context)
         }
         "genpass" => {
             let digits = acl::password_digits(args)?;

@@ -13,8 +13,8 @@ use crate::base::database;
 use crate::base::feature::Feature;
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink, Wire};
+use crate::commands::dispatch::{self, COMPUTE, FETCH, RESUME, STORE, UPDATE};
 use crate::commands::generic::{self, ArgRefs};
-use crate::commands::internal::{COMPUTE, FETCH, RESUME, STORE, UPDATE};
 use crate::commands::moves::Move;
 use crate::commands::msetex::{self, SetAll};
 use crate::commands::overlay::{COPIED_BYTES_MAX, Computed, Source, TOO_LARGE};
@@ -38,10 +38,10 @@ const UNREADABLE: &str = "ERR unexpected reply from the key's coordinator";
 /// Appends the reply to an operation for which [`Keyspaces::spans_scopes`] is true.
 pub(super) async fn run(executor: &mut Executor<'_>, op: &Op, out: &mut ReplyBuf) -> Result<(), ErrorText> {
     let mut args = ArgRefs::new();
-    let (mut command, _) = generic::resolve(op, &mut args)?;
+    let (mut command, _) = dispatch::resolve(op, &mut args)?;
     if command.name == RESUME.name {
         args.remove(0);
-        (command, _) = generic::find(&args)?;
+        (command, _) = dispatch::find(&args)?;
     }
     let (database, first_key) = database::split(&op.key);
     let keys: Vec<&[u8]> = std::iter::once(first_key).chain(generic::other_keys(&op.value)).collect();
@@ -60,7 +60,7 @@ pub(super) async fn run(executor: &mut Executor<'_>, op: &Op, out: &mut ReplyBuf
             call.set_documents().await.map(|()| out.reply(ReplyRef::Ok))
         }
         None if command.name == json::MGET => call.get_documents(out).await,
-        None if is_known && generic::combines_keys(command.name.as_bytes()) => {
+        None if is_known && dispatch::combines_keys(command.name.as_bytes()) => {
             call.combine(&keys, generic::pattern_prefixes(op).is_empty(), out).await
         }
         None => match Move::parse(command, &args)? {

@@ -1,15 +1,20 @@
-//! Generic commands that only nodes send. They are not in the command table, so clients and scripts cannot call them.
+//! Finds the command that a generic operation names: one from the table, or an internal one.
 //!
+//! Only nodes send internal commands. They are not in the table, so clients and scripts cannot call them.
 //! `FETCH`, `COMPUTE`, `UPDATE` and `STORE` are the steps of a command whose keys span partitions.
 
 use bytes::Bytes;
 
+use super::generic::{self, ArgRefs};
 use super::hash::expiry::PURGE;
 use super::overlay::{self, Copied, Source};
 use super::restore::{IMPORT, RESTORE};
+use super::spec::{Handler, Run};
 use super::store::{Access, Transaction};
-use super::{Command, ErrorText, MALFORMED, causal, generic, history, integer};
+use super::{Command, ErrorText, MALFORMED, causal, history, integer, table, wrong_arity};
 use crate::base::notify::Classes;
+use crate::base::number::c_text;
+use crate::base::op::{Op, OpKind};
 use crate::protocol::record::{decode, encode};
 use crate::protocol::resp::writer::ReplyWriter;
 use crate::types::collection::CollectionType;
@@ -26,10 +31,74 @@ pub(crate) const UPDATE: Command =
 pub(crate) const STORE: Command = Command::generic("trellis.store", 3, store).flags("write denyoom", "");
 /// `command...`: the attempt of a woken client, which may take the elements that are reserved for blocked clients.
 pub(crate) const RESUME: Command =
-    Command::generic("trellis.resume", -2, |tx, args, out| generic::find(&args[1..])?.1(tx, &args[1..], out))
-        .flags("write", "");
+    Command::generic("trellis.resume", -2, |tx, args, out| find(&args[1..])?.1(tx, &args[1..], out)).flags("write", "");
 
-pub(super) fn lookup(name: &[u8]) -> Option<&'static Command> {
+/// Finds and validates the command in an operation, which may come from a newer node, and fills `args`.
+#[inline]
+pub(crate) fn resolve<'a>(op: &'a Op, args: &mut ArgRefs<'a>) -> Result<(&'static Command, Run), ErrorText> {
+    generic::decode(op, args)?;
+    let (command, run) = find(args)?;
+    // Permissions and leases were checked against the operation's flag.
+    if command.writes() == op.act.writes() { Ok((command, run)) } else { Err(MALFORMED.into()) }
+}
+
+/// Looks up the generic command that `args` starts with, and checks its arity.
+#[inline]
+pub(crate) fn find(args: &[&[u8]]) -> Result<(&'static Command, Run), ErrorText> {
+    let command = match table::lookup(args[0]) {
+        Some(command) if command.subcommands.is_empty() => Some(command),
+        Some(command) => args.get(1).and_then(|name| command.subcommand(name)).or(Some(command)),
+        None => internal(args[0]),
+    };
+    let Some(command @ &Command { handler: Handler::Generic(run), .. }) = command else {
+        let name = String::from_utf8_lossy(c_text(args[0], 128));
+        return Err(format!("ERR unknown command '{name}' on the key's coordinator; upgrade every member").into());
+    };
+    if !command.takes(args.len()) {
+        return Err(wrong_arity(command.name));
+    }
+    Ok((command, run))
+}
+
+/// Returns true for a generic write that is allowed when memory is full, such as `LPOP`.
+pub(crate) fn only_removes(op: &Op) -> bool {
+    op.act == OpKind::Command { writes: true }
+        && resolve(op, &mut ArgRefs::new())
+            .is_ok_and(|(command, _)| !command.needs_memory && command.group != "scripting")
+}
+
+/// Returns true for the name of a command that computes its result from whole values, and writes only its first key.
+pub(crate) fn combines_keys(name: &[u8]) -> bool {
+    const NAMES: [&str; 23] = [
+        "georadius",
+        "georadiusbymember",
+        "geosearchstore",
+        "pfcount",
+        "pfmerge",
+        "sdiff",
+        "sdiffstore",
+        "sinter",
+        "sintercard",
+        "sinterstore",
+        "sort",
+        "sort_ro",
+        "sunion",
+        "sunionstore",
+        "trellis.bitop",
+        "zdiff",
+        "zdiffstore",
+        "zinter",
+        "zintercard",
+        "zinterstore",
+        "zrangestore",
+        "zunion",
+        "zunionstore",
+    ];
+    NAMES.iter().any(|known| super::is(name, known))
+}
+
+/// Finds an internal command.
+pub(super) fn internal(name: &[u8]) -> Option<&'static Command> {
     [
         &FETCH,
         &COMPUTE,
@@ -68,13 +137,13 @@ fn fetch(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) ->
 
 fn compute(tx: &mut dyn Transaction, args: &[&[u8]], writes: bool, out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let sources: Vec<(Bytes, Source)> = decode(args[1]).ok_or(MALFORMED)?;
-    let computed = overlay::run(tx, &sources, &args[2..], writes, out.is_resp3())?;
+    let computed = overlay::run(tx, &sources, find(&args[2..])?, &args[2..], writes, out.is_resp3())?;
     out.bulk(&encode(&computed));
     Ok(())
 }
 
 fn store(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let name = super::lookup(args[1]).ok_or(MALFORMED)?.name;
+    let name = table::lookup(args[1]).ok_or(MALFORMED)?.name;
     if let Copied::Collection(collection) = Copied::decode(args[2])? {
         tx.put_collection(&collection, None)?;
         match collection.view().kind {
