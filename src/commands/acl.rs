@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::action::SessionCommand;
+use super::properties::Special;
 use super::spec::{Command, Parse, Table};
 use super::tracking::defer;
 use super::{Context, ErrorText, Parsed, for_session, integer, introspect, is};
@@ -40,29 +41,32 @@ pub(super) const COMMANDS: &[Command] =
             "O(1)",
             "List the ACL categories or the commands inside a category",
         ),
-        for_admins("acl|setuser", -3, defer).about("server", "6.0.0", "O(N)", "Create or change a user on all nodes"),
-        for_admins("acl|deluser", -3, defer).about("server", "6.0.0", "O(N)", "Delete users and disconnect them"),
-        for_admins("acl|getuser", 3, defer).about("server", "6.0.0", "O(N)", "List the rules of a user"),
-        for_admins("acl|dryrun", -4, defer).about("server", "7.0.0", "O(1)", "Check whether a user may run a command"),
-        for_admins("acl|log", -2, defer_one).about("server", "6.0.0", "O(N)", "List this node's recent denials"),
-        for_admins("acl|save", 2, defer).about("server", "6.0.0", "O(1)", "Confirm that this node persists users"),
+        deferred("acl|setuser", -3, defer).about("server", "6.0.0", "O(N)", "Create or change a user on all nodes"),
+        deferred("acl|deluser", -3, defer).about("server", "6.0.0", "O(N)", "Delete users and disconnect them"),
+        deferred("acl|getuser", 3, defer).about("server", "6.0.0", "O(N)", "List the rules of a user"),
+        deferred("acl|dryrun", -4, defer).about("server", "7.0.0", "O(1)", "Check whether a user may run a command"),
+        deferred("acl|log", -2, defer_one).about("server", "6.0.0", "O(N)", "List this node's recent denials"),
+        deferred("acl|save", 2, defer).about("server", "6.0.0", "O(1)", "Confirm that this node persists users"),
         for_admins("acl|load", 2, |_, _| Err(NOTHING_TO_LOAD.into())).about(
             "server",
             "6.0.0",
             "O(1)",
             "Refused: send SIGHUP",
         ),
-        Command::new("acl|genpass", -2, defer_one).flags("noscript loading stale", "@slow").about(
-            "server",
-            "6.0.0",
-            "O(1)",
-            "Generate a random password",
-        ),
+        Command::new("acl|genpass", -2, defer_one)
+            .flags("noscript loading stale", "@slow")
+            .special(Special::Acl)
+            .about("server", "6.0.0", "O(1)", "Generate a random password"),
         Command::help("acl|help", HELP, "@slow", "server", "6.0.0"),
     ])];
 
 const fn for_admins(name: &'static str, arity: i32, parse: Parse) -> Command {
     Command::new(name, arity, parse).flags("admin noscript loading stale", "@admin @slow @dangerous")
+}
+
+/// Defines a subcommand that needs the node's users.
+const fn deferred(name: &'static str, arity: i32, parse: Parse) -> Command {
+    for_admins(name, arity, parse).special(Special::Acl)
 }
 
 /// A client's text for an error.

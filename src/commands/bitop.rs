@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::generic::{self, ArgRefs};
+use super::properties::Span;
 use super::request::Request;
 use super::steps::BITOP_TOO_LARGE;
 use super::store::{Access, Metadata, NewValue, Transaction};
@@ -12,8 +13,11 @@ use crate::base::notify::Classes;
 use crate::protocol::resp::writer::ReplyWriter;
 
 /// `destination operator source...`
-pub(super) const COMMAND: Command =
-    Command::generic("trellis.bitop", -4, run).flags("write denyoom", "").keys(1, 1, 1, "OW update");
+pub(super) const COMMAND: Command = Command::generic("trellis.bitop", -4, run)
+    .flags("write denyoom", "")
+    .keys(1, 1, 1, "OW update")
+    .span(Span::CombineStrings)
+    .extended();
 
 /// Computes a byte of the result from the first source, the bits set in any other, and those set in several others.
 type Operator = fn(u8, u8, u8) -> u8;

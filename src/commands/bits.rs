@@ -49,6 +49,7 @@ pub(super) const COMMANDS: &[Command] =
             .flags("write denyoom", "@write @bitmap @slow")
             .keys(1, 1, 1, "RW access update variable_flags")
             .key_notes("This command allows both access and modification of the key")
+            .access_by(bitfield_key_flags)
             .about(
                 "bitmap",
                 "3.2.0",
@@ -275,6 +276,19 @@ pub(crate) fn run_bitfield(tx: &mut dyn Transaction, operations: &[u8], may_writ
 
 fn checked_len(bytes: u64, bytes_max: usize) -> Result<usize, &'static str> {
     usize::try_from(bytes).ok().filter(|bytes| *bytes <= bytes_max).ok_or(TOO_LONG)
+}
+
+/// A `BITFIELD` only reads its key if its operations are all well-formed `GET`s.
+fn bitfield_key_flags(args: &[Bytes]) -> Option<&'static str> {
+    let mut rest = &args[2..];
+    loop {
+        rest = match rest {
+            [] => return Some("RO access"),
+            [verb, _, _, after @ ..] if is(verb, "get") => after,
+            [verb, _, after @ ..] if is(verb, "overflow") => after,
+            _ => return None,
+        };
+    }
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::dispatch::{RESUME, resolve};
 use super::generic::{self, ArgRefs};
 use super::per_key::PerKey;
-use super::{Command, ErrorText};
+use super::properties::Span;
+use super::{Command, ErrorText, table};
 use crate::base::database;
 use crate::base::op::Op;
 use crate::protocol::waiters::{Ticket, Wait, Wanted};
@@ -15,8 +16,7 @@ use crate::types::collection::CollectionType;
 
 /// If the operation is a blocking pop, returns the first result of `test` for the stored keys that it pops from.
 pub(crate) fn find_in_popped_keys<T>(op: &Op, test: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
-    // The names of all blocking pops start with this letter.
-    generic::name(op).filter(|name| matches!(name, [b'b' | b'B', ..]))?;
+    table::lookup(generic::name(op)?).filter(|command| command.may_block && command.span != Span::ReadStreams)?;
     Blocking::parse(op, &mut ArgRefs::new())?.stored_keys().find_map(|key| test(&key))
 }
 
@@ -48,7 +48,7 @@ impl<'a> Blocking<'a> {
 
     /// Returns true for a pop that waits for a second or longer, and has no further arguments that could be invalid.
     pub(crate) fn is_plain_pop(&self) -> bool {
-        matches!(self.command.name, "blpop" | "brpop" | "bzpopmin" | "bzpopmax")
+        matches!(self.command.span, Span::Pop(_))
             && self.timeout.is_none_or(|timeout| timeout >= Duration::from_secs(1))
     }
 

@@ -7,11 +7,14 @@ use crate::protocol::record::{decode, encode};
 
 const NOT_CAUSAL: &str = "NOTCAUSAL the key is not in a causal keyspace";
 
-pub(super) const GET: Command = Command::generic("trellis.causal.get", 2, |_, _, _| Err(NOT_CAUSAL.into()));
-pub(super) const PUT: Command =
-    Command::generic("trellis.causal.put", 2, |_, _, _| Err(NOT_CAUSAL.into())).flags("write denyoom", "");
-pub(super) const DELETE: Command =
-    Command::generic("trellis.causal.delete", 2, |_, _, _| Err(NOT_CAUSAL.into())).flags("write", "");
+pub(super) const GET: Command =
+    Command::generic("trellis.causal.get", 2, |_, _, _| Err(NOT_CAUSAL.into())).equivalent(&["get"]);
+pub(super) const PUT: Command = Command::generic("trellis.causal.put", 2, |_, _, _| Err(NOT_CAUSAL.into()))
+    .flags("write denyoom", "")
+    .equivalent(&["set"]);
+pub(super) const DELETE: Command = Command::generic("trellis.causal.delete", 2, |_, _, _| Err(NOT_CAUSAL.into()))
+    .flags("write", "")
+    .equivalent(&["del"]);
 
 fn command(request: &Request) -> &'static Command {
     match request {

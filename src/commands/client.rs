@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::action::SessionCommand;
 use super::action::control::{ClientFilter, ClientKind, KillFilter, Pause, Replies};
+use super::properties::{Flag, Special};
 use super::spec::{Command, Parse};
 use super::tracking::{Options, defer, switch};
 use super::{Context, ErrorText, Parsed, SYNTAX, answer, check_length, for_session, integer, is, take};
@@ -15,145 +16,117 @@ use crate::protocol::resp::{Args, number};
 const BAD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 
 pub(super) const COMMANDS: &[Command] =
-    &[Command::container("client", "connection", "2.4.0", "A container for client connection commands").subcommands(
-        &[
-            Command::new("client|id", 2, |_, _| for_session(SessionCommand::ClientId))
-                .flags("noscript loading stale", "@slow @connection")
-                .about("connection", "5.0.0", "O(1)", "Returns the client ID for the current connection"),
-            Command::new("client|setname", 3, client_setname)
-                .flags("noscript loading stale", "@slow @connection")
-                .about("connection", "2.6.9", "O(1)", "Set the current connection name"),
-            Command::new("client|getname", 2, |_, _| for_session(SessionCommand::ClientName))
-                .flags("noscript loading stale", "@slow @connection")
+    &[Command::container("client", "connection", "2.4.0", "A container for client connection commands")
+        .with(Flag::OnSentinel)
+        .subcommands(&[
+            subcommand("client|id", 2, |_, _| for_session(SessionCommand::ClientId)).with(Flag::OnSentinel).about(
+                "connection",
+                "5.0.0",
+                "O(1)",
+                "Returns the client ID for the current connection",
+            ),
+            subcommand("client|setname", 3, client_setname).with(Flag::OnSentinel).with(Flag::Setup).about(
+                "connection",
+                "2.6.9",
+                "O(1)",
+                "Set the current connection name",
+            ),
+            subcommand("client|getname", 2, |_, _| for_session(SessionCommand::ClientName))
+                .with(Flag::OnSentinel)
                 .about("connection", "2.6.9", "O(1)", "Get the current connection name"),
-            Command::new("client|setinfo", 4, client_setinfo)
-                .flags("noscript loading stale", "@slow @connection")
-                .about("connection", "7.2.0", "O(1)", "Sets information specific to the client or connection"),
-            Command::new("client|info", 2, |_, _| for_session(SessionCommand::ClientInfo))
-                .flags("noscript loading stale", "@slow @connection")
+            subcommand("client|setinfo", 4, client_setinfo).with(Flag::OnSentinel).with(Flag::Setup).about(
+                "connection",
+                "7.2.0",
+                "O(1)",
+                "Sets information specific to the client or connection",
+            ),
+            subcommand("client|info", 2, |_, _| for_session(SessionCommand::ClientInfo))
                 .tips("nondeterministic_output")
+                .with(Flag::OnSentinel)
                 .about("connection", "6.2.0", "O(1)", "Returns information about the current client connection."),
-            Command::new("client|list", -2, client_list)
-                .flags("admin noscript loading stale", "@admin @slow @dangerous @connection")
-                .tips("nondeterministic_output")
-                .about("connection", "2.4.0", "O(N)", "Get the list of client connections"),
-            admin_subcommand("client|kill", -3, client_kill, "2.4.0", "O(N)", "Kill the connection of a client"),
-            admin_subcommand(
-                "client|pause",
-                -3,
-                client_pause,
+            for_admins("client|list", -2, client_list).tips("nondeterministic_output").about(
+                "connection",
+                "2.4.0",
+                "O(N)",
+                "Get the list of client connections",
+            ),
+            for_admins("client|kill", -3, client_kill).special(Special::Kill).about(
+                "connection",
+                "2.4.0",
+                "O(N)",
+                "Kill the connection of a client",
+            ),
+            for_admins("client|pause", -3, client_pause).about(
+                "connection",
                 "3.0.0",
                 "O(1)",
                 "Stop processing commands from clients for some time",
             ),
-            admin_subcommand(
-                "client|unpause",
-                2,
-                |_, _| for_session(SessionCommand::ClientUnpause),
+            for_admins("client|unpause", 2, |_, _| for_session(SessionCommand::ClientUnpause)).about(
+                "connection",
                 "6.2.0",
                 "O(N)",
                 "Resume processing of clients that were paused",
             ),
-            admin_subcommand(
-                "client|no-evict",
-                3,
-                client_no_evict,
+            for_admins("client|no-evict", 3, client_no_evict).about(
+                "connection",
                 "7.0.0",
                 "O(1)",
                 "Set client eviction mode for the current connection",
             ),
-            admin_subcommand(
-                "client|unblock",
-                -3,
-                client_unblock,
+            for_admins("client|unblock", -3, client_unblock).special(Special::Unblock).about(
+                "connection",
                 "5.0.0",
                 "O(log N)",
                 "Unblock a client blocked in a blocking command",
             ),
-            connection_subcommand(
-                "client|reply",
-                3,
-                client_reply,
+            subcommand("client|reply", 3, client_reply).with(Flag::Setup).about(
+                "connection",
                 "3.2.0",
                 "O(1)",
                 "Instruct the server whether to reply to commands",
             ),
-            connection_subcommand(
-                "client|no-touch",
-                3,
-                client_no_touch,
+            subcommand("client|no-touch", 3, client_no_touch).special(Special::NoTouch).about(
+                "connection",
                 "7.2.0",
                 "O(1)",
                 "Choose whether the connection's reads affect eviction",
             ),
-            connection_subcommand(
-                "client|tracking",
-                -3,
-                client_tracking,
+            subcommand("client|tracking", -3, client_tracking).with(Flag::OnSentinel).special(Special::Tracking).about(
+                "connection",
                 "6.0.0",
                 "O(1)",
                 "Turn invalidation messages on or off",
             ),
-            connection_subcommand(
-                "client|trackinginfo",
-                2,
-                defer,
+            subcommand("client|trackinginfo", 2, defer).special(Special::TrackingInfo).about(
+                "connection",
                 "6.2.0",
                 "O(1)",
                 "Return information about server assisted caching",
             ),
-            connection_subcommand(
-                "client|getredir",
-                2,
-                defer,
+            subcommand("client|getredir", 2, defer).special(Special::GetRedirect).about(
+                "connection",
                 "6.0.0",
                 "O(1)",
                 "Get tracking notifications redirection client ID if any",
             ),
-            connection_subcommand(
-                "client|caching",
-                3,
-                defer,
+            subcommand("client|caching", 3, defer).special(Special::Caching).about(
+                "connection",
                 "6.0.0",
                 "O(1)",
                 "Choose whether the keys of the next command are tracked",
             ),
-            Command::help("client|help", CLIENT_HELP, "@slow @connection", "connection", "5.0.0"),
-        ],
-    )];
+            Command::help("client|help", CLIENT_HELP, "@slow @connection", "connection", "5.0.0")
+                .with(Flag::KeepsCaching),
+        ])];
 
 /// Defines a subcommand that affects only the current connection.
-const fn connection_subcommand(
-    name: &'static str,
-    arity: i32,
-    parse: Parse,
-    since: &'static str,
-    complexity: &'static str,
-    summary: &'static str,
-) -> Command {
-    Command::new(name, arity, parse).flags("noscript loading stale", "@slow @connection").about(
-        "connection",
-        since,
-        complexity,
-        summary,
-    )
+const fn subcommand(name: &'static str, arity: i32, parse: Parse) -> Command {
+    Command::new(name, arity, parse).flags("noscript loading stale", "@slow @connection").with(Flag::KeepsCaching)
 }
 
-/// Defines a subcommand that requires admin rights.
-const fn admin_subcommand(
-    name: &'static str,
-    arity: i32,
-    parse: Parse,
-    since: &'static str,
-    complexity: &'static str,
-    summary: &'static str,
-) -> Command {
-    Command::new(name, arity, parse).flags("admin noscript loading stale", "@admin @slow @dangerous @connection").about(
-        "connection",
-        since,
-        complexity,
-        summary,
-    )
+const fn for_admins(name: &'static str, arity: i32, parse: Parse) -> Command {
+    subcommand(name, arity, parse).flags("admin noscript loading stale", "@admin @slow @dangerous @connection")
 }
 
 fn client_setname(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

@@ -3,6 +3,7 @@
 //! Subcommands that reconfigure a Redis cluster are rejected: members join through a seed and the ring assigns slots.
 
 use super::action::{ClusterQuery, SessionCommand};
+use super::properties::Special;
 use super::request::{ClusterOp, Request};
 use super::spec::{Command, Parse};
 use super::{Context, ErrorText, Parsed, for_session, integer, take};
@@ -12,9 +13,11 @@ use crate::protocol::resp::value::Value;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::container("cluster", "cluster", "3.0.0", "A container for cluster commands").subcommands(&[
-        cluster_query("cluster|slots", parse_query, "Get array of Cluster slot to node mappings"),
-        cluster_query("cluster|shards", parse_query, "Get array of cluster slots to node mappings"),
-        cluster_query("cluster|nodes", parse_query, "Get Cluster config for the node"),
+        cluster_query("cluster|slots", parse_query, "Get array of Cluster slot to node mappings")
+            .special(Special::ClusterSlots),
+        cluster_query("cluster|shards", parse_query, "Get array of cluster slots to node mappings")
+            .special(Special::ClusterSlots),
+        cluster_query("cluster|nodes", parse_query, "Get Cluster config for the node").special(Special::ClusterSlots),
         cluster_query("cluster|info", parse_query, "Provides info about Redis Cluster node state"),
         cluster_query(
             "cluster|links",
@@ -26,14 +29,14 @@ pub(super) const COMMANDS: &[Command] = &[
         node_query("cluster|replicas", "List replica nodes of the specified master node"),
         node_query("cluster|slaves", "List replica nodes of the specified master node"),
         node_query("cluster|count-failure-reports", "Return the number of failure reports active for a given node"),
-        slot_query("cluster|keyslot", 3, keyslot, "Returns the hash slot of the specified key"),
-        slot_query(
+        subcommand("cluster|keyslot", 3, keyslot, "Returns the hash slot of the specified key"),
+        subcommand(
             "cluster|countkeysinslot",
             3,
             count_in_slot,
             "Return the number of local keys in the specified hash slot",
         ),
-        slot_query("cluster|getkeysinslot", 4, keys_in_slot, "Return local key names in the specified hash slot")
+        subcommand("cluster|getkeysinslot", 4, keys_in_slot, "Return local key names in the specified hash slot")
             .tips("nondeterministic_output"),
         change("cluster|addslots", -3),
         change("cluster|addslotsrange", -4),
@@ -49,7 +52,7 @@ pub(super) const COMMANDS: &[Command] = &[
         change("cluster|saveconfig", 2),
         change("cluster|set-config-epoch", 3),
         change("cluster|setslot", -4),
-        Command::help("cluster|help", HELP, "@slow", "cluster", "5.0.0"),
+        Command::help("cluster|help", HELP, "@slow", "cluster", "5.0.0").special(Special::Cluster),
     ]),
     Command::new("readonly", 1, reply_ok).flags("loading stale fast", "@fast @connection").about(
         "cluster",
@@ -73,33 +76,29 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// Defines a query about the whole cluster.
 const fn cluster_query(name: &'static str, parse: Parse, summary: &'static str) -> Command {
-    Command::new(name, 2, parse)
-        .flags("stale", "@slow")
-        .tips("nondeterministic_output")
-        .about("cluster", "3.0.0", "O(N)", summary)
+    subcommand(name, 2, parse, summary).tips("nondeterministic_output")
 }
 
 /// Defines a query about one node.
 const fn node_query(name: &'static str, summary: &'static str) -> Command {
-    Command::new(name, 3, parse_query)
+    subcommand(name, 3, parse_query, summary)
         .flags("admin stale", "@admin @slow @dangerous")
         .tips("nondeterministic_output")
-        .about("cluster", "3.0.0", "O(N)", summary)
 }
 
-/// Defines a query about a slot or its keys.
-const fn slot_query(name: &'static str, arity: i32, parse: Parse, summary: &'static str) -> Command {
-    Command::new(name, arity, parse).flags("stale", "@slow").about("cluster", "3.0.0", "O(N)", summary)
+const fn subcommand(name: &'static str, arity: i32, parse: Parse, summary: &'static str) -> Command {
+    Command::new(name, arity, parse)
+        .flags("stale", "@slow")
+        .special(Special::Cluster)
+        .about("cluster", "3.0.0", "O(N)", summary)
 }
 
 /// Defines a reconfiguration subcommand, which is always rejected.
 const fn change(name: &'static str, arity: i32) -> Command {
-    Command::new(name, arity, refused).flags("admin stale no_async_loading", "@admin @slow @dangerous").about(
-        "cluster",
-        "3.0.0",
-        "O(1)",
-        "Refused: members and slots are not assigned by hand",
-    )
+    Command::new(name, arity, refused)
+        .flags("admin stale no_async_loading", "@admin @slow @dangerous")
+        .special(Special::Cluster)
+        .about("cluster", "3.0.0", "O(1)", "Refused: members and slots are not assigned by hand")
 }
 
 fn parse_query(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

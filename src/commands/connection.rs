@@ -3,40 +3,49 @@
 use super::action::{Hello, SessionCommand};
 use super::client::client_name;
 use super::database::select;
+use super::properties::{Flag, Special};
 use super::{Command, Context, ErrorText, Parsed, SYNTAX, answer, for_session, is, take, wrong_arity};
 use crate::base::number::c_text;
 use crate::base::reply::Wire;
 use crate::protocol::resp::value::Value;
 use crate::protocol::resp::{Args, number};
 
-pub(super) const COMMANDS: &[Command] =
-    &[
-        Command::new("ping", -1, ping)
-            .flags("fast", "@fast @connection")
-            .tips("request_policy:all_shards response_policy:all_succeeded")
-            .about("connection", "1.0.0", "O(1)", "Ping the server"),
-        Command::new("echo", 2, |args, _| answer(Value::Bulk(take(args, 1))))
-            .flags("loading stale fast", "@fast @connection")
-            .about("connection", "1.0.0", "O(1)", "Echo the given string"),
-        Command::new("hello", -1, hello)
-            .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
-            .about("connection", "6.0.0", "O(1)", "Handshake with Redis"),
-        Command::new("select", 2, select).flags("loading stale fast", "@fast @connection").about(
-            "connection",
-            "1.0.0",
-            "O(1)",
-            "Change the selected database for the current connection",
-        ),
-        Command::new("quit", -1, |_, _| for_session(SessionCommand::Quit))
-            .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
-            .about("connection", "1.0.0", "O(1)", "Close the connection"),
-        Command::new("reset", 1, |_, _| for_session(SessionCommand::Reset))
-            .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
-            .about("connection", "6.2.0", "O(1)", "Reset the connection"),
-        Command::new("auth", -2, auth)
-            .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
-            .about("connection", "1.0.0", "O(N)", "Authenticate to the server"),
-    ];
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("ping", -1, ping)
+        .flags("fast", "@fast @connection")
+        .tips("request_policy:all_shards response_policy:all_succeeded")
+        .with(Flag::WhileSubscribed)
+        .with(Flag::OnSentinel)
+        .about("connection", "1.0.0", "O(1)", "Ping the server"),
+    Command::new("echo", 2, |args, _| answer(Value::Bulk(take(args, 1))))
+        .flags("loading stale fast", "@fast @connection")
+        .about("connection", "1.0.0", "O(1)", "Echo the given string"),
+    Command::new("hello", -1, hello)
+        .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
+        .with(Flag::OnSentinel)
+        .with(Flag::Setup)
+        .about("connection", "6.0.0", "O(1)", "Handshake with Redis"),
+    Command::new("select", 2, select)
+        .flags("loading stale fast", "@fast @connection")
+        .with(Flag::Setup)
+        .special(Special::Select)
+        .about("connection", "1.0.0", "O(1)", "Change the selected database for the current connection"),
+    Command::new("quit", -1, |_, _| for_session(SessionCommand::Quit))
+        .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
+        .with(Flag::WhileSubscribed)
+        .with(Flag::OnSentinel)
+        .about("connection", "1.0.0", "O(1)", "Close the connection"),
+    Command::new("reset", 1, |_, _| for_session(SessionCommand::Reset))
+        .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
+        .with(Flag::WhileSubscribed)
+        .with(Flag::OnSentinel)
+        .about("connection", "6.2.0", "O(1)", "Reset the connection"),
+    Command::new("auth", -2, auth)
+        .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
+        .with(Flag::OnSentinel)
+        .with(Flag::Setup)
+        .about("connection", "1.0.0", "O(N)", "Authenticate to the server"),
+];
 
 fn ping(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     match args.len() {

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::action::{SessionCommand, TransactionCommand};
+use super::properties::Special;
 use super::request::{ClusterOp, MultiKeyCommand, Request};
 use super::{Command, Context, ErrorText, ParseError, Parsed, answer, integer, take};
 use crate::base::database::{DATABASES, is_reserved, split, stored_key, with_prefix};
@@ -30,7 +31,7 @@ pub(crate) fn select(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> 
 /// Returns the database if the command is `SELECT`.
 pub(crate) fn selected(command: &Command, action: &SessionCommand) -> Option<u8> {
     match action {
-        SessionCommand::Answer(Value::Int(index)) if command.name == "select" => u8::try_from(*index).ok(),
+        SessionCommand::Answer(Value::Int(index)) if command.special == Special::Select => u8::try_from(*index).ok(),
         _ => None,
     }
 }
@@ -56,7 +57,9 @@ pub(super) fn move_key(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText
 #[inline]
 pub(crate) fn scope_command(command: &'static Command, parsed: &mut Parsed, database: u8) -> Result<(), ParseError> {
     match parsed {
-        Parsed::Request(Request::Cluster(op)) if command.name == "flushdb" => *op = Action::Flush.on(database),
+        Parsed::Request(Request::Cluster(op)) if command.special == Special::FlushDb => {
+            *op = Action::Flush.on(database)
+        }
         Parsed::Request(request) => scope(request, database).map_err(|text| ParseError {
             command: Some(command),
             text: text.0,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::generic::{self, ArgRefs};
 use super::hash::expiry::PURGE;
 use super::overlay::{self, Copied, Source};
+use super::properties::Span;
 use super::restore::{IMPORT, RESTORE};
 use super::spec::{Handler, Run};
 use super::store::{Access, Transaction};
@@ -31,7 +32,9 @@ pub(crate) const UPDATE: Command =
 pub(crate) const STORE: Command = Command::generic("trellis.store", 3, store).flags("write denyoom", "");
 /// `command...`: the attempt of a woken client, which may take the elements that are reserved for blocked clients.
 pub(crate) const RESUME: Command =
-    Command::generic("trellis.resume", -2, |tx, args, out| find(&args[1..])?.1(tx, &args[1..], out)).flags("write", "");
+    Command::generic("trellis.resume", -2, |tx, args, out| find(&args[1..])?.1(tx, &args[1..], out))
+        .flags("write", "")
+        .span(Span::Resume);
 
 /// Finds and validates the command in an operation, which may come from a newer node, and fills `args`.
 #[inline]
@@ -63,38 +66,12 @@ pub(crate) fn find(args: &[&[u8]]) -> Result<(&'static Command, Run), ErrorText>
 /// Returns true for a generic write that is allowed when memory is full, such as `LPOP`.
 pub(crate) fn only_removes(op: &Op) -> bool {
     op.act == OpKind::Command { writes: true }
-        && resolve(op, &mut ArgRefs::new())
-            .is_ok_and(|(command, _)| !command.needs_memory && command.group != "scripting")
+        && resolve(op, &mut ArgRefs::new()).is_ok_and(|(command, _)| !command.needs_memory)
 }
 
 /// Returns true for the name of a command that computes its result from whole values, and writes only its first key.
 pub(crate) fn combines_keys(name: &[u8]) -> bool {
-    const NAMES: [&str; 23] = [
-        "georadius",
-        "georadiusbymember",
-        "geosearchstore",
-        "pfcount",
-        "pfmerge",
-        "sdiff",
-        "sdiffstore",
-        "sinter",
-        "sintercard",
-        "sinterstore",
-        "sort",
-        "sort_ro",
-        "sunion",
-        "sunionstore",
-        "trellis.bitop",
-        "zdiff",
-        "zdiffstore",
-        "zinter",
-        "zintercard",
-        "zinterstore",
-        "zrangestore",
-        "zunion",
-        "zunionstore",
-    ];
-    NAMES.iter().any(|known| super::is(name, known))
+    table::lookup(name).or_else(|| internal(name)).is_some_and(|command| command.span.combines())
 }
 
 /// Finds an internal command.
@@ -143,13 +120,13 @@ fn compute(tx: &mut dyn Transaction, args: &[&[u8]], writes: bool, out: &mut Rep
 }
 
 fn store(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let name = table::lookup(args[1]).ok_or(MALFORMED)?.name;
+    let &Command { name, span, .. } = table::lookup(args[1]).ok_or(MALFORMED)?;
     if let Copied::Collection(collection) = Copied::decode(args[2])? {
         tx.put_collection(&collection, None)?;
         match collection.view().kind {
             CollectionType::List => tx.notify(Classes::LIST, "sortstore"),
             CollectionType::Set => tx.notify(Classes::SET, name),
-            _ if name.starts_with("georadius") => tx.notify(Classes::SORTED_SET, "georadiusstore"),
+            _ if span == Span::GeoRadius => tx.notify(Classes::SORTED_SET, "georadiusstore"),
             _ => tx.notify(Classes::SORTED_SET, name),
         }
     } else {

@@ -1,8 +1,8 @@
 //! Maps the requests of memcached, HTTP, gRPC and native clients to the Redis commands that a run-time user's rules
 //! must allow. A request without an equivalent is denied. For a user from the file, the right and the prefixes decide.
 
-use super::generic;
 use super::table::{lookup, lookup_full};
+use super::{dispatch, generic};
 use crate::base::database;
 use crate::base::item::{ItemOpKind, ItemOptions};
 use crate::base::op::{Expiry, Op, OpKind};
@@ -16,7 +16,11 @@ use crate::protocol::blob_request::Action;
 /// [`Denied`].
 pub fn key(user: &User, key: &[u8], writes: bool) -> Result<(), Denied> {
     user.needs(if writes { Right::Write } else { Right::Read })?;
-    if user.has(database::split(key).1) { Ok(()) } else { Err(Denied::Key) }
+    check_prefixes(user, database::split(key).1)
+}
+
+fn check_prefixes(user: &User, key: &[u8]) -> Result<(), Denied> {
+    if user.has(key) { Ok(()) } else { Err(Denied::Key) }
 }
 
 /// Checks that one selector allows all of `commands` and satisfies `has_keys`.
@@ -83,13 +87,9 @@ fn commands_of(op: &Op) -> Option<&'static [&'static str]> {
                 ItemOpKind::Count => &["incrby"],
             }
         }
-        OpKind::Command { .. } => match generic::name(op)? {
-            b"trellis.history.read" | b"trellis.causal.get" => &["get"],
-            b"trellis.history.set" | b"trellis.causal.put" => &["set"],
-            b"trellis.history.delete" | b"trellis.causal.delete" => &["del"],
-            b"trellis.restore" => &["restore"],
-            _ => return None,
-        },
+        OpKind::Command { .. } => {
+            Some(dispatch::internal(generic::name(op)?)?.equivalent).filter(|all| !all.is_empty())?
+        }
         _ => return None,
     })
 }
@@ -116,13 +116,13 @@ pub(crate) fn resource(user: &User, name: &[u8], method: &str) -> Result<(), Den
 
 /// Checks a request that shows a value of any type.
 pub(crate) fn inspection(user: &User, key: &[u8]) -> Result<(), Denied> {
-    let Some(rules) = user.rules() else { return user.has(key).then_some(()).ok_or(Denied::Key) };
+    let Some(rules) = user.rules() else { return check_prefixes(user, key) };
     check_key(&rules, &["dump"], key)
 }
 
 /// Checks a request that lists or watches the keys under a prefix.
 pub(crate) fn listing(user: &User, prefix: &[u8]) -> Result<(), Denied> {
-    let Some(rules) = user.rules() else { return user.has(prefix).then_some(()).ok_or(Denied::Key) };
+    let Some(rules) = user.rules() else { return check_prefixes(user, prefix) };
     check(&rules, &["scan", "get"], &|selector| selector.allows_prefix(prefix, KeyAccess::READ))
 }
 

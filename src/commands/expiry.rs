@@ -1,6 +1,7 @@
 //! Commands that read or change a key's expiry time: `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use super::expiry_args::{self, ExpiryFormat};
+use super::properties::Proof;
 use super::store::{Access, CommandResult, Reply, Transaction};
 use super::{Command, Context, ErrorText, Parsed, is, one, take};
 use crate::base::hlc::UnixMs;
@@ -13,10 +14,12 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("expire", -3, |args, context| expire_in(args, context, ExpiryFormat::EX, "expire"))
         .flags("write fast", "@keyspace @write @fast")
         .keys(1, 1, 1, "RW update")
+        .proof(Proof::KeyCount)
         .about("generic", "1.0.0", "O(1)", "Set a key's time to live in seconds"),
     Command::new("pexpire", -3, |args, context| expire_in(args, context, ExpiryFormat::PX, "pexpire"))
         .flags("write fast", "@keyspace @write @fast")
         .keys(1, 1, 1, "RW update")
+        .proof(Proof::KeyCount)
         .about("generic", "2.6.0", "O(1)", "Set a key's time to live in milliseconds"),
     Command::new("expireat", -3, |args, context| expire_in(args, context, ExpiryFormat::EXAT, "expireat"))
         .flags("write fast", "@keyspace @write @fast")
@@ -47,6 +50,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("persist", 2, |args, _| Ok(one(take(args, 1), OpKind::Persist)))
         .flags("write fast", "@keyspace @write @fast")
         .keys(1, 1, 1, "RW update")
+        .proof(Proof::KeyCount)
         .about("generic", "2.2.0", "O(1)", "Remove the expiration from a key"),
 ];
 

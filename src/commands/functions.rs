@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::scripting::{FLAGS, GROUP, READ_ONLY_FLAGS, defer, find_keys};
+use super::properties::Special;
+use super::scripting::{GROUP, call, defer, read_only_call};
 use super::{Command, Context, ErrorText, Parsed, answer, check_length, is};
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::number::c_text;
@@ -10,74 +11,63 @@ use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 
 const READS: &str = "@slow @scripting";
-const WRITES: &str = "@write @slow @scripting";
-const ON_ALL_SHARDS: &str = "request_policy:all_shards response_policy:all_succeeded";
 /// The bytes of an argument that an error quotes.
 const QUOTED_BYTES_MAX: usize = 128;
 
-pub(super) const COMMANDS: &[Command] =
-    &[
-        Command::new("fcall", -3, defer).flags(FLAGS, READS).find_keys(find_keys).about(
+pub(super) const COMMANDS: &[Command] = &[
+    call("fcall", Special::FunctionCall).about(GROUP, "7.0.0", "That of the function", "Call a function"),
+    read_only_call("fcall_ro", Special::FunctionCall).about(
+        GROUP,
+        "7.0.0",
+        "That of the function",
+        "Call a function that only reads",
+    ),
+    Command::container("function", GROUP, "7.0.0", "Manage function libraries").subcommands(&[
+        change("function|load", -3, "write denyoom noscript").about(
             GROUP,
             "7.0.0",
-            "That of the function",
-            "Call a function",
+            "O(N)",
+            "Store a library on all nodes",
         ),
-        Command::new("fcall_ro", -3, defer).flags(READ_ONLY_FLAGS, READS).find_keys(find_keys).about(
+        change("function|delete", 3, "write noscript").about(GROUP, "7.0.0", "O(N)", "Delete a library"),
+        change("function|flush", -2, "write noscript").about(GROUP, "7.0.0", "O(N)", "Delete all libraries"),
+        change("function|restore", -3, "write denyoom noscript").about(
             GROUP,
             "7.0.0",
-            "That of the function",
-            "Call a function that only reads",
+            "O(N)",
+            "Load the libraries in a payload",
         ),
-        Command::container("function", GROUP, "7.0.0", "Manage function libraries").subcommands(&[
-            Command::new("function|load", -3, defer).flags("write denyoom noscript", WRITES).tips(ON_ALL_SHARDS).about(
-                GROUP,
-                "7.0.0",
-                "O(N)",
-                "Store a library on all nodes",
-            ),
-            Command::new("function|delete", 3, defer).flags("write noscript", WRITES).tips(ON_ALL_SHARDS).about(
-                GROUP,
-                "7.0.0",
-                "O(N)",
-                "Delete a library",
-            ),
-            Command::new("function|flush", -2, defer).flags("write noscript", WRITES).tips(ON_ALL_SHARDS).about(
-                GROUP,
-                "7.0.0",
-                "O(N)",
-                "Delete all libraries",
-            ),
-            Command::new("function|restore", -3, defer)
-                .flags("write denyoom noscript", WRITES)
-                .tips(ON_ALL_SHARDS)
-                .about(GROUP, "7.0.0", "O(N)", "Load the libraries in a payload"),
-            Command::new("function|list", -2, defer)
-                .flags("noscript", READS)
-                .tips("nondeterministic_output_order")
-                .about(GROUP, "7.0.0", "O(N)", "List the libraries and their functions"),
-            Command::new("function|dump", 2, defer).flags("noscript", READS).about(
-                GROUP,
-                "7.0.0",
-                "O(N)",
-                "Return all libraries as a payload",
-            ),
-            Command::new("function|stats", 2, defer)
-                .flags("noscript allow_busy", READS)
-                .tips("nondeterministic_output request_policy:all_shards response_policy:special")
-                .about(GROUP, "7.0.0", "O(1)", "Show a long-running function, and count the libraries"),
-            Command::new("function|kill", 2, defer)
-                .flags("noscript allow_busy", READS)
-                .tips("request_policy:all_shards response_policy:one_succeeded")
-                .about(GROUP, "7.0.0", "O(1)", "Stop and undo the long functions on all nodes"),
-            Command::new("function|help", 2, help).flags("loading stale", READS).about(
-                GROUP,
-                "7.0.0",
-                "O(1)",
-                "List the subcommands",
-            ),
-        ]),
-    ];
+        subcommand("function|list", -2, "noscript").tips("nondeterministic_output_order").about(
+            GROUP,
+            "7.0.0",
+            "O(N)",
+            "List the libraries and their functions",
+        ),
+        subcommand("function|dump", 2, "noscript").about(GROUP, "7.0.0", "O(N)", "Return all libraries as a payload"),
+        subcommand("function|stats", 2, "noscript allow_busy")
+            .tips("nondeterministic_output request_policy:all_shards response_policy:special")
+            .about(GROUP, "7.0.0", "O(1)", "Show a long-running function, and count the libraries"),
+        subcommand("function|kill", 2, "noscript allow_busy")
+            .tips("request_policy:all_shards response_policy:one_succeeded")
+            .about(GROUP, "7.0.0", "O(1)", "Stop and undo the long functions on all nodes"),
+        Command::new("function|help", 2, help).flags("loading stale", READS).about(
+            GROUP,
+            "7.0.0",
+            "O(1)",
+            "List the subcommands",
+        ),
+    ]),
+];
+
+const fn subcommand(name: &'static str, arity: i32, flags: &'static str) -> Command {
+    Command::new(name, arity, defer).flags(flags, READS).special(Special::Function)
+}
+
+/// Defines a subcommand that changes the libraries.
+const fn change(name: &'static str, arity: i32, flags: &'static str) -> Command {
+    let tips = "request_policy:all_shards response_policy:all_succeeded";
+    subcommand(name, arity, flags).flags(flags, "@write @slow @scripting").tips(tips)
+}
 
 /// What happens to the existing libraries when others are added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,29 +98,29 @@ pub(crate) enum Subcommand {
 impl Subcommand {
     /// `args` start with the subcommand's name, and match its arity.
     pub(crate) fn parse(command: &Command, args: &[Bytes]) -> Result<Self, ErrorText> {
-        Ok(match (command.name, &args[1..]) {
-            ("function|load", [options @ .., source]) => {
+        Ok(match (command.word(), &args[1..]) {
+            ("load", [options @ .., source]) => {
                 if let Some(unknown) = options.iter().find(|option| !is(option, "replace")) {
                     return Err(quoting("ERR Unknown option given: ", unknown, ""));
                 }
                 let policy = if options.is_empty() { Policy::Append } else { Policy::Replace };
                 Self::Change(Change::Load { source: source.clone(), policy })
             }
-            ("function|restore", [payload]) => {
+            ("restore", [payload]) => {
                 Self::Change(Change::Restore { payload: payload.clone(), policy: Policy::Append })
             }
-            ("function|restore", [payload, policy]) => {
+            ("restore", [payload, policy]) => {
                 Self::Change(Change::Restore { payload: payload.clone(), policy: parse_policy(policy)? })
             }
-            ("function|delete", [name]) => Self::Change(Change::Delete(name.clone())),
-            ("function|flush", [mode]) if !is(mode, "sync") && !is(mode, "async") => {
+            ("delete", [name]) => Self::Change(Change::Delete(name.clone())),
+            ("flush", [mode]) if !is(mode, "sync") && !is(mode, "async") => {
                 return Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".into());
             }
-            ("function|flush", [] | [_]) => Self::Change(Change::Flush),
-            ("function|list", options) => parse_list(options)?,
-            ("function|dump", []) => Self::Dump,
-            ("function|stats", []) => Self::Stats,
-            ("function|kill", []) => Self::Kill,
+            ("flush", [] | [_]) => Self::Change(Change::Flush),
+            ("list", options) => parse_list(options)?,
+            ("dump", []) => Self::Dump,
+            ("stats", []) => Self::Stats,
+            ("kill", []) => Self::Kill,
             _ => {
                 let start = "ERR unknown subcommand or wrong number of arguments for '";
                 return Err(quoting(start, &args[0], "'. Try FUNCTION HELP."));

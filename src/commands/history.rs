@@ -5,11 +5,14 @@ use crate::base::op::Op;
 use crate::protocol::history::{NO_HISTORY, Request};
 use crate::protocol::record::{decode, encode};
 
-pub(super) const READ: Command = Command::generic("trellis.history.read", 2, |_, _, _| Err(NO_HISTORY.into()));
-pub(super) const SET: Command =
-    Command::generic("trellis.history.set", 2, |_, _, _| Err(NO_HISTORY.into())).flags("write denyoom", "");
-pub(super) const DELETE: Command =
-    Command::generic("trellis.history.delete", 2, |_, _, _| Err(NO_HISTORY.into())).flags("write", "");
+pub(super) const READ: Command =
+    Command::generic("trellis.history.read", 2, |_, _, _| Err(NO_HISTORY.into())).equivalent(&["get"]);
+pub(super) const SET: Command = Command::generic("trellis.history.set", 2, |_, _, _| Err(NO_HISTORY.into()))
+    .flags("write denyoom", "")
+    .equivalent(&["set"]);
+pub(super) const DELETE: Command = Command::generic("trellis.history.delete", 2, |_, _, _| Err(NO_HISTORY.into()))
+    .flags("write", "")
+    .equivalent(&["del"]);
 
 fn command(request: &Request) -> &'static Command {
     match request {

@@ -1,5 +1,6 @@
 //! HyperLogLog commands. The values are strings that Redis can read, and give the same counts there.
 
+use super::properties::Span;
 use super::store::{Access, Metadata, NewValue, Transaction};
 use super::{Command, ErrorText};
 use crate::base::notify::Classes;
@@ -15,10 +16,13 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::generic("pfcount", -2, pfcount)
         .flags("readonly", "@read @hyperloglog @slow")
         .keys(1, -1, 1, "RW access")
+        .span(Span::Combine)
         .about("hyperloglog", "2.8.9", "O(1) per key", "Estimate the number of distinct elements"),
     Command::generic("pfmerge", -2, pfmerge)
         .flags("write denyoom", "@write @hyperloglog @slow")
         .keys(1, -1, 1, "RW access insert")
+        .span(Span::CombineStrings)
+        .access("RW access insert", "RO access")
         .about("hyperloglog", "2.8.9", "O(1) per key", "Merge HyperLogLogs into the first key"),
 ];
 

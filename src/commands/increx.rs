@@ -11,6 +11,7 @@ use crate::types::float::Extended;
 pub(super) const COMMANDS: &[Command] = &[Command::generic("increx", -2, run)
     .flags("write denyoom fast", "@write @string @fast")
     .keys(1, 1, 1, "RW access update")
+    .extended()
     .about("string", "8.8.0", "O(1)", "Increment a number within bounds, and set its expiry time")];
 
 /// Integers use [`Extended`] too, which is exact for the sum of any two.

@@ -66,48 +66,10 @@ pub(super) fn keys_and_flags_of(table: &Table, args: &[Bytes]) -> Result<Value, 
     let (command, indices) = command_with_keys(table, args)?;
     let key = |index: usize| {
         // The flags are already resolved for these arguments.
-        let flags = words(key_flags(command, args, index)).filter(|flag| *flag != "variable_flags");
+        let flags = words(command.key_flags(args, index)).filter(|flag| *flag != "variable_flags");
         Value::Array(vec![Value::Bulk(args[index].clone()), Value::Set(flags.map(Value::simple).collect())])
     };
     Ok(Value::Array(indices.into_iter().map(key).collect()))
-}
-
-/// The flags of the key at `index`. They decide the access that a run-time user needs.
-pub(super) fn key_flags(command: &Command, args: &[Bytes], index: usize) -> &'static str {
-    match (command.name, index) {
-        // `SET` reads its key only with the `GET` option.
-        ("set", _) if args[3..].iter().any(|arg| arg.eq_ignore_ascii_case(b"get")) => "RW access update",
-        ("set" | "msetex", _) | ("copy" | "rename" | "bitop", 2) => "OW update",
-        ("renamenx", 2) => "OW insert",
-        ("rename" | "renamenx", _) => "RW access delete",
-        ("copy" | "bitop" | "xreadgroup", _) => "RO access",
-        ("bitfield", _) if bitfield_reads(args) => "RO access",
-        ("sort" | "sort_ro", 1) | ("pfmerge", 2..) => "RO access",
-        ("sort", _) | ("georadius" | "georadiusbymember", 2..) => "OW update",
-        (name, 2..) if name.ends_with("store") => "RO access",
-        ("lmove" | "blmove" | "rpoplpush" | "brpoplpush" | "smove", 2) => "RW insert",
-        (name, _) if name.ends_with("mpop") => "RW access delete",
-        _ => match command.keys {
-            Some(keys) => keys.flags,
-            None if command.has_flag("readonly") => "RO access",
-            None => "RW access update",
-        },
-    }
-}
-
-/// Returns true if the well-formed operations of a `BITFIELD` are all `GET`.
-fn bitfield_reads(args: &[Bytes]) -> bool {
-    let mut rest = &args[2..];
-    while let [verb, operands @ ..] = rest {
-        let takes = match () {
-            () if verb.eq_ignore_ascii_case(b"get") => 2,
-            () if verb.eq_ignore_ascii_case(b"overflow") => 1,
-            () => return false,
-        };
-        let Some(after) = operands.get(takes..) else { return false };
-        rest = after;
-    }
-    true
 }
 
 /// Looks up the command in `args` and its key positions. Fails if it takes no keys.

@@ -1,5 +1,6 @@
 //! Commands on keys of any type, and commands that list keys.
 
+use super::properties::Proof;
 use super::request::{ClusterOp, Gather, Request};
 use super::store::{Access, CommandResult, Reply, Transaction};
 use super::{Command, Context, ErrorText, Parsed, SYNTAX, check_length, integer, is, one, take};
@@ -18,11 +19,13 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("write", "@keyspace @write @slow")
         .keys(1, -1, 1, "RM delete")
         .tips("request_policy:multi_shard response_policy:agg_sum")
+        .proof(Proof::KeyCount)
         .about("generic", "1.0.0", "O(N)", "Delete a key"),
     Command::new("unlink", -2, |args, _| Ok(sum_over_keys(args, OpKind::Delete)))
         .flags("write fast", "@keyspace @write @fast")
         .keys(1, -1, 1, "RM delete")
         .tips("request_policy:multi_shard response_policy:agg_sum")
+        .proof(Proof::KeyCount)
         .about("generic", "4.0.0", "O(1)", "Delete a key asynchronously in another thread"),
     Command::new("exists", -2, |args, _| Ok(sum_over_keys(args, OpKind::Exists)))
         .flags("readonly fast", "@keyspace @read @fast")

@@ -3,7 +3,7 @@
 //! A family of key commands holds their syntax, key positions, flags, execution and keyspace events. Execution runs
 //! against `store::Transaction`, which `storage` implements. Error texts and the order of checks match Redis.
 //!
-//! Imports go down these layers: `request`, `action` and `spec`; argument parsing and `generic`; the families; `table`;
+//! Imports go down these layers: `request`, `action`, `properties` and `spec`; argument parsing and `generic`; the families; `table`;
 //! and the modules that look commands up, such as `parser`, `dispatch`, `rules`, `plan` and `session`.
 //! ADR 0026 explains how to add a command.
 
@@ -66,6 +66,7 @@ pub(crate) mod overlay;
 mod parser;
 pub(crate) mod per_key;
 pub(crate) mod plan;
+pub(crate) mod properties;
 mod pubsub;
 pub(crate) mod replay;
 pub mod request;
@@ -82,7 +83,7 @@ pub mod session;
 pub(crate) mod set;
 pub(crate) mod sort;
 pub(crate) mod sorted_set;
-pub(crate) mod spec;
+mod spec;
 pub(crate) mod steps;
 pub(crate) mod store;
 pub(crate) mod stream;
@@ -163,9 +164,7 @@ const SYNTAX: &str = "ERR syntax error";
 const MALFORMED: &str = "ERR malformed operation";
 
 fn wrong_arity(name: &str) -> ErrorText {
-    // An invalid `EXEC` also discards the transaction.
-    let word = if name == "exec" { "EXECABORT Transaction discarded because of:" } else { "ERR" };
-    format!("{word} wrong number of arguments for '{name}' command").into()
+    format!("ERR wrong number of arguments for '{name}' command").into()
 }
 
 /// The parser of a container command. The arity check rejects a missing subcommand before this runs.

@@ -41,6 +41,7 @@ impl Class {
         command
             .flags(self.0, categories[writes as usize])
             .keys(1, 1, 1, self.1)
+            .extended()
             .about("module", "8.0.0", "O(N)", summary)
     }
 }

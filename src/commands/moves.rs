@@ -1,5 +1,6 @@
 //! Splits `LMOVE`, `SMOVE` and their variants into commands on one key, for a transaction to execute.
 
+use super::properties::Span;
 use super::sequence::{End, timeout_ms};
 use super::{Command, ErrorText};
 
@@ -38,8 +39,8 @@ pub(super) fn ends(args: &[&[u8]]) -> Result<(End, End), ErrorText> {
 impl<'a> Move<'a> {
     /// Returns `None` for any other command.
     pub(crate) fn parse(command: &Command, args: &[&'a [u8]]) -> Result<Option<Self>, ErrorText> {
-        Ok(match command.name {
-            "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => {
+        Ok(match command.span {
+            Span::MoveElement => {
                 let (from, to) = ends(args)?;
                 Some(Self::Element {
                     peek: vec![b"lindex", args[1], from.select([b"0", b"-1"])],
@@ -47,7 +48,7 @@ impl<'a> Move<'a> {
                     pop: vec![from.select([b"lpop", b"rpop"]), args[1]],
                 })
             }
-            "smove" => Some(Self::Member { from: args[1], to: args[2], member: args[3] }),
+            Span::MoveMember => Some(Self::Member { from: args[1], to: args[2], member: args[3] }),
             _ => None,
         })
     }

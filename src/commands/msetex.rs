@@ -1,5 +1,6 @@
 //! `MSETEX`, which sets several keys with one expiry time and one condition.
 
+use super::properties::Span;
 use super::sequence::at_least;
 use super::store::{Access, Metadata, NewValue, Transaction};
 use super::strings::Options;
@@ -16,6 +17,8 @@ pub(super) const COMMANDS: &[Command] = &[Command::generic(NAME, -4, run)
     .flags("write denyoom movablekeys", "@write @string @slow")
     .find_keys(|args| Ok((2..pairs_end(args)?).step_by(2).collect()))
     .tips("request_policy:multi_shard response_policy:all_succeeded")
+    .span(Span::SetStrings)
+    .access("OW update", "OW update")
     .about("string", "8.4.0", "O(N)", "Set multiple keys with an expiry time")];
 
 #[inline]

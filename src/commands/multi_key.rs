@@ -11,6 +11,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("write denyoom", "@keyspace @write @slow")
         .keys(1, 2, 1, "RW access update")
         .key_notes("the first is read, the second is written")
+        .access("RO access", "OW update")
         .about(
             "generic",
             "6.2.0",
@@ -20,10 +21,12 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("rename", 3, rename)
         .flags("write", "@keyspace @write @slow")
         .keys(1, 2, 1, "RW access delete update")
+        .access("RW access delete", "OW update")
         .about("generic", "1.0.0", "O(1)", "Rename a key"),
     Command::new("renamenx", 3, renamenx)
         .flags("write fast", "@keyspace @write @fast")
         .keys(1, 2, 1, "RW access delete insert")
+        .access("RW access delete", "OW insert")
         .about("generic", "1.0.0", "O(1)", "Rename a key, only if the new key does not exist"),
     Command::new("lcs", -3, lcs).flags("readonly", "@read @string @slow").keys(1, 2, 1, "RO access").about(
         "string",
@@ -35,6 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("write denyoom", "@write @bitmap @slow")
         .keys(2, -1, 1, "RW access update")
         .key_notes("the first is written, the others are read")
+        .access("OW update", "RO access")
         .about("bitmap", "2.6.0", "O(N)", "Perform bitwise operations between strings"),
 ];
 

@@ -1,5 +1,6 @@
 //! Commands that treat a string as a number: `INCR`, `DECR` and their variants.
 
+use super::properties::Proof;
 use super::store::{Access, CommandResult, Metadata, NewValue, Reply, Transaction};
 use super::{Command, Context, ErrorText, Parsed, integer, one, one_with_value, take};
 use crate::base::notify::Classes;
@@ -15,18 +16,22 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("incr", 2, |args, _| Ok(one(take(args, 1), OpKind::Incr { by: 1 })))
         .flags("write denyoom fast", "@write @string @fast")
         .keys(1, 1, 1, "RW access update")
+        .proof(Proof::AnyInteger)
         .about("string", "1.0.0", "O(1)", "Increment the integer value of a key by one"),
     Command::new("decr", 2, |args, _| Ok(one(take(args, 1), OpKind::Incr { by: -1 })))
         .flags("write denyoom fast", "@write @string @fast")
         .keys(1, 1, 1, "RW access update")
+        .proof(Proof::AnyInteger)
         .about("string", "1.0.0", "O(1)", "Decrement the integer value of a key by one"),
     Command::new("incrby", 3, incrby)
         .flags("write denyoom fast", "@write @string @fast")
         .keys(1, 1, 1, "RW access update")
+        .proof(Proof::AnyInteger)
         .about("string", "1.0.0", "O(1)", "Increment the integer value of a key by the given amount"),
     Command::new("decrby", 3, decrby)
         .flags("write denyoom fast", "@write @string @fast")
         .keys(1, 1, 1, "RW access update")
+        .proof(Proof::AnyInteger)
         .about("string", "1.0.0", "O(1)", "Decrement the integer value of a key by the given number"),
     Command::new("incrbyfloat", 3, incrbyfloat)
         .flags("write denyoom fast", "@write @string @fast")

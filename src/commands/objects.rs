@@ -1,6 +1,7 @@
 //! Commands that inspect or serialize a value: `OBJECT`, `MEMORY`, `DUMP` and `RESTORE`.
 
 use super::expiry_args::{self, ExpiryFormat};
+use super::properties::Special;
 use super::request::Request;
 use super::restore::{self, BAD_PAYLOAD};
 use super::store::{Access, CommandResult, Reply, Transaction};
@@ -82,7 +83,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "Estimate the memory usage of a key",
         ),
         Command::help("memory|help", MEMORY_HELP, "@slow", "server", "4.0.0"),
-        Command::new("memory|doctor", 2, defer).flags("", "@slow").about(
+        Command::new("memory|doctor", 2, defer).flags("", "@slow").special(Special::Memory).about(
             "server",
             "4.0.0",
             "O(1)",
@@ -94,18 +95,17 @@ pub(super) const COMMANDS: &[Command] = &[
             "O(1)",
             "Refused: see INFO memory",
         ),
-        Command::new("memory|purge", 2, defer).flags("", "@slow").about(
+        Command::new("memory|purge", 2, defer).flags("", "@slow").special(Special::Memory).about(
             "server",
             "4.0.0",
             "O(N) for N free pages",
             "Return free pages to the system",
         ),
-        Command::new("memory|stats", 2, defer).flags("", "@slow").tips("nondeterministic_output").about(
-            "server",
-            "4.0.0",
-            "O(1)",
-            "Show the memory usage of this node",
-        ),
+        Command::new("memory|stats", 2, defer)
+            .flags("", "@slow")
+            .tips("nondeterministic_output")
+            .special(Special::Memory)
+            .about("server", "4.0.0", "O(1)", "Show the memory usage of this node"),
     ]),
 ];
 

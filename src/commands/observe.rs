@@ -2,6 +2,7 @@
 
 use super::action::{SLOWLOG_SHOWN_DEFAULT, SessionCommand, SlowLogCommand};
 use super::database::{move_key, swapdb};
+use super::properties::{Flag, Special};
 use super::server::REDIS_VERSION;
 use super::spec::{Command, Parse};
 use super::tracking::defer;
@@ -16,36 +17,27 @@ const DOCTOR: &str = "I'm sorry, Dave, I can't do that. Trellis does not sample 
                       the metrics page of the admin endpoint say how long commands take.\n";
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("monitor", 1, defer).flags("admin noscript loading stale", "@admin @slow @dangerous").about(
-        "server",
-        "1.0.0",
-        "O(1)",
-        "Stream the commands that this node receives",
-    ),
-    Command::new("role", 1, defer).flags("noscript loading stale fast", "@admin @fast @dangerous").about(
-        "server",
-        "2.8.12",
-        "O(1)",
-        "Return the replication role",
-    ),
-    Command::new("save", 1, defer).flags("admin noscript no_async_loading", "@admin @slow @dangerous").about(
-        "server",
-        "1.0.0",
-        "O(N) for N unsynced bytes",
-        "Sync this node's log to disk",
-    ),
-    Command::new("bgsave", -1, bgsave).flags("admin noscript no_async_loading", "@admin @slow @dangerous").about(
-        "server",
-        "1.0.0",
-        "O(N) for N unsynced bytes",
-        "Sync this node's log to disk",
-    ),
-    Command::new("bgrewriteaof", 1, defer).flags("admin noscript no_async_loading", "@admin @slow @dangerous").about(
-        "server",
-        "1.0.0",
-        "O(1)",
-        "Start to compact this node's log",
-    ),
+    Command::new("monitor", 1, defer)
+        .flags("admin noscript loading stale", "@admin @slow @dangerous")
+        .special(Special::Monitor)
+        .about("server", "1.0.0", "O(1)", "Stream the commands that this node receives"),
+    Command::new("role", 1, defer)
+        .flags("noscript loading stale fast", "@admin @fast @dangerous")
+        .with(Flag::OnSentinel)
+        .special(Special::Role)
+        .about("server", "2.8.12", "O(1)", "Return the replication role"),
+    Command::new("save", 1, defer)
+        .flags("admin noscript no_async_loading", "@admin @slow @dangerous")
+        .special(Special::Save)
+        .about("server", "1.0.0", "O(N) for N unsynced bytes", "Sync this node's log to disk"),
+    Command::new("bgsave", -1, bgsave)
+        .flags("admin noscript no_async_loading", "@admin @slow @dangerous")
+        .special(Special::BackgroundSave)
+        .about("server", "1.0.0", "O(N) for N unsynced bytes", "Sync this node's log to disk"),
+    Command::new("bgrewriteaof", 1, defer)
+        .flags("admin noscript no_async_loading", "@admin @slow @dangerous")
+        .special(Special::RewriteLog)
+        .about("server", "1.0.0", "O(1)", "Start to compact this node's log"),
     Command::new("lolwut", -1, lolwut).flags("readonly fast", "@read @fast").about(
         "server",
         "5.0.0",
@@ -55,6 +47,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("lastsave", 1, defer)
         .flags("loading stale fast", "@admin @fast @dangerous")
         .tips("nondeterministic_output")
+        .special(Special::LastSave)
         .about("server", "1.0.0", "O(1)", "Get the time at which data was last saved"),
     Command::container("slowlog", "server", "2.2.12", "A container for slow log commands").subcommands(&[
         Command::new("slowlog|get", -2, slowlog_get)

@@ -55,7 +55,7 @@ fn parse_any(args: &mut Args, context: &Context) -> Result<(&'static Command, Pa
         }
     }
     if !command.takes(args.len()) {
-        return fail(command, wrong_arity(command.name).0);
+        return fail(command, command.refusal(wrong_arity(command.name).0));
     }
     if command.key_indices(args.len()).any(|index| args[index].len() > KEY_BYTES_MAX) {
         return fail(command, format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes").into());

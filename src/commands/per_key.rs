@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::generic::ArgRefs;
+use super::properties::Span;
 use super::stream::ReadArgs;
 use super::{Command, sequence};
 use crate::base::number;
@@ -31,15 +32,14 @@ impl<'a> PerKey<'a> {
             let count = usize::try_from(number::integer(args.get(at)?)?).ok().filter(|count| *count <= last - at)?;
             Some(at + 1..at + 1 + count)
         };
-        let (keys, is_counted, timeout) = match command.name {
-            "blpop" | "brpop" | "bzpopmin" | "bzpopmax" => (1..last, false, Some(args[last])),
-            "blmove" | "brpoplpush" => (1..2, false, Some(args[last])),
-            "blmpop" | "bzmpop" => (counted(2)?, true, Some(args[1])),
-            "lmpop" | "zmpop" => (counted(1)?, true, None),
-            "xread" | "xreadgroup" => return Self::parse_streams(args),
+        let (kind, keys, is_counted, timeout) = match (command.span, command.may_block) {
+            (Span::Pop(kind), _) => (kind, 1..last, false, Some(args[last])),
+            (Span::MoveElement, true) => (CollectionType::List, 1..2, false, Some(args[last])),
+            (Span::CountedPop(kind), true) => (kind, counted(2)?, true, Some(args[1])),
+            (Span::CountedPop(kind), false) => (kind, counted(1)?, true, None),
+            (Span::ReadStreams, _) => return Self::parse_streams(args),
             _ => return None,
         };
-        let kind = if command.group == "list" { CollectionType::List } else { CollectionType::SortedSet };
         let timeout_ms = timeout.and_then(|seconds| sequence::timeout_ms(seconds).ok());
         Some(Self { args, keys, is_counted, kind, timeout_ms, group: None, claims: false })
     }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::action::PubSubCommand;
+use super::properties::Flag;
 use super::spec::{Command, Parse};
 use super::{Context, ErrorText, Parsed, check_length, take};
 use crate::base::channel::Kind;
@@ -14,31 +15,31 @@ const LISTENING: &str = "pubsub noscript loading stale";
 const PUBLISHING: &str = "pubsub loading stale fast";
 
 pub(super) const COMMANDS: &[Command] = &[
-    listening("subscribe", -2, |args, _| listen(Kind::Channel, args)).about(
+    listening("subscribe", -2, |args, _| listen(Kind::Channel, args)).with(Flag::Subscribes).with(Flag::OnSentinel).about(
         "pubsub",
         "2.0.0",
         "O(N) where N is the number of channels to subscribe to.",
         "Listen for messages published to the given channels",
     ),
-    listening("unsubscribe", -1, |args, _| leave(Kind::Channel, args)).about(
+    listening("unsubscribe", -1, |args, _| leave(Kind::Channel, args)).with(Flag::OnSentinel).about(
         "pubsub",
         "2.0.0",
         "O(N) where N is the number of clients already subscribed to a channel.",
         "Stop listening for messages posted to the given channels",
     ),
-    listening("psubscribe", -2, |args, _| listen(Kind::Pattern, args)).about(
+    listening("psubscribe", -2, |args, _| listen(Kind::Pattern, args)).with(Flag::Subscribes).with(Flag::Patterns).with(Flag::OnSentinel).about(
         "pubsub",
         "2.0.0",
         "O(N) where N is the number of patterns the client is already subscribed to.",
         "Listen for messages published to channels matching the given patterns",
     ),
-    listening("punsubscribe", -1, |args, _| leave(Kind::Pattern, args)).about(
+    listening("punsubscribe", -1, |args, _| leave(Kind::Pattern, args)).with(Flag::OnSentinel).about(
         "pubsub",
         "2.0.0",
         "O(N+M) where N is the number of patterns the client is already subscribed and M is the number of total patterns subscribed in the system (by any client).",
         "Stop listening for messages posted to channels matching the given patterns",
     ),
-    listening("ssubscribe", -2, |args, _| listen(Kind::Shard, args)).keys(1, -1, 1, "not_key").about(
+    listening("ssubscribe", -2, |args, _| listen(Kind::Shard, args)).keys(1, -1, 1, "not_key").with(Flag::Subscribes).about(
         "pubsub",
         "7.0.0",
         "O(N) where N is the number of shard channels to subscribe to.",
@@ -50,13 +51,13 @@ pub(super) const COMMANDS: &[Command] = &[
         "O(N) where N is the number of clients already subscribed to a shard channel.",
         "Stop listening for messages posted to the given shard channels",
     ),
-    Command::new("publish", 3, publish).flags(PUBLISHING, "@pubsub @fast").about(
+    Command::new("publish", 3, publish).flags(PUBLISHING, "@pubsub @fast").with(Flag::Publishes).about(
         "pubsub",
         "2.0.0",
         "O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number of subscribed patterns (by any client).",
         "Post a message to a channel",
     ),
-    Command::new("spublish", 3, spublish).flags(PUBLISHING, "@pubsub @fast").keys(1, 1, 1, "not_key").about(
+    Command::new("spublish", 3, spublish).flags(PUBLISHING, "@pubsub @fast").keys(1, 1, 1, "not_key").with(Flag::Publishes).about(
         "pubsub",
         "7.0.0",
         "O(N) where N is the number of clients subscribed to the receiving shard channel.",
@@ -99,7 +100,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 const fn listening(name: &'static str, arity: i32, parse: Parse) -> Command {
-    Command::new(name, arity, parse).flags(LISTENING, "@pubsub @slow")
+    Command::new(name, arity, parse).flags(LISTENING, "@pubsub @slow").with(Flag::WhileSubscribed)
 }
 
 const fn asking(name: &'static str, arity: i32, parse: Parse) -> Command {

@@ -12,19 +12,30 @@ use crate::base::op::{Expiry, Op, SetReply, When};
 use crate::protocol::record::{decode, encode};
 use crate::protocol::resp::writer::ReplyWriter;
 use crate::protocol::{dump, rdb};
+use crate::types::collection::CollectionType;
+use crate::types::stream::producers;
 use crate::types::{is_valid, shift_times};
 
 pub(super) const BAD_PAYLOAD: &str = "ERR DUMP payload version or checksum are wrong";
 
 /// `options payload`
-pub(super) const RESTORE: Command =
-    Command::generic("trellis.restore", 3, |tx, args, out| run(tx, args, false, out)).flags("write denyoom", "");
+pub(super) const RESTORE: Command = Command::generic("trellis.restore", 3, |tx, args, out| run(tx, args, false, out))
+    .flags("write denyoom", "")
+    .extended_if(is_extended)
+    .equivalent(&["restore"]);
 /// The same for a payload that a node has produced. It skips the validation.
-pub(super) const IMPORT: Command =
-    Command::generic("trellis.import", 3, |tx, args, out| run(tx, args, true, out)).flags("write denyoom", "");
+pub(super) const IMPORT: Command = Command::generic("trellis.import", 3, |tx, args, out| run(tx, args, true, out))
+    .flags("write denyoom", "")
+    .extended_if(is_extended);
 
 /// These mean the same as in `OpKind::Set`.
 type Options = (Expiry, When, SetReply);
+
+/// Returns true for a payload that release 0.3.0 cannot store.
+fn is_extended(args: &[&[u8]]) -> bool {
+    dump::collection_type(args[2]).is_some_and(CollectionType::needs_format_6)
+        || dump::unpack_collection(args[2]).is_some_and(producers::are_used)
+}
 
 pub(crate) fn op(key: Bytes, options: Options, payload: &[u8]) -> Op {
     Op { key, ..generic::build(0, true, &[b""], &[RESTORE.name.as_bytes(), &encode(&options), payload]) }

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use super::acl::{shown, user_name};
 use super::generic::ArgRefs;
 use super::parser::parse;
+use super::properties::{Flag, Span};
 use super::table::{lookup, lookup_full};
-use super::{Command, Context, ErrorText, ParseError, access, introspect, is, unsupported};
+use super::{Command, Context, ErrorText, ParseError, access, is, unsupported};
 use crate::base::rules::{KeyAccess, Rules, SYNTAX, Selector, UNKNOWN_NAME, is_listed};
 use crate::base::user::{Denied, User};
 use crate::protocol::resp::value::Value;
@@ -59,9 +60,8 @@ impl Refusal {
 
     /// The error for a client.
     pub(crate) fn to_error(self, user: &str, command: &'static Command) -> ParseError {
-        let code = if command.name == "exec" { "EXECABORT Transaction discarded because of: NOPERM" } else { "NOPERM" };
         let is_late = matches!(self, Self::SortOption(_));
-        ParseError { command: Some(command), text: self.text(code, user, command), is_late }
+        ParseError { command: Some(command), text: command.refusal(self.text("NOPERM", user, command)), is_late }
     }
 
     /// The error for a queued command that the rules no longer allow at `EXEC`.
@@ -101,22 +101,22 @@ pub(crate) fn refusal(rules: &Rules, args: &[Bytes]) -> Option<(&'static Command
 
 fn check(selector: &Selector, command: &Command, args: &[Bytes]) -> Result<(), Refusal> {
     let first_arg = args.get(1).map_or(&[][..], |arg| arg);
-    if !selector.allows_command(command.name, command.categories, first_arg) && !command.has_flag("no_auth") {
+    if !selector.allows_command(command.name, command.categories, first_arg) && !command.has(Flag::NoAuth) {
         return Err(Refusal::Command);
     }
-    let mut channels = match command.name {
-        "publish" | "spublish" => 1..2,
-        "subscribe" | "psubscribe" | "ssubscribe" => 1..args.len(),
-        _ if selector.has_all_keys(KeyAccess::READ_WRITE) => return Ok(()),
-        _ => return check_keys(selector, command, args),
+    let mut channels = match () {
+        () if command.has(Flag::Publishes) => 1..2,
+        () if command.has(Flag::Subscribes) => 1..args.len(),
+        () if selector.has_all_keys(KeyAccess::READ_WRITE) => return Ok(()),
+        () => return check_keys(selector, command, args),
     };
-    let is_refused = |at: &usize| !selector.allows_channel(&args[*at], command.name == "psubscribe");
+    let is_refused = |at: &usize| !selector.allows_channel(&args[*at], command.has(Flag::Patterns));
     channels.find(is_refused).map_or(Ok(()), |at| Err(Refusal::Channel(at)))
 }
 
 fn check_keys(selector: &Selector, command: &Command, args: &[Bytes]) -> Result<(), Refusal> {
     let is_refused = |at: &usize| {
-        let flags = introspect::key_flags(command, args, *at);
+        let flags = command.key_flags(args, *at);
         let writes = ["insert", "update", "delete"].iter().any(|flag| flags.contains(flag));
         !flags.contains("not_key")
             && !selector.allows_key(&args[*at], KeyAccess { reads: flags.contains("access"), writes })
@@ -129,9 +129,7 @@ fn check_keys(selector: &Selector, command: &Command, args: &[Bytes]) -> Result<
     };
     match refused {
         Some(at) => Err(Refusal::Key(at)),
-        None if matches!(command.name, "sort" | "sort_ro") && !selector.has_all_keys(KeyAccess::READ) => {
-            check_sort_options(&args[2..])
-        }
+        None if command.span == Span::Sort && !selector.has_all_keys(KeyAccess::READ) => check_sort_options(&args[2..]),
         None => Ok(()),
     }
 }
@@ -161,7 +159,7 @@ pub(crate) fn check_name(name: &str, is_allowed: bool) -> Result<(), &'static st
         return Ok(());
     }
     // `+select|0` allows a command only with this first argument.
-    let (command, arg) = name.rsplit_once('|').filter(|_| is_allowed).ok_or(UNKNOWN_NAME)?;
+    let (Some((command, arg)), true) = (name.rsplit_once('|'), is_allowed) else { return Err(UNKNOWN_NAME) };
     match lookup_full(command.as_bytes()) {
         Some(_) if command.contains('|') => Err("Allowing first-arg of a subcommand is not supported"),
         Some(_) if arg.is_empty() => Err(SYNTAX),

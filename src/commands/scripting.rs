@@ -2,57 +2,43 @@
 //! connection takes them with [`take_deferred`] when the command is due.
 
 use super::action::SessionCommand;
+use super::properties::{Flag, Special};
+use super::spec::Parse;
 use super::{Command, Context, ErrorText, Parsed, answer, integer, is};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 
 pub(super) const GROUP: &str = "scripting";
-pub(super) const FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys movablekeys";
-pub(super) const READ_ONLY_FLAGS: &str = "readonly noscript stale skip_monitor no_mandatory_keys movablekeys";
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("eval", -3, defer).flags(FLAGS, "@slow @scripting").find_keys(find_keys).about(
-        GROUP,
-        "2.6.0",
-        "That of the script",
-        "Run a Lua script",
-    ),
-    Command::new("evalsha", -3, defer).flags(FLAGS, "@slow @scripting").find_keys(find_keys).about(
-        GROUP,
-        "2.6.0",
-        "That of the script",
-        "Run a cached Lua script",
-    ),
-    Command::new("eval_ro", -3, defer).flags(READ_ONLY_FLAGS, "@slow @scripting").find_keys(find_keys).about(
+    call("eval", Special::Eval).about(GROUP, "2.6.0", "That of the script", "Run a Lua script"),
+    call("evalsha", Special::EvalSha).about(GROUP, "2.6.0", "That of the script", "Run a cached Lua script"),
+    read_only_call("eval_ro", Special::Eval).about(
         GROUP,
         "7.0.0",
         "That of the script",
         "Run a Lua script that only reads",
     ),
-    Command::new("evalsha_ro", -3, defer).flags(READ_ONLY_FLAGS, "@slow @scripting").find_keys(find_keys).about(
+    read_only_call("evalsha_ro", Special::EvalSha).about(
         GROUP,
         "7.0.0",
         "That of the script",
         "Run a cached Lua script that only reads",
     ),
     Command::container("script", GROUP, "2.6.0", "Manage the script cache").subcommands(&[
-        Command::new("script|load", 3, defer)
-            .flags("noscript stale", "@slow @scripting")
+        subcommand("script|load", 3, defer, "noscript stale")
             .tips("request_policy:all_nodes response_policy:all_succeeded")
             .about(GROUP, "2.6.0", "O(N)", "Cache a script on all nodes"),
-        Command::new("script|exists", -3, defer)
-            .flags("noscript", "@slow @scripting")
+        subcommand("script|exists", -3, defer, "noscript")
             .tips("request_policy:all_shards response_policy:agg_logical_and")
             .about(GROUP, "2.6.0", "O(N)", "Check whether scripts are cached"),
-        Command::new("script|flush", -2, flush)
-            .flags("noscript", "@slow @scripting")
+        subcommand("script|flush", -2, flush, "noscript")
             .tips("request_policy:all_nodes response_policy:all_succeeded")
             .about(GROUP, "2.6.0", "O(N)", "Empty the script cache of all nodes"),
-        Command::new("script|kill", 2, defer)
-            .flags("noscript allow_busy", "@slow @scripting")
+        subcommand("script|kill", 2, defer, "noscript allow_busy")
             .tips("request_policy:all_shards response_policy:one_succeeded")
             .about(GROUP, "2.6.0", "O(1)", "Stop and undo the long scripts on all nodes"),
-        Command::new("script|debug", 3, debug).flags("noscript", "@slow @scripting").about(
+        subcommand("script|debug", 3, debug, "noscript").about(
             GROUP,
             "3.2.0",
             "O(1)",
@@ -67,13 +53,29 @@ pub(super) const COMMANDS: &[Command] = &[
     ]),
 ];
 
+/// Defines a command that runs a script or a function.
+pub(super) const fn call(name: &'static str, special: Special) -> Command {
+    let flags = "noscript stale skip_monitor no_mandatory_keys movablekeys";
+    read_only_call(name, special).flags(flags, "@slow @scripting").with(Flag::MayWrite)
+}
+
+pub(super) const fn read_only_call(name: &'static str, special: Special) -> Command {
+    let flags = "readonly noscript stale skip_monitor no_mandatory_keys movablekeys";
+    Command::new(name, -3, defer).flags(flags, "@slow @scripting").find_keys(find_keys).special(special)
+}
+
+/// Defines a subcommand of `SCRIPT` that the connection executes.
+const fn subcommand(name: &'static str, arity: i32, parse: Parse, flags: &'static str) -> Command {
+    Command::new(name, arity, parse).flags(flags, "@slow @scripting").special(Special::Script)
+}
+
 /// Parses `numkeys`, which `remaining` arguments follow.
 pub(crate) fn key_count(arg: &[u8], remaining: usize) -> Result<usize, ErrorText> {
     let count = usize::try_from(integer(arg)?).map_err(|_| "ERR Number of keys can't be negative")?;
     if count <= remaining { Ok(count) } else { Err("ERR Number of keys can't be greater than number of args".into()) }
 }
 
-pub(super) fn find_keys(args: &[&[u8]]) -> Result<Vec<usize>, ErrorText> {
+fn find_keys(args: &[&[u8]]) -> Result<Vec<usize>, ErrorText> {
     Ok((3..3 + key_count(args[2], args.len() - 3)?).collect())
 }
 
@@ -104,7 +106,7 @@ pub(crate) fn take_deferred(parsed: &mut Parsed) -> Option<(u8, Args)> {
 
 /// Like [`Command::writes`], but includes scripts and functions.
 pub(crate) fn may_write(command: &Command) -> bool {
-    command.writes() || matches!(command.name, "eval" | "evalsha" | "fcall")
+    command.writes() || command.has(Flag::MayWrite)
 }
 
 fn flush(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {

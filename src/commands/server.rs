@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::action::SessionCommand;
+use super::properties::{Flag, Special};
 use super::request::{ClusterOp, Request};
 use super::spec::Table;
 use super::{
@@ -18,22 +19,27 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::introspect("command", -1, |table, _| Ok(introspect::info(table, &[])))
         .flags("loading stale", "@slow @connection")
         .tips("nondeterministic_output_order")
+        .with(Flag::OnSentinel)
         .about("server", "2.8.13", "O(N)", "Get array of Redis command details")
         .subcommands(&[
             Command::introspect("command|count", 2, |table, _| Ok(Value::Int(table.commands.len() as i64)))
                 .flags("loading stale", "@slow @connection")
+                .with(Flag::OnSentinel)
                 .about("server", "2.8.13", "O(1)", "Get total number of Redis commands"),
             Command::introspect("command|docs", -2, |table, args| Ok(introspect::docs(table, &args[2..])))
                 .flags("loading stale", "@slow @connection")
                 .tips("nondeterministic_output_order")
+                .with(Flag::OnSentinel)
                 .about("server", "7.0.0", "O(N)", "Get array of specific Redis command documentation"),
             Command::introspect("command|info", -2, |table, args| Ok(introspect::info(table, &args[2..])))
                 .flags("loading stale", "@slow @connection")
                 .tips("nondeterministic_output_order")
+                .with(Flag::OnSentinel)
                 .about("server", "2.8.13", "O(N)", "Get array of specific Redis command details"),
             Command::introspect("command|list", -2, command_list)
                 .flags("loading stale", "@slow @connection")
                 .tips("nondeterministic_output_order")
+                .with(Flag::OnSentinel)
                 .about("server", "7.0.0", "O(N)", "Get an array of Redis command names"),
             Command::introspect("command|getkeys", -4, |table, args| introspect::keys_of(table, &args[2..]))
                 .flags("loading stale", "@slow @connection")
@@ -48,6 +54,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("info", -1, |args, _| for_session(SessionCommand::Info(args.drain(1..).collect())))
         .flags("loading stale", "@slow @dangerous")
         .tips("nondeterministic_output request_policy:all_shards response_policy:special")
+        .with(Flag::OnSentinel)
+        .special(Special::Info)
         .about("server", "1.0.0", "O(1)", "Get information and statistics about the server"),
     Command::container("config", "server", "2.0.0", "A container for server configuration commands").subcommands(&[
         Command::new("config|get", -3, |args, _| for_session(SessionCommand::ConfigGet(args.drain(2..).collect())))
@@ -72,10 +80,13 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("flushall", -1, flushall)
         .flags("write", "@keyspace @write @slow @dangerous")
         .tips("request_policy:all_shards response_policy:all_succeeded")
+        .with(Flag::Flushes)
         .about("server", "1.0.0", "O(N)", "Remove all keys from all databases"),
     Command::new("flushdb", -1, flushdb)
         .flags("write", "@keyspace @write @slow @dangerous")
         .tips("request_policy:all_shards response_policy:all_succeeded")
+        .with(Flag::Flushes)
+        .special(Special::FlushDb)
         .about("server", "1.0.0", "O(N)", "Remove all keys from the current database"),
     Command::new("time", 1, |_, _| for_session(SessionCommand::Time))
         .flags("loading stale fast", "@fast")
@@ -84,10 +95,12 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("wait", 3, wait)
         .flags("noscript", "@slow @blocking @connection")
         .tips("request_policy:all_shards response_policy:agg_min")
+        .special(Special::Wait)
         .about("generic", "3.0.0", "O(1)", "Wait for replicas to hold all writes so far"),
     Command::new("waitaof", 4, waitaof)
         .flags("noscript", "@slow @blocking @connection")
         .tips("request_policy:all_shards response_policy:agg_min")
+        .special(Special::WaitAof)
         .about("generic", "7.2.0", "O(1)", "Wait for all writes so far to reach the disks, in strong mode"),
     Command::new("trellis", -2, container)
         .flags("loading stale", "@slow @connection")
@@ -98,9 +111,11 @@ pub(super) const COMMANDS: &[Command] = &[
                 .about("server", "7.0.0", "O(1)", "Show or set the acknowledgement level of the connection"),
             Command::new("trellis|order", -2, super::tracking::defer)
                 .flags("noscript loading stale fast", "@fast @connection")
+                .special(Special::Order)
                 .about("server", "7.0.0", "O(1)", "Show or set the order in which the connection's pipelines run"),
             Command::new("trellis|readfrom", -2, super::tracking::defer)
                 .flags("noscript loading stale fast", "@fast @connection")
+                .special(Special::ReadFrom)
                 .about("server", "7.0.0", "O(1)", "Show or set the node that answers the connection's reads"),
             Command::help("trellis|help", TRELLIS_HELP, "@slow @connection", "server", "7.0.0"),
         ]),

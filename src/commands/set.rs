@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::elements::{ScanOptions, check_inputs, check_reply_size, sample, sample_count, scan_cursor, scan_header};
+use super::properties::{Proof, Span};
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, SYNTAX, is};
 use crate::base::notify::Classes;
@@ -18,14 +19,18 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::generic("sadd", -3, |tx, args, out| add(tx, &args[2..]).map(|added| out.int(added)))
         .flags("write denyoom fast", "@write @set @fast")
         .keys(1, 1, 1, "RW insert")
+        .proof(Proof::Positive)
         .about("set", "1.0.0", "O(N)", "Add members"),
     Command::generic("srem", -3, |tx, args, out| remove(tx, &args[2..]).map(|removed| out.int(removed)))
         .flags("write fast", "@write @set @fast")
         .keys(1, 1, 1, "RW delete")
+        .proof(Proof::Positive)
         .about("set", "1.0.0", "O(N)", "Remove members"),
     Command::generic("smove", 4, smove)
         .flags("write fast", "@write @set @fast")
         .keys(1, 2, 1, "RW access delete")
+        .span(Span::MoveMember)
+        .access("RW access delete", "RW insert")
         .about("set", "1.0.0", "O(1)", "Move a member to another set"),
     Command::generic("spop", -2, spop)
         .flags("write fast", "@write @set @fast")
@@ -65,32 +70,42 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("readonly", "@read @set @slow")
         .keys(1, -1, 1, "RO access")
         .tips("nondeterministic_output_order")
+        .span(Span::Combine)
         .about("set", "1.0.0", "O(N*M)", "List the members that every set has"),
     Command::generic("sunion", -2, |tx, args, out| combine(tx, args, out, union))
         .flags("readonly", "@read @set @slow")
         .keys(1, -1, 1, "RO access")
         .tips("nondeterministic_output_order")
+        .span(Span::Combine)
         .about("set", "1.0.0", "O(N)", "List the members that any set has"),
     Command::generic("sdiff", -2, |tx, args, out| combine(tx, args, out, difference))
         .flags("readonly", "@read @set @slow")
         .keys(1, -1, 1, "RO access")
         .tips("nondeterministic_output_order")
+        .span(Span::Combine)
         .about("set", "1.0.0", "O(N)", "List the members that only the first set has"),
     Command::generic("sinterstore", -3, |tx, args, out| store(tx, args, out, intersection, "sinterstore"))
         .flags("write denyoom", "@write @set @slow")
         .keys(1, -1, 1, "OW update")
+        .span(Span::Combine)
+        .access("OW update", "RO access")
         .about("set", "1.0.0", "O(N*M)", "Store the members that every set has"),
     Command::generic("sunionstore", -3, |tx, args, out| store(tx, args, out, union, "sunionstore"))
         .flags("write denyoom", "@write @set @slow")
         .keys(1, -1, 1, "OW update")
+        .span(Span::Combine)
+        .access("OW update", "RO access")
         .about("set", "1.0.0", "O(N)", "Store the members that any set has"),
     Command::generic("sdiffstore", -3, |tx, args, out| store(tx, args, out, difference, "sdiffstore"))
         .flags("write denyoom", "@write @set @slow")
         .keys(1, -1, 1, "OW update")
+        .span(Span::Combine)
+        .access("OW update", "RO access")
         .about("set", "1.0.0", "O(N)", "Store the members that only the first set has"),
     Command::generic("sintercard", -3, sintercard)
         .flags("readonly movablekeys", "@read @set @slow")
         .find_keys(|args| Ok(sintercard_args(args)?.0.collect()))
+        .span(Span::Combine)
         .about("set", "7.0.0", "O(N*M)", "Count the members that every set has"),
 ];
 

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
+use super::properties::Span;
 use super::sequence::{End, store_result};
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, integer, is};
@@ -32,10 +33,13 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("write denyoom movablekeys", "@write @set @sortedset @list @slow @dangerous")
         .keys(1, 1, 1, "RO access")
         .find_keys(keys)
+        .span(Span::Sort)
+        .access("RO access", "OW update")
         .about("generic", "1.0.0", "O(N log N)", "Order the elements of a collection, and return or store them"),
     Command::generic("sort_ro", -2, sort)
         .flags("readonly movablekeys", "@read @set @sortedset @list @slow @dangerous")
         .keys(1, 1, 1, "RO access")
+        .span(Span::Sort)
         .about("generic", "7.0.0", "O(N log N)", "Order the elements of a collection and return them"),
 ];
 
@@ -105,13 +109,11 @@ fn wildcard(pattern: &[u8]) -> Option<usize> {
     memchr::memchr(b'*', c_text(pattern, usize::MAX))
 }
 
-/// Marks a script's `SORT` that asks for no order, because it must still sort a set. Leaves other commands unchanged.
+/// Marks a script's `SORT` that asks for no order, because it must still sort a set.
 pub(crate) fn mark_scripted(args: &mut Args) {
-    if args.first().is_some_and(|name| is(name, "sort") || is(name, "sort_ro")) {
-        let words: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
-        if Options::parse(&words).is_ok_and(|options| !options.sorts) {
-            args.extend([b"by", SCRIPTED].map(Bytes::from_static));
-        }
+    let words: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
+    if Options::parse(&words).is_ok_and(|options| !options.sorts) {
+        args.extend([b"by", SCRIPTED].map(Bytes::from_static));
     }
 }
 

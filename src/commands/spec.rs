@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::properties::{Flag, KeyFlags, Proof, Span, Special};
 use super::store::Transaction;
 use super::{Context, ErrorText, Parsed, container};
 use crate::protocol::resp::Args;
@@ -84,6 +85,16 @@ pub struct Command {
     pub(crate) is_fast: bool,
     /// The flag `blocking`.
     pub(crate) may_block: bool,
+    /// One bit for each [`Flag`].
+    properties: u16,
+    pub(crate) span: Span,
+    pub(crate) special: Special,
+    pub(super) proof: Proof,
+    key_flags: KeyFlags,
+    /// Returns true for the arguments that release 0.3.0 cannot execute.
+    pub(super) is_extended: Option<fn(&[&[u8]]) -> bool>,
+    /// The command that a user's rules must allow, if native clients may send this internal one. Otherwise empty.
+    pub(super) equivalent: &'static [&'static str],
 }
 
 /// The positions of a command's keys among its arguments.
@@ -168,6 +179,13 @@ impl Command {
             needs_memory: false,
             is_fast: false,
             may_block: false,
+            properties: 0,
+            span: Span::None,
+            special: Special::None,
+            proof: Proof::None,
+            key_flags: KeyFlags::Reported,
+            is_extended: None,
+            equivalent: &[],
         }
     }
 
@@ -177,7 +195,51 @@ impl Command {
         (self.writes, self.needs_memory) = (contains(flags, "write"), contains(flags, "denyoom"));
         self.may_block = contains(flags, "blocking");
         self.categories = categories;
-        self
+        self.with_if(Flag::Admin, contains(flags, "admin"))
+            .with_if(Flag::NoAuth, contains(flags, "no_auth"))
+            .with_if(Flag::NoScript, contains(flags, "noscript"))
+    }
+
+    pub(super) const fn with(self, flag: Flag) -> Self {
+        self.with_if(flag, true)
+    }
+
+    const fn with_if(self, flag: Flag, is_set: bool) -> Self {
+        Self { properties: self.properties & !(1 << flag as u16) | (is_set as u16) << flag as u16, ..self }
+    }
+
+    pub(super) const fn span(self, span: Span) -> Self {
+        Self { span, ..self }
+    }
+
+    pub(super) const fn special(self, special: Special) -> Self {
+        Self { special, ..self }
+    }
+
+    pub(super) const fn proof(self, proof: Proof) -> Self {
+        Self { proof, ..self }
+    }
+
+    /// Declares the access to the key at the first fixed position, and to the others.
+    pub(super) const fn access(self, first: &'static str, others: &'static str) -> Self {
+        Self { key_flags: KeyFlags::ByPosition(first, others), ..self }
+    }
+
+    pub(super) const fn access_by(self, flags: fn(&[Bytes]) -> Option<&'static str>) -> Self {
+        Self { key_flags: KeyFlags::ByArguments(flags), ..self }
+    }
+
+    pub(super) const fn extended_if(self, is_extended: fn(&[&[u8]]) -> bool) -> Self {
+        Self { is_extended: Some(is_extended), ..self }
+    }
+
+    /// Declares that release 0.3.0 lacks the command.
+    pub(super) const fn extended(self) -> Self {
+        Self { is_extended: Some(|_| true), ..self }
+    }
+
+    pub(super) const fn equivalent(self, commands: &'static [&'static str]) -> Self {
+        Self { equivalent: commands, ..self }
     }
 
     /// Batches the command like those with the flag `fast`, which Redis does not give it.
@@ -215,11 +277,8 @@ impl Command {
         complexity: &'static str,
         summary: &'static str,
     ) -> Self {
-        self.group = group;
-        self.since = since;
-        self.complexity = complexity;
-        self.summary = summary;
-        self
+        (self.group, self.since, self.complexity, self.summary) = (group, since, complexity, summary);
+        self.with_if(Flag::StoresData, matches!(group.as_bytes(), b"string" | b"hash" | b"hyperloglog"))
     }
 
     pub(super) const fn summary(self, summary: &'static str) -> Self {
@@ -255,6 +314,38 @@ impl Command {
         self.find_keys.map_or_else(|| Ok(self.key_indices(args.len()).collect()), |find| find(args))
     }
 
+    /// The flags of the key at `index`. They decide the access that a run-time user needs.
+    pub(super) fn key_flags(&self, args: &[Bytes], index: usize) -> &'static str {
+        let reported = match self.keys {
+            Some(keys) => keys.flags,
+            None if self.has_flag("readonly") => "RO access",
+            None => "RW access update",
+        };
+        match self.key_flags {
+            KeyFlags::Reported => reported,
+            KeyFlags::ByPosition(first, _) if self.keys.is_some_and(|keys| keys.first == index) => first,
+            KeyFlags::ByPosition(_, others) => others,
+            KeyFlags::ByArguments(flags) => flags(args).unwrap_or(reported),
+        }
+    }
+
+    pub(crate) const fn has(&self, flag: Flag) -> bool {
+        self.properties & 1 << flag as u16 != 0
+    }
+
+    /// The last word of the name, which selects among the subcommands of a container.
+    pub(crate) fn word(&self) -> &'static str {
+        self.name.split_once('|').map_or(self.name, |(_, word)| word)
+    }
+
+    /// Builds the error for a command that is refused before it runs. Refusing `EXEC` also discards the transaction.
+    pub(super) fn refusal(&self, text: Bytes) -> Bytes {
+        if self.special != Special::Exec {
+            return text;
+        }
+        [b"EXECABORT Transaction discarded because of: ", text.strip_prefix(b"ERR ").unwrap_or(&text)].concat().into()
+    }
+
     /// Returns true if the command has this Redis flag.
     pub fn has_flag(&self, flag: &str) -> bool {
         self.flags.split(' ').any(|own| own == flag)
@@ -272,7 +363,7 @@ impl Command {
 
     /// Returns true if the audit log records the command: admin commands and flushes.
     pub fn is_audited(&self) -> bool {
-        self.has_flag("admin") || matches!(self.name, "flushall" | "flushdb")
+        self.has(Flag::Admin) || self.has(Flag::Flushes)
     }
 
     /// Finds a subcommand by name, ignoring case.

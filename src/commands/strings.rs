@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::conditions::{self, Condition};
 use super::expiry::change_expiry;
 use super::expiry_args::{self, ExpiryFormat};
+use super::properties::Proof;
 use super::request::{Gather, Request};
 use super::store::{Access, CommandResult, Metadata, NewValue, Reply, Transaction};
 use super::{
@@ -38,18 +39,23 @@ pub(super) const COMMANDS: &[Command] =
             .flags("write denyoom", "@write @string @slow")
             .keys(1, 1, 1, "RW access update variable_flags")
             .key_notes("RW and ACCESS due to the optional `GET` argument")
+            .proof(Proof::Ok)
+            .access_by(set_key_flags)
             .about("string", "1.0.0", "O(1)", "Set the string value of a key"),
         Command::new("setnx", 3, setnx)
             .flags("write denyoom fast", "@write @string @fast")
             .keys(1, 1, 1, "OW insert")
+            .proof(Proof::Positive)
             .about("string", "1.0.0", "O(1)", "Set the value of a key, only if the key does not exist"),
         Command::new("setex", 4, setex)
             .flags("write denyoom", "@write @string @slow")
             .keys(1, 1, 1, "OW update")
+            .proof(Proof::Ok)
             .about("string", "2.0.0", "O(1)", "Set the value and expiration of a key"),
         Command::new("psetex", 4, psetex)
             .flags("write denyoom", "@write @string @slow")
             .keys(1, 1, 1, "OW update")
+            .proof(Proof::Ok)
             .about("string", "2.6.0", "O(1)", "Set the value and expiration in milliseconds of a key"),
         Command::new("getset", 3, getset)
             .flags("write denyoom fast", "@write @string @fast")
@@ -73,6 +79,7 @@ pub(super) const COMMANDS: &[Command] =
             .flags("write denyoom", "@write @string @slow")
             .keys(1, -1, 2, "OW update")
             .tips("request_policy:multi_shard response_policy:all_succeeded")
+            .proof(Proof::Ok)
             .about("string", "1.0.1", "O(N)", "Set multiple keys to multiple values"),
         Command::new("msetnx", -3, msetnx)
             .flags("write denyoom", "@write @string @slow")
@@ -102,6 +109,11 @@ pub(super) const COMMANDS: &[Command] =
             .keys(1, 1, 1, "RW update")
             .about("string", "2.2.0", "O(1)", "Overwrite part of a string at key starting at the specified offset"),
     ];
+
+/// `SET` reads its key only with the `GET` option.
+fn set_key_flags(args: &[Bytes]) -> Option<&'static str> {
+    Some(if args[3..].iter().any(|arg| is(arg, "get")) { "RW access update" } else { "OW update" })
+}
 
 pub(crate) fn set(expiry: Expiry, when: When, answer: SetReply) -> OpKind {
     OpKind::Set { expiry, when, answer, flags: 0 }

@@ -1,6 +1,7 @@
 //! Parses `REPLCONF` and `SYNC`, with which `redis-cli --rdb` asks for an RDB file. Replication is refused.
 
 use super::action::SessionCommand;
+use super::properties::Special;
 use super::tracking::{arguments, defer};
 use super::{Command, Context, ErrorText, Parsed, SYNTAX, answer, is};
 use crate::protocol::resp::Args;
@@ -12,13 +13,12 @@ pub(crate) const NO_REPLICAS: &str = "ERR Trellis cannot be the master of a Redi
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("replconf", -1, replconf)
         .flags("admin noscript loading stale allow_busy", "@admin @slow @dangerous")
+        .special(Special::ReplConf)
         .about("server", "3.0.0", "O(1)", "Select the RDB file that SYNC sends"),
-    Command::new("sync", 1, defer).flags("admin noscript no_async_loading", "@admin @slow @dangerous").about(
-        "server",
-        "1.0.0",
-        "O(N)",
-        "Send the cluster's data as an RDB file, without later writes",
-    ),
+    Command::new("sync", 1, defer)
+        .flags("admin noscript no_async_loading", "@admin @slow @dangerous")
+        .special(Special::Sync)
+        .about("server", "1.0.0", "O(N)", "Send the cluster's data as an RDB file, without later writes"),
 ];
 
 /// The options that a connection has set with `REPLCONF`.

@@ -6,6 +6,7 @@ use std::ops::Bound::{Included, Unbounded};
 use bytes::Bytes;
 
 use super::action::SessionCommand;
+use super::properties::Proof;
 use super::{Command, Context, ErrorText, Parsed, SYNTAX, answer, check_length, integer, is};
 use crate::base::reply::ReplyKind;
 use crate::protocol::resp::Args;
@@ -135,11 +136,11 @@ pub(crate) fn info(options: Option<&Options>, after_caching: bool, is_broken: bo
 
 /// Returns true if the reply proves that the command changed each of its `keys` keys.
 pub(crate) fn proves_change(command: &Command, keys: usize, reply: ReplyKind) -> bool {
-    match (command.name, reply) {
-        ("set" | "setex" | "psetex" | "mset" | "hmset", ReplyKind::Value) => true,
-        ("incr" | "decr" | "incrby" | "decrby" | "hset" | "lpush" | "rpush", ReplyKind::Int(_)) => true,
-        ("setnx" | "hsetnx" | "hdel" | "sadd" | "srem" | "zadd" | "zrem" | "lrem", ReplyKind::Int(1..)) => true,
-        ("del" | "unlink" | "expire" | "pexpire" | "persist", ReplyKind::Int(count)) => count == keys as i64,
+    match (command.proof, reply) {
+        (Proof::Ok, ReplyKind::Value)
+        | (Proof::AnyInteger, ReplyKind::Int(_))
+        | (Proof::Positive, ReplyKind::Int(1..)) => true,
+        (Proof::KeyCount, ReplyKind::Int(count)) => count == keys as i64,
         _ => false,
     }
 }

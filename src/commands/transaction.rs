@@ -1,6 +1,7 @@
 //! Parses `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`. Their state is in `commands::session::transaction`.
 
 use super::action::TransactionCommand;
+use super::properties::Special;
 use super::{Command, ErrorText, Parsed};
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -9,6 +10,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .about("transactions", "1.2.0", "O(1)", "Mark the start of a transaction block"),
     Command::new("exec", 1, |_, _| of(TransactionCommand::Exec))
         .flags("noscript loading stale skip_slowlog", "@slow @transaction")
+        .special(Special::Exec)
         .about(
             "transactions",
             "1.2.0",

@@ -3,13 +3,8 @@
 
 use super::dispatch::{UPDATE, find};
 use super::generic::{self, ArgRefs};
-use super::restore::{IMPORT, RESTORE};
-use super::stream::{ReadArgs, has_producer};
-use super::{bitop, is};
+use super::is;
 use crate::base::op::Op;
-use crate::protocol::dump;
-use crate::types::collection::CollectionType;
-use crate::types::stream::producers;
 
 /// Returns true if a transaction may write this only when every member has `Feature::ExtendedCommands`.
 #[cold]
@@ -19,19 +14,10 @@ pub(crate) fn needs_extended_commands(op: &Op) -> bool {
         [name, _, inner @ ..] if is(name, UPDATE.name) => inner,
         args => args,
     };
-    let Some((command, _)) = args.first().and_then(|_| find(args).ok()) else { return false };
-    match command.name {
-        "increx" | "xnack" | "xcfgset" => true,
-        _ if matches!(command.group, "array" | "module") => command.writes(),
-        name if name == RESTORE.name || name == IMPORT.name => {
-            dump::collection_type(args[2]).is_some_and(CollectionType::needs_format_6)
-                || dump::unpack_collection(args[2]).is_some_and(producers::are_used)
-        }
-        "xadd" => has_producer(args),
-        "xreadgroup" => ReadArgs::parse(args).is_ok_and(|read| read.claim_ms.is_some()),
-        "zunionstore" | "zinterstore" => args.windows(2).any(|pair| is(pair[0], "aggregate") && is(pair[1], "count")),
-        name => name == bitop::COMMAND.name,
-    }
+    !args.is_empty()
+        && find(args).is_ok_and(|(command, _)| {
+            command.writes() && command.is_extended.is_some_and(|is_extended| is_extended(args))
+        })
 }
 
 #[cfg(test)]
@@ -41,9 +27,10 @@ mod tests {
     #[test]
     fn a_copy_of_a_stream_needs_the_feature_only_with_producers() {
         use crate::base::op::{Expiry, SetReply, When};
-        use crate::types::collection::Collection;
-        use crate::types::stream::Header;
+        use crate::protocol::dump;
+        use crate::types::collection::{Collection, CollectionType};
         use crate::types::stream::id::Id;
+        use crate::types::stream::{Header, producers};
 
         let mut stream = Collection::new(CollectionType::Stream);
         let is_needed = |stream: &Collection| {

@@ -12,6 +12,7 @@ use crate::base::reply::TOO_LONG;
 use crate::base::user::User;
 use crate::commands::database::{scope, scope_command, selected};
 use crate::commands::eval::Call;
+use crate::commands::properties::{Flag, Span, Special};
 use crate::commands::request::Request;
 use crate::commands::session::SessionCommand;
 use crate::commands::session::info::Sections;
@@ -86,7 +87,7 @@ impl<'a> Calls<'a> {
         }
         match command.and_then(|command| self.single_key(command, args)) {
             Some(request) => Called::Request(request),
-            None => self.interpret_any(command.filter(|command| !command.is_generic()), args, control),
+            None => self.interpret_any(command, args, control),
         }
     }
 
@@ -95,7 +96,7 @@ impl<'a> Calls<'a> {
     fn record(&mut self, command: Option<&Command>, args: &[&[u8]]) {
         let args = &mut args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect::<Args>();
         let line = format!("[{} lua]{}\n", self.database, CapturedArgs::of(args).quoted());
-        let is_shown = |command: &Command| !command.has_flag("noscript") && !command.has_flag("admin");
+        let is_shown = |command: &Command| !command.has(Flag::NoScript) && !command.has(Flag::Admin);
         if command.is_some_and(is_shown) && self.parse(args).is_ok_and(|(command, _)| is_shown(command)) {
             self.monitored += &line;
         }
@@ -115,7 +116,10 @@ impl<'a> Calls<'a> {
     #[inline]
     fn single_key(&mut self, command: &Command, args: &[&[u8]]) -> Option<Request> {
         // Scripts sort differently. See `sort::mark_scripted`.
-        let op = generic::encode_single_key(command, args, &mut self.arena).filter(|_| command.name != "sort_ro")?;
+        if command.span == Span::Sort {
+            return None;
+        }
+        let op = generic::encode_single_key(command, args, &mut self.arena)?;
         let is_invalid = op.value.len() > self.context.value_bytes_max || command.writes() && !self.may_write;
         let mut request = Request::One(op);
         let is_denied = |user: &User| user.has_rules() || access::request(user, &request).is_err();
@@ -133,11 +137,14 @@ impl<'a> Calls<'a> {
         control: &ScriptControl,
     ) -> Called {
         let args = &mut Args::with_capacity(borrowed.len());
-        args.push(command.map_or_else(|| self.arena.copy(borrowed[0]), |command| command.name.into()));
+        let named = command.filter(|command| !command.is_generic());
+        args.push(named.map_or_else(|| self.arena.copy(borrowed[0]), |command| command.name.into()));
         for &arg in &borrowed[1..] {
             args.push(if arg == self.key { self.key.clone() } else { self.arena.copy(arg) });
         }
-        sort::mark_scripted(args);
+        if command.is_some_and(|command| command.span == Span::Sort) {
+            sort::mark_scripted(args);
+        }
         match self.parse(args) {
             Err(text) => Called::Reply(Value::error(text)),
             Ok((_, Parsed::Request(request))) => Called::Request(request),
@@ -167,7 +174,7 @@ impl<'a> Calls<'a> {
             && let Some((command, refusal)) = user.rules().and_then(|rules| rules::refusal(&rules, args))
         {
             let refused = refusal.text("ERR ACL failure in script:", user.name(), command);
-            return Err(if command.has_flag("noscript") { NOT_ALLOWED.into() } else { refused });
+            return Err(if command.has(Flag::NoScript) { NOT_ALLOWED.into() } else { refused });
         }
         let (command, mut parsed) = parse(args, &self.context).map_err(|error| match error.command {
             None => "ERR Unknown Redis command called from script".into(),
@@ -196,10 +203,10 @@ impl<'a> Calls<'a> {
             return Called::Reply(Value::OK);
         }
         Called::Reply(match action {
-            _ if command.name == "waitaof" => Value::Array(vec![Value::Int(0); 2]),
+            _ if command.special == Special::WaitAof => Value::Array(vec![Value::Int(0); 2]),
             // The connection executes these, and their parsers return only the arguments.
-            _ if command.name.starts_with("memory|") && command.name != "memory|help" => Value::error(NOT_ALLOWED),
-            SessionCommand::Answer(value) if !command.has_flag("noscript") => value,
+            _ if command.special == Special::Memory => Value::error(NOT_ALLOWED),
+            SessionCommand::Answer(value) if !command.has(Flag::NoScript) => value,
             SessionCommand::Ping(text) => text.map_or(Value::simple("PONG"), Value::Bulk),
             SessionCommand::Time => return Called::Time,
             _ => Value::error(NOT_ALLOWED),

@@ -38,6 +38,7 @@ impl Class {
         about: &'static str,
     ) -> Command {
         Command::generic(name, arity, run)
+            .extended()
             .flags(self.0, self.1)
             .keys(1, 1, 1, self.2)
             .about("array", "8.8.0", cost, about)

@@ -4,6 +4,7 @@ mod search;
 
 use self::search::Syntax;
 use super::numbers::NOT_A_FLOAT;
+use super::properties::Span;
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, SYNTAX, is, sorted_set};
 use crate::protocol::resp::writer::ReplyWriter;
@@ -42,11 +43,15 @@ pub(super) const COMMANDS: &[Command] =
         Command::generic("geosearchstore", -8, |tx, args, out| search::run(tx, args, out, Syntax::SearchStore))
             .flags("write denyoom", "@write @geo @slow")
             .keys(1, 2, 1, "OW update")
+            .span(Span::GeoSearch)
+            .access("OW update", "RO access")
             .about("geo", "6.2.0", SEARCH_COST, "Store the members in a circle or box"),
         Command::generic("georadius", -6, |tx, args, out| search::run(tx, args, out, Syntax::Radius))
             .flags("write denyoom movablekeys", "@write @geo @slow")
             .keys(1, 1, 1, "RO access")
             .find_keys(|args| Ok(search::radius_keys(args, 6)))
+            .span(Span::GeoRadius)
+            .access("RO access", "OW update")
             .about("geo", "3.2.0", SEARCH_COST, "Get or store the members around a position"),
         Command::generic("georadius_ro", -6, |tx, args, out| search::run(tx, args, out, Syntax::Radius))
             .flags("readonly", "@read @geo @slow")
@@ -56,6 +61,8 @@ pub(super) const COMMANDS: &[Command] =
             .flags("write denyoom movablekeys", "@write @geo @slow")
             .keys(1, 1, 1, "RO access")
             .find_keys(|args| Ok(search::radius_keys(args, 5)))
+            .span(Span::GeoRadius)
+            .access("RO access", "OW update")
             .about("geo", "3.2.0", SEARCH_COST, "Get or store the members around a member"),
         Command::generic("georadiusbymember_ro", -5, |tx, args, out| {
             search::run(tx, args, out, Syntax::RadiusByMember)

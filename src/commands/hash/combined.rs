@@ -6,6 +6,7 @@ use crate::base::hlc::UnixMs;
 use crate::base::notify::Classes;
 use crate::base::number::c_text;
 use crate::commands::elements::check_reply_size;
+use crate::commands::properties::Flag;
 use crate::commands::sequence::at_least;
 use crate::commands::store::{Access, Transaction};
 use crate::commands::{Command, ErrorText, is, wrong_arity};
@@ -21,6 +22,7 @@ pub(in crate::commands) const COMMANDS: &[Command] = &[
     Command::generic("hgetdel", -5, hgetdel)
         .flags("write fast", "@write @hash @fast")
         .keys(1, 1, 1, "RW access delete")
+        .with(Flag::Announces)
         .about("hash", "8.0.0", "O(N)", "Read fields and remove them"),
     Command::generic("hgetex", -5, hgetex)
         .flags("write fast", "@write @hash @fast")

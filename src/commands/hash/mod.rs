@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 
 use super::elements::{ScanOptions, check_reply_size, sample, sample_count, scan_cursor, scan_header};
 use super::numbers::{NOT_A_FLOAT, NOT_FINITE, OVERFLOW};
+use super::properties::{Flag, Proof};
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, SYNTAX, integer, is, wrong_arity};
 use crate::base::notify::Classes;
@@ -22,21 +23,24 @@ pub(super) const COMMANDS: &[Command] =
         Command::generic("hset", -4, |tx, args, out| set_fields(tx, "hset", &args[2..]).map(|added| out.int(added)))
             .flags("write denyoom fast", "@write @hash @fast")
             .keys(1, 1, 1, "RW update")
+            .proof(Proof::AnyInteger)
             .about("hash", "2.0.0", "O(N)", "Set fields and count the new ones"),
         Command::generic("hmset", -4, |tx, args, out| set_fields(tx, "hmset", &args[2..]).map(|_| out.ok()))
             .flags("write denyoom fast", "@write @hash @fast")
             .keys(1, 1, 1, "RW update")
+            .proof(Proof::Ok)
             .about("hash", "2.0.0", "O(N)", "Set fields"),
         Command::generic("hsetnx", 4, hsetnx)
             .flags("write denyoom fast", "@write @hash @fast")
             .keys(1, 1, 1, "RW insert")
+            .proof(Proof::Positive)
             .about("hash", "2.0.0", "O(1)", "Set a field unless it exists"),
-        Command::generic("hdel", -3, hdel).flags("write fast", "@write @hash @fast").keys(1, 1, 1, "RW delete").about(
-            "hash",
-            "2.0.0",
-            "O(N)",
-            "Remove fields",
-        ),
+        Command::generic("hdel", -3, hdel)
+            .flags("write fast", "@write @hash @fast")
+            .keys(1, 1, 1, "RW delete")
+            .with(Flag::Announces)
+            .proof(Proof::Positive)
+            .about("hash", "2.0.0", "O(N)", "Remove fields"),
         Command::generic("hincrby", 4, hincrby)
             .flags("write denyoom fast", "@write @hash @fast")
             .keys(1, 1, 1, "RW access update")

@@ -5,6 +5,7 @@ pub(crate) mod set;
 mod update;
 
 use super::module::{READ, UPDATE, WRITE};
+use super::properties::Span;
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, container};
 use crate::base::limits::VALUE_BYTES_MAX;
@@ -27,7 +28,10 @@ const COPY_WORK: usize = 4;
 
 pub(super) const COMMANDS: &[Command] = &[
     WRITE.json("json.set", -4, set::set, "Set the values at a path").like_fast(),
-    WRITE.json(set::MSET, -4, set::mset, "Set values in several documents").keys(1, -1, 3, "RW update"),
+    WRITE
+        .json(set::MSET, -4, set::mset, "Set values in several documents")
+        .keys(1, -1, 3, "RW update")
+        .span(Span::SetDocuments),
     WRITE.json("json.merge", -4, set::merge, "Merge a patch into the values at a path"),
     UPDATE.json("json.del", -2, set::delete, "Delete the values at a path"),
     UPDATE.json("json.forget", -2, set::delete, "Delete the values at a path"),
@@ -42,7 +46,9 @@ pub(super) const COMMANDS: &[Command] = &[
     UPDATE.json("json.arrpop", -2, update::pop, "Remove and return an element of arrays"),
     UPDATE.json("json.arrtrim", 5, update::trim, "Keep only a range of arrays"),
     READ.json("json.get", -2, read::get, "Get the values at paths, as JSON"),
-    READ.json(MGET, -3, read::mget, "Get the values at a path in several documents").keys(1, -2, 1, "RO access"),
+    READ.json("json.mget", -3, read::mget, "Get the values at a path in several documents")
+        .span(Span::GetDocuments)
+        .keys(1, -2, 1, "RO access"),
     READ.json("json.resp", -2, read::resp, "Get the values at a path, as RESP"),
     READ.json("json.type", -2, read::type_name, "Get the types of values"),
     READ.json("json.strlen", -2, read::string_len, "Get the lengths of strings"),
@@ -63,8 +69,6 @@ pub(super) const COMMANDS: &[Command] = &[
             ),
         ]),
 ];
-
-pub(crate) const MGET: &str = "json.mget";
 
 /// Returns `None` if the key is absent.
 fn document(tx: &mut dyn Transaction, access: Access) -> Result<Option<Document<'_>>, ErrorText> {

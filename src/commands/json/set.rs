@@ -17,7 +17,7 @@ use crate::types::json::path::{self, Step};
 use crate::types::json::select::{Selector, WORK_BASE};
 use crate::types::json::text::Member;
 
-pub(crate) const MSET: &str = "json.mset";
+pub(super) const MSET: &str = "json.mset";
 /// `key path value...`, all of one key: fails if `JSON.MSET` would, but changes nothing.
 pub(crate) const CHECK: Command = Command::generic("trellis.json.check", -4, |tx, args, out| {
     out.ok();

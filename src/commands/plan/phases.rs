@@ -12,6 +12,7 @@ use super::units;
 use crate::base::op::{Op, OpKind};
 use crate::commands::eval::is_script;
 use crate::commands::generic;
+use crate::commands::properties::{Flag, Special};
 use crate::commands::request::{MultiKeyCommand, Request};
 use crate::commands::table::lookup;
 use crate::protocol::keyspace::{Keyspaces, Scope};
@@ -39,10 +40,8 @@ fn announces(request: &Request) -> bool {
     let is_announcing = |op: &Op| match op.act {
         OpKind::Delete | OpKind::GetDel | OpKind::DeleteIf { .. } => true,
         OpKind::Command { writes } => generic::name(op).and_then(lookup).is_some_and(|command| {
-            command.group == "scripting"
-                || writes
-                    && (matches!(command.name, "hdel" | "hgetdel")
-                        || !matches!(command.group, "hash" | "hyperloglog" | "string"))
+            command.special == Special::Eval
+                || writes && (command.has(Flag::Announces) || !command.has(Flag::StoresData))
         }),
         _ => false,
     };

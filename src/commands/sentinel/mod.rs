@@ -7,41 +7,13 @@ use bytes::Bytes;
 
 use self::topology::Topology;
 use super::parser::{self, unknown_command, unknown_subcommand};
+use super::properties::{Flag, Special};
 use super::server::REDIS_VERSION;
+use super::spec::Handler;
 use super::{Command, Context, ParseError, Parsed, container, introspect, is, table, wrong_arity};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
-
-/// The commands of the main port that also exist on this one.
-const SHARED: [&str; 13] = [
-    "auth",
-    "client",
-    "command",
-    "hello",
-    "info",
-    "ping",
-    "psubscribe",
-    "punsubscribe",
-    "quit",
-    "reset",
-    "role",
-    "subscribe",
-    "unsubscribe",
-];
-/// Their subcommands that exist here. None of them affects or reveals another connection.
-const SHARED_SUBCOMMANDS: [&str; 10] = [
-    "client|getname",
-    "client|id",
-    "client|info",
-    "client|setinfo",
-    "client|setname",
-    "client|tracking",
-    "command|count",
-    "command|docs",
-    "command|info",
-    "command|list",
-];
 
 /// Subcommands that configure Redis Sentinel or take part in its elections.
 const ADMINISTRATIVE: [&str; 12] = [
@@ -61,7 +33,7 @@ const ADMINISTRATIVE: [&str; 12] = [
 
 static SENTINEL: Command = query("sentinel", -2, "A container for Sentinel commands").subcommands(&[
     query("sentinel|ckquorum", 3, "Check that this Sentinel can name a master"),
-    query("sentinel|failover", 3, "Make another member the master"),
+    query("sentinel|failover", 3, "Make another member the master").special(Special::Failover),
     query("sentinel|get-master-addr-by-name", 3, "Get the address of the master"),
     query("sentinel|get-primary-addr-by-name", 3, "Get the address of the master"),
     query("sentinel|help", 2, "Show helpful text about the different subcommands"),
@@ -96,7 +68,10 @@ const HELP: [&str; 16] = [
 
 /// Defines a command that [`answer`] executes. Its parser is never called.
 const fn query(name: &'static str, arity: i32, summary: &'static str) -> Command {
-    Command::new(name, arity, container).flags("loading stale", "@slow").about("sentinel", "2.8.4", "O(N)", summary)
+    Command::new(name, arity, container)
+        .flags("loading stale", "@slow")
+        .special(Special::Sentinel)
+        .about("sentinel", "2.8.4", "O(N)", summary)
 }
 
 /// The node's state, apart from the topology, that replies depend on.
@@ -108,18 +83,19 @@ pub(crate) struct Facts<'a> {
 }
 
 fn lookup(name: &[u8]) -> Option<&'static Command> {
-    if is(name, SENTINEL.name) { Some(&SENTINEL) } else { table::lookup(name).filter(|it| SHARED.contains(&it.name)) }
+    if is(name, SENTINEL.name) { Some(&SENTINEL) } else { table::lookup(name).filter(|it| it.has(Flag::OnSentinel)) }
 }
 
 /// Parses a command. The result has no [`Parsed`] if [`answer`] executes the command.
 pub(crate) fn parse(args: &mut Args, context: &Context) -> Result<(&'static Command, Option<Parsed>), ParseError> {
     let fail = |command, text| Err(ParseError { command, text, is_late: false });
     let Some(mut command) = lookup(&args[0]) else { return fail(None, unknown_command(args)) };
-    let is_query = matches!(command.name, "sentinel" | "role" | "info" | "command");
-    if let Some(name) = args.get(1).filter(|_| !command.subcommands.is_empty()) {
-        let is_own = command.name == SENTINEL.name;
+    if !command.subcommands.is_empty()
+        && let Some(name) = args.get(1)
+    {
+        let is_own = command.special == Special::Sentinel;
         command = match command.subcommand(name) {
-            Some(sub) if is_own || SHARED_SUBCOMMANDS.contains(&sub.name) => sub,
+            Some(sub) if is_own || sub.has(Flag::OnSentinel) => sub,
             Some(sub) => {
                 let text = format!("ERR '{}' is not available on the Sentinel port", sub.name);
                 return fail(Some(command), text.into());
@@ -138,7 +114,11 @@ pub(crate) fn parse(args: &mut Args, context: &Context) -> Result<(&'static Comm
     if !command.takes(args.len()) {
         return fail(Some(command), wrong_arity(command.name).0);
     }
-    if is_query || command.name == "client|tracking" {
+    let is_query = matches!(
+        command.special,
+        Special::Sentinel | Special::Failover | Special::Role | Special::Info | Special::Tracking
+    );
+    if is_query || matches!(command.handler, Handler::Introspect(_)) {
         Ok((command, None))
     } else {
         parser::parse(args, context).map(|(it, parsed)| (it, Some(parsed)))
@@ -149,12 +129,14 @@ pub(crate) fn parse(args: &mut Args, context: &Context) -> Result<(&'static Comm
 pub(crate) fn answer(command: &Command, args: &[Bytes], topology: &Topology, facts: &Facts<'_>, out: &mut ReplyBuf) {
     let names = facts.names.iter();
     let name = args.get(2).and_then(|wanted| facts.names.iter().find(|name| name.as_bytes() == wanted));
-    let reply = match (command.name.strip_prefix("sentinel|").unwrap_or(command.name), name) {
-        ("role", _) => Value::Array(vec![Value::bulk("sentinel"), Value::Array(names.map(text).collect())]),
-        ("info", _) => Value::Verbatim(info(&args[1..], topology, facts).into()),
-        (subcommand, _) if subcommand.starts_with("command") => describe(command, args.get(2..).unwrap_or_default()),
+    let reply = match (command.word(), name) {
+        _ if command.special == Special::Role => {
+            Value::Array(vec![Value::bulk("sentinel"), Value::Array(names.map(text).collect())])
+        }
+        _ if command.special == Special::Info => Value::Verbatim(info(&args[1..], topology, facts).into()),
+        _ if matches!(command.handler, Handler::Introspect(_)) => describe(command, args.get(2..).unwrap_or_default()),
         // Some libraries turn it on for every connection. There are no keys to track.
-        ("client|tracking", _) => Value::OK,
+        _ if command.special == Special::Tracking => Value::OK,
         ("help", _) => introspect::help(command, &HELP),
         ("myid", _) => text(&topology.my_id),
         ("masters" | "primaries", _) => Value::Array(names.map(|name| topology.master_state(name, facts)).collect()),
@@ -189,18 +171,27 @@ fn text(value: impl ToString) -> Value {
     Value::Bulk(value.to_string().into())
 }
 
+/// The commands of the main port that also exist on this one, in alphabetical order.
+fn shared_commands() -> Vec<&'static Command> {
+    let mut sorted: Vec<&Command> = Vec::new();
+    for command in table::COMMANDS.iter().filter(|command| command.has(Flag::OnSentinel)) {
+        sorted.insert(sorted.partition_point(|other| other.name < command.name), command);
+    }
+    sorted
+}
+
 /// Answers `COMMAND` and its subcommands.
 fn describe(command: &Command, names: &[Bytes]) -> Value {
     let commands: Vec<Option<&Command>> = match names {
-        [] => SHARED.iter().map(|name| lookup(name.as_bytes())).chain([Some(&SENTINEL)]).collect(),
+        [] => shared_commands().into_iter().chain([&SENTINEL]).map(Some).collect(),
         names => names.iter().map(|name| lookup(name)).collect(),
     };
     let known = commands.iter().flatten();
-    match command.name {
-        "command|count" => Value::Int(commands.len() as i64),
-        "command|list" if names.is_empty() => Value::Array(known.map(|command| Value::bulk(command.name)).collect()),
-        "command|list" => Value::error("ERR FILTERBY is not available on the Sentinel port"),
-        "command|docs" => Value::Map(known.map(|command| introspect::command_docs(command)).collect()),
+    match command.word() {
+        "count" => Value::Int(commands.len() as i64),
+        "list" if names.is_empty() => Value::Array(known.map(|command| Value::bulk(command.name)).collect()),
+        "list" => Value::error("ERR FILTERBY is not available on the Sentinel port"),
+        "docs" => Value::Map(known.map(|command| introspect::command_docs(command)).collect()),
         _ => Value::Array(commands.iter().map(|it| it.map_or(Value::Null, introspect::command_info)).collect()),
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::base::hlc::UnixMs;
 use crate::base::user::{DEFAULT_USER, Denied, User};
 use crate::commands::access::{self, NOAUTH, WRONGPASS};
+use crate::commands::properties::Flag;
 use crate::commands::{Command, ParseError, Parsed};
 use crate::protocol::resp::value::Value;
 
@@ -85,11 +86,10 @@ impl Login {
                 let denied = access::command(user, command, parsed?).err()?;
                 (Unauthorized::Denied(denied), access::text(denied, command.name))
             }
-            Self::User(_) | Self::Stranger(_) if command.has_flag("no_auth") => return None,
+            Self::User(_) | Self::Stranger(_) if command.has(Flag::NoAuth) => return None,
             Self::User(_) | Self::Stranger(_) => (Unauthorized::Stranger, NOAUTH.into()),
         };
-        let word = if command.name == "exec" { "EXECABORT Transaction discarded because of: " } else { "" };
-        let text = format!("{word}{text}").into();
+        let text = command.refusal(text.into_owned().into());
         Some((reason, ParseError { command: Some(command), text, is_late: false }))
     }
 

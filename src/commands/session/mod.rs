@@ -11,6 +11,7 @@ use self::settings::Change;
 use super::access::NOAUTH_HELLO;
 use super::action::{ClusterQuery, SlowLogCommand};
 pub use super::action::{Hello, SessionCommand, control};
+use super::properties::Flag;
 pub use super::server::REDIS_VERSION;
 use super::{Command, ParseError};
 use crate::base::hlc::UnixMs;
@@ -28,10 +29,6 @@ pub mod subscriptions;
 mod tests;
 pub mod topology;
 pub mod transaction;
-
-/// Commands allowed on a subscribed RESP2 connection.
-const SUBSCRIBER_COMMANDS: [&str; 9] =
-    ["ping", "subscribe", "ssubscribe", "unsubscribe", "sunsubscribe", "psubscribe", "punsubscribe", "quit", "reset"];
 
 /// Node state needed by session commands.
 #[derive(Clone, Copy, Debug)]
@@ -221,15 +218,14 @@ impl Session {
     /// Returns an error if the command is not allowed while subscribed. RESP2 clients cannot distinguish messages from
     /// replies.
     pub fn refuses(&self, command: &'static Command) -> Option<ParseError> {
-        if !self.is_subscribed() || self.wire != Wire::Resp2 || SUBSCRIBER_COMMANDS.contains(&command.name) {
+        if !self.is_subscribed() || self.wire != Wire::Resp2 || command.has(Flag::WhileSubscribed) {
             return None;
         }
-        let word = if command.name == "exec" { "EXECABORT Transaction discarded because of:" } else { "ERR" };
         let text = format!(
-            "{word} Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+            "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
             command.name
         );
-        Some(ParseError { command: Some(command), text: text.into(), is_late: false })
+        Some(ParseError { command: Some(command), text: command.refusal(text.into()), is_late: false })
     }
 
     /// Returns true from `MULTI` until `EXEC` has finished.

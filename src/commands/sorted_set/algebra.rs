@@ -237,3 +237,8 @@ pub(super) fn zintercard(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut Rep
     out.int(query.intersection().take(if limit == 0 { usize::MAX } else { limit }).count());
     Ok(())
 }
+
+/// Returns true for the option `AGGREGATE COUNT`.
+pub(super) fn aggregates_count(args: &[&[u8]]) -> bool {
+    args.windows(2).any(|pair| is(pair[0], "aggregate") && is(pair[1], "count"))
+}

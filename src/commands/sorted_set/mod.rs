@@ -10,12 +10,15 @@ use self::algebra::Operation::{Difference, Intersection, Union};
 pub(super) use self::members::add;
 use self::range::By;
 use super::Command;
+use super::properties::{Proof, Span};
 use super::sequence::End::{Back, Front};
+use crate::types::collection::CollectionType::SortedSet;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::generic("zadd", -4, |tx, args, out| members::add(tx, args, out, false))
         .flags("write denyoom fast", "@write @sortedset @fast")
         .keys(1, 1, 1, "RW update")
+        .proof(Proof::Positive)
         .about("sorted-set", "1.2.0", "O(log N) per member", "Add members to a sorted set or change their scores"),
     Command::generic("zincrby", 4, |tx, args, out| members::add(tx, args, out, true))
         .flags("write denyoom fast", "@write @sortedset @fast")
@@ -24,6 +27,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::generic("zrem", -3, members::zrem)
         .flags("write fast", "@write @sortedset @fast")
         .keys(1, 1, 1, "RW delete")
+        .proof(Proof::Positive)
         .about("sorted-set", "1.2.0", "O(log N) per member", "Remove members from a sorted set"),
     Command::generic("zcard", 2, members::zcard)
         .flags("readonly fast", "@read @sortedset @fast")
@@ -62,6 +66,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::generic("zrangestore", -5, range::store)
         .flags("write denyoom", "@write @sortedset @slow")
         .keys(1, 2, 1, "OW update")
+        .span(Span::Combine)
+        .access("OW update", "RO access")
         .about("sorted-set", "6.2.0", "O(log N) per member", "Copy an interval of a sorted set to a key"),
     Command::generic("zrevrange", -4, |tx, args, out| range::read(tx, args, out, Some((By::Rank, Back))))
         .flags("readonly", "@read @sortedset @slow")
@@ -110,6 +116,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::generic("bzpopmin", -3, |tx, args, out| pop::blocking(tx, args, out, Front))
         .flags("write blocking fast", "@write @sortedset @fast @blocking")
         .keys(1, -2, 1, "RW access delete")
+        .span(Span::Pop(SortedSet))
         .about("sorted-set", "5.0.0", "O(K + log N) for K keys", "Wait for a sorted set and take its lowest member"),
     Command::generic("zpopmax", -2, |tx, args, out| pop::pop(tx, args, out, Back))
         .flags("write fast", "@write @sortedset @fast")
@@ -118,10 +125,13 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::generic("bzpopmax", -3, |tx, args, out| pop::blocking(tx, args, out, Back))
         .flags("write blocking fast", "@write @sortedset @fast @blocking")
         .keys(1, -2, 1, "RW access delete")
+        .span(Span::Pop(SortedSet))
         .about("sorted-set", "5.0.0", "O(K + log N) for K keys", "Wait for a sorted set and take its highest member"),
     Command::generic("zmpop", -4, pop::zmpop)
         .flags("write movablekeys", "@write @sortedset @slow")
         .find_keys(pop::zmpop_keys)
+        .span(Span::CountedPop(SortedSet))
+        .access("RW access delete", "RW access delete")
         .about(
             "sorted-set",
             "7.0.0",
@@ -131,6 +141,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::generic("bzmpop", -5, pop::zmpop)
         .flags("write blocking movablekeys", "@write @sortedset @slow @blocking")
         .find_keys(pop::zmpop_keys)
+        .span(Span::CountedPop(SortedSet))
+        .access("RW access delete", "RW access delete")
         .about(
             "sorted-set",
             "7.0.0",
@@ -140,32 +152,44 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::generic("zunion", -3, |tx, args, out| algebra::read(tx, args, out, Union))
         .flags("readonly movablekeys", "@read @sortedset @slow")
         .find_keys(algebra::keys)
+        .span(Span::Combine)
         .about("sorted-set", "6.2.0", "O(N log N)", "Get the union of sorted sets"),
     Command::generic("zunionstore", -4, |tx, args, out| algebra::store(tx, args, out, Union))
         .flags("write denyoom movablekeys", "@write @sortedset @slow")
         .keys(1, 1, 1, "OW update")
         .find_keys(algebra::store_keys)
+        .span(Span::Combine)
+        .access("OW update", "RO access")
+        .extended_if(algebra::aggregates_count)
         .about("sorted-set", "2.0.0", "O(N log N)", "Store the union of sorted sets"),
     Command::generic("zinter", -3, |tx, args, out| algebra::read(tx, args, out, Intersection))
         .flags("readonly movablekeys", "@read @sortedset @slow")
         .find_keys(algebra::keys)
+        .span(Span::Combine)
         .about("sorted-set", "6.2.0", "O(N log N)", "Get the intersection of sorted sets"),
     Command::generic("zinterstore", -4, |tx, args, out| algebra::store(tx, args, out, Intersection))
         .flags("write denyoom movablekeys", "@write @sortedset @slow")
         .keys(1, 1, 1, "OW update")
         .find_keys(algebra::store_keys)
+        .span(Span::Combine)
+        .access("OW update", "RO access")
+        .extended_if(algebra::aggregates_count)
         .about("sorted-set", "2.0.0", "O(N log N)", "Store the intersection of sorted sets"),
     Command::generic("zdiff", -3, |tx, args, out| algebra::read(tx, args, out, Difference))
         .flags("readonly movablekeys", "@read @sortedset @slow")
         .find_keys(algebra::keys)
+        .span(Span::Combine)
         .about("sorted-set", "6.2.0", "O(N log N)", "Get the difference of sorted sets"),
     Command::generic("zdiffstore", -4, |tx, args, out| algebra::store(tx, args, out, Difference))
         .flags("write denyoom movablekeys", "@write @sortedset @slow")
         .keys(1, 1, 1, "OW update")
         .find_keys(algebra::store_keys)
+        .span(Span::Combine)
+        .access("OW update", "RO access")
         .about("sorted-set", "6.2.0", "O(N log N)", "Store the difference of sorted sets"),
     Command::generic("zintercard", -3, algebra::zintercard)
         .flags("readonly movablekeys", "@read @sortedset @slow")
         .find_keys(algebra::keys)
+        .span(Span::Combine)
         .about("sorted-set", "7.0.0", "O(N log N)", "Count the members that sorted sets share"),
 ];

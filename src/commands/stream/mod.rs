@@ -9,9 +9,9 @@ mod pending;
 mod progress;
 mod read;
 
-pub(super) use self::add::has_producer;
 pub(crate) use self::read::{ReadArgs, last_entry_id};
 use super::Command;
+use super::properties::Span;
 
 pub(super) const COMMANDS: &[Command] =
     &[
@@ -19,6 +19,7 @@ pub(super) const COMMANDS: &[Command] =
             .flags("write denyoom fast", "@write @stream @fast")
             .keys(1, 1, 1, "RW update")
             .tips("nondeterministic_output")
+            .extended_if(add::has_producer)
             .about("stream", "5.0.0", "O(log N)", "Append an entry to a stream"),
         Command::generic("xtrim", -4, add::xtrim)
             .flags("write", "@write @stream @slow")
@@ -56,10 +57,14 @@ pub(super) const COMMANDS: &[Command] =
         Command::generic("xread", -4, read::xread)
             .flags("readonly blocking movablekeys", "@read @stream @slow @blocking")
             .find_keys(read::find_keys)
+            .span(Span::ReadStreams)
             .about("stream", "5.0.0", "O(log N + M) for M entries", "Get or wait for entries after an ID"),
         Command::generic("xreadgroup", -7, read::xread)
             .flags("write blocking movablekeys", "@write @stream @slow @blocking")
             .find_keys(read::find_keys)
+            .span(Span::ReadStreams)
+            .access("RO access", "RO access")
+            .extended_if(|args| ReadArgs::parse(args).is_ok_and(|read| read.claim_ms.is_some()))
             .about("stream", "5.0.0", "O(M log N) for M entries", "Get or wait for entries as a member of a group"),
         Command::generic("xack", -4, pending::xack)
             .flags("write fast", "@write @stream @fast")
@@ -68,10 +73,12 @@ pub(super) const COMMANDS: &[Command] =
         Command::generic("xnack", -7, pending::xnack)
             .flags("write fast", "@write @stream @fast")
             .keys(1, 1, 1, "RW update")
+            .extended()
             .about("stream", "8.8.0", "O(M log N) for M entries", "Release pending entries for another delivery"),
         Command::generic("xcfgset", -2, add::xcfgset)
             .flags("write fast", "@write @stream @fast")
             .keys(1, 1, 1, "RW update")
+            .extended()
             .about("stream", "8.6.0", "O(log N)", "Set how long a stream remembers idempotent messages"),
         Command::generic("xpending", -3, pending::xpending)
             .flags("readonly", "@read @stream @slow")

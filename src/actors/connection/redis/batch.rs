@@ -123,7 +123,7 @@ pub(in crate::actors::connection) async fn flush(
     let room = if context.budget.is_overdrawn() { None } else { context.admission.admit(ops, bytes) };
     let Some(_permit) = room else {
         context.refuse(Counter::Busy, BUSY, count, out);
-        tracking::after_local(entry, "");
+        tracking::after_local(entry, None);
         return statistics::count_failures(context, &commands, out);
     };
     let (wire, level, is_untouched) = {

@@ -153,7 +153,7 @@ impl Client<'_, '_> {
         let tried = command.is_plain_pop().then(|| handles.census.blocked.keys_to_try(&waits)).flatten();
         if let Some(indexes) = &tried {
             self.context.record(&first.commands, Duration::ZERO);
-            tracking::after_local(self.entry, "");
+            tracking::after_local(self.entry, None);
             for n in indexes {
                 let reply = self.attempt(command.first_attempt(*n)).await;
                 if reply.kind(0) != Some(ReplyKind::Null) {

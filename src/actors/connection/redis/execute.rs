@@ -16,6 +16,7 @@ use crate::actors::connection::{ConnectionContext, ConnectionState, Incoming, lo
 use crate::base::counters::Counter;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::OUTPUT_BYTES_CUT;
+use crate::commands::properties::{Flag, Special};
 use crate::commands::request::Request;
 use crate::commands::scripting::{may_write, take_deferred};
 use crate::commands::session::SessionCommand;
@@ -159,9 +160,7 @@ fn is_immediate(context: &ConnectionContext, entry: &ConnectionState, command: &
 
 /// Returns true for a command that a client may send before it turns replies off.
 fn is_setup(parsed: &Incoming) -> bool {
-    let is_setup =
-        |name| matches!(name, "auth" | "hello" | "select" | "client|setinfo" | "client|setname" | "client|reply");
-    parsed.as_ref().is_ok_and(|(command, _)| is_setup(command.name))
+    parsed.as_ref().is_ok_and(|(command, _)| command.has(Flag::Setup))
 }
 
 /// Answers a command that does not go to the router. Returns false if the connection must close.
@@ -174,18 +173,20 @@ async fn answer_locally(
     socket: Option<&mut Socket<'_>>,
     out: &mut ReplyBuf,
 ) -> bool {
-    if let Some(socket) = socket.filter(|_| sync::is_requested(entry, &parsed)) {
+    if let Some(socket) = socket
+        && sync::is_requested(entry, &parsed)
+    {
         Box::pin(sync::send(context, entry, socket, out)).await;
         return false;
     }
     let (command, action) = match parsed {
-        Ok((command, _)) if command.name == "client|unblock" => (command, blocking::unblock(context, args)),
+        Ok((command, _)) if command.special == Special::Unblock => (command, blocking::unblock(context, args)),
         Ok(parsed) => parsed,
         Err(error) => {
             context.count(Counter::CommandErrors);
             transaction::refused(entry, &error);
             statistics::count_parse_error(context, &error);
-            tracking::after_local(entry, "");
+            tracking::after_local(entry, None);
             out.push_value(&error.reply());
             return true;
         }
@@ -197,7 +198,7 @@ async fn answer_locally(
     if out.replies() > before {
         statistics::count_failures(context, &[command], out);
     }
-    tracking::after_local(entry, command.name);
+    tracking::after_local(entry, Some(command));
     observe::record_slow(context, entry, summary.as_slice(), started.elapsed());
     open
 }
@@ -240,7 +241,7 @@ fn parse_allowed(
         parse(args, parse_context)
     };
     if let Ok((command, _)) | Err(ParseError { command: Some(command), is_late: true, .. }) = parsed
-        && command.name.starts_with("cluster|")
+        && matches!(command.special, Special::Cluster | Special::ClusterSlots)
     {
         topology::admit(&context.handles, command, &mut parsed);
     }
@@ -293,14 +294,13 @@ async fn execute_local(
 
 /// If a pause delays this command, returns whether the command writes.
 fn paused(context: &ConnectionContext, entry: &ConnectionState, parsed: &Incoming) -> Option<bool> {
-    let (command, _) = parsed.as_ref().ok().filter(|_| context.handles.census.pause_state.is_set())?;
-    writes(entry, command).filter(|writes| pause::blocks(context, *writes))
-}
-
-/// Returns whether `CLIENT PAUSE` treats the command as a write, or `None` for `CLIENT UNPAUSE`, which is never paused.
-fn writes(entry: &ConnectionState, command: &Command) -> Option<bool> {
-    let writes = may_write(command) || command.name == "exec" && entry.transaction.borrow().writes();
-    (command.name != "client|unpause").then_some(writes)
+    let (command, action) = parsed.as_ref().ok()?;
+    if !context.handles.census.pause_state.is_set() || matches!(action, Parsed::Session(SessionCommand::ClientUnpause))
+    {
+        return None;
+    }
+    let writes = may_write(command) || command.special == Special::Exec && entry.transaction.borrow().writes();
+    if pause::blocks(context, writes) { Some(writes) } else { None }
 }
 
 /// Discards the output and returns true if it exceeds the memory limit. The caller must then close the connection.

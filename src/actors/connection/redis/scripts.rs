@@ -20,6 +20,7 @@ use crate::base::user::{Right, User};
 use crate::commands::database::scope;
 use crate::commands::eval::{Client, Invocation, Script, Sources};
 use crate::commands::generic::{ArgRefs, TOO_LARGE};
+use crate::commands::properties::Special;
 use crate::commands::request::Request;
 use crate::commands::scripting::{key_count, may_write, take_deferred};
 use crate::commands::session::SessionCommand;
@@ -44,7 +45,7 @@ pub(super) async fn resolve_next(
     run: &mut PendingBatch,
     out: &mut ReplyBuf,
 ) -> Incoming {
-    if run.bytes > BATCH_BYTES_MAX || command.name.starts_with("function|") {
+    if run.bytes > BATCH_BYTES_MAX || command.special == Special::Function {
         batch::flush(context, entry, run, out).await;
     }
     run.now = None;
@@ -90,7 +91,7 @@ pub(super) async fn resolve_change(context: &ConnectionContext, entry: &Connecti
 }
 
 fn changes_libraries(command: &Command) -> bool {
-    command.writes() && command.name.starts_with("function|")
+    command.writes() && command.special == Special::Function
 }
 
 fn late_error(command: &'static Command, text: ErrorText) -> ParseError {
@@ -107,10 +108,10 @@ async fn resolve(
     bytes: &mut usize,
 ) -> Result<Parsed, ParseError> {
     let answer = |reply| Parsed::Session(SessionCommand::Answer(reply));
-    let result = match command.name.split_once('|') {
-        Some(("script", name)) => Box::pin(manage(context, entry, name, &args[1..])).await.map(answer),
-        Some(_) => Box::pin(functions::execute(context, entry, command, &args, staged)).await.map(answer),
-        None => eval(context, entry, command, database, &args, staged, bytes).await.map(Parsed::Request),
+    let result = match command.special {
+        Special::Script => Box::pin(manage(context, entry, command.word(), &args[1..])).await.map(answer),
+        Special::Function => Box::pin(functions::execute(context, entry, command, &args, staged)).await.map(answer),
+        _ => eval(context, entry, command, database, &args, staged, bytes).await.map(Parsed::Request),
     };
     result.map_err(|text| late_error(command, text))
 }
@@ -125,11 +126,11 @@ async fn eval(
     bytes: &mut usize,
 ) -> Result<Request, ErrorText> {
     let mut function = None;
-    if command.name.starts_with("fcall") {
+    if command.special == Special::FunctionCall {
         function = Some(functions::find(context, staged, &args[0]).await?);
         number::integer(&args[1]).ok_or("ERR Bad number of keys provided")?;
     }
-    let sha = command.name.starts_with("evalsha").then(|| parse_sha(&args[0]).ok_or(NO_SCRIPT)).transpose()?;
+    let sha = if command.special == Special::EvalSha { Some(parse_sha(&args[0]).ok_or(NO_SCRIPT)?) } else { None };
     let args: ArgRefs<'_> = args.iter().map(|arg| &arg[..]).collect();
     let (keys, values) = split_keys(&args)?;
     let script = match (function, sha) {
@@ -163,7 +164,7 @@ pub(super) fn cached_call(
     database: u8,
     run: &mut PendingBatch,
 ) -> Option<Request> {
-    if !command.name.starts_with("evalsha") || !command.takes(args.len()) || run.bytes > BATCH_BYTES_MAX {
+    if command.special != Special::EvalSha || !command.takes(args.len()) || run.bytes > BATCH_BYTES_MAX {
         return None;
     }
     let script = cached(context, &parse_sha(args[1])?)?;

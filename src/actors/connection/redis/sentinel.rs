@@ -8,6 +8,7 @@ use crate::actors::connection::{ConnectionContext, ConnectionState, failover, lo
 use crate::base::counters::Counter;
 use crate::base::user::Right;
 use crate::commands::access::NOAUTH;
+use crate::commands::properties::{Flag, Special};
 use crate::commands::session::login::{Login, Unauthorized};
 use crate::commands::session::role::Role;
 use crate::commands::session::{self, Outcome, SessionCommand};
@@ -53,13 +54,13 @@ pub(super) async fn batch(
         };
         entry.session.borrow_mut().note(command.name, parse_context.now);
         match parsed {
-            None if command.name == "sentinel|failover"
+            None if command.special == Special::Failover
                 && port(context).config.names.iter().any(|it| args[2] == *it) =>
             {
                 out.push_value(&fail_over(context, entry, unchecked).await.map_or_else(Value::error, |()| Value::OK));
             }
             None => {
-                if command.name.starts_with("sentinel|") {
+                if matches!(command.special, Special::Sentinel | Special::Failover) {
                     confirm_master(&context.handles).await;
                 }
                 answer(context, command, &args, out);
@@ -103,7 +104,7 @@ async fn fail_over(
 
 /// Any user may run every other command of this port: rights concern data, and Redis Sentinel has users of its own.
 fn check(context: &ConnectionContext, entry: &ConnectionState, command: &'static Command) -> Result<(), Value> {
-    if entry.session.borrow().login().needs_auth() && !command.has_flag("no_auth") {
+    if entry.session.borrow().login().needs_auth() && !command.has(Flag::NoAuth) {
         login::count(context, Unauthorized::Stranger);
         login::audit_rejection(context, entry, None, NOAUTH);
         return Err(Value::error(NOAUTH));

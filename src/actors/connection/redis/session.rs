@@ -17,6 +17,7 @@ use crate::base::hlc::UnixMs;
 use crate::base::reply::ReplyKind;
 use crate::commands::client::kill_options;
 use crate::commands::database::selected;
+use crate::commands::properties::Special;
 use crate::commands::session::control::{ClientFilter, KillFilter};
 use crate::commands::session::settings::normalized;
 use crate::commands::session::{Facts, Outcome, SessionCommand};
@@ -119,31 +120,29 @@ async fn session_outcome(
     {
         return Outcome::Kill(filter.clone());
     }
-    let reply = match command.name {
-        "acl|setuser" | "acl|deluser" | "acl|getuser" | "acl|dryrun" | "acl|genpass" | "acl|log" | "acl|save" => {
-            Box::pin(acl::execute(context, entry, &command.name["acl|".len()..], &arguments(&action))).await
-        }
-        "client|tracking" => Box::pin(tracking::switch(context, entry, &arguments(&action))).await,
-        "client|caching" | "client|getredir" | "client|trackinginfo" => {
+    let reply = match command.special {
+        Special::Acl => Box::pin(acl::execute(context, entry, command.word(), &arguments(&action))).await,
+        Special::Tracking => Box::pin(tracking::switch(context, entry, &arguments(&action))).await,
+        Special::Caching | Special::GetRedirect | Special::TrackingInfo => {
             tracking::query(entry, command, &arguments(&action))
         }
-        "trellis|readfrom" => local_reads::read_from(entry, &arguments(&action)),
-        "replconf" => super::sync::configure(entry, &action),
-        "sync" => Err(super::sync::refusal(entry)),
-        "trellis|order" => order::show_or_set(entry, &arguments(&action)),
-        "memory|stats" | "memory|doctor" | "memory|purge" => Ok(Box::pin(statistics::memory(context, command)).await),
-        "client|no-touch" => no_touch(context, entry, &arguments(&action)),
-        "bgrewriteaof" => save::rewrite_log(context),
-        "role" => Ok(sentinel::role(context, entry, false).reply()),
-        "monitor" => monitor::start(context, entry),
-        "save" => save::sync_log(context).await.map(|()| Value::OK),
-        "bgsave" => save::sync_log(context).await.map(|()| Value::simple("Background saving started")),
-        "waitaof" => Box::pin(super::wait::wait_for_disks(context, &action)).await,
-        "lastsave" => Ok(Box::pin(statistics::last_save(context)).await),
+        Special::ReadFrom => local_reads::read_from(entry, &arguments(&action)),
+        Special::ReplConf => super::sync::configure(entry, &action),
+        Special::Sync => Err(super::sync::refusal(entry)),
+        Special::Order => order::show_or_set(entry, &arguments(&action)),
+        Special::Memory => Ok(Box::pin(statistics::memory(context, command)).await),
+        Special::NoTouch => no_touch(context, entry, &arguments(&action)),
+        Special::RewriteLog => save::rewrite_log(context),
+        Special::Role => Ok(sentinel::role(context, entry, false).reply()),
+        Special::Monitor => monitor::start(context, entry),
+        Special::Save => save::sync_log(context).await.map(|()| Value::OK),
+        Special::BackgroundSave => save::sync_log(context).await.map(|()| Value::simple("Background saving started")),
+        Special::WaitAof => Box::pin(super::wait::wait_for_disks(context, &action)).await,
+        Special::LastSave => Ok(Box::pin(statistics::last_save(context)).await),
         _ => {
             let shown = context.handles.live.shown();
             let clock = &context.handles.clock;
-            let now_us = if command.name == "time" { clock.wall_us() } else { clock.unix_us() };
+            let now_us = if matches!(action, SessionCommand::Time) { clock.wall_us() } else { clock.unix_us() };
             let facts = Facts { now_us, config: &shown };
             return entry.session.borrow_mut().execute(action, &facts);
         }
@@ -164,12 +163,12 @@ fn no_touch(context: &ConnectionContext, entry: &ConnectionState, args: &[Bytes]
 
 /// Turns `CLIENT KILL` with `MAXAGE` into its filter and the latest time at which a matching client connected.
 fn resolve_max_age(context: &ConnectionContext, command: &Command, action: SessionCommand) -> (SessionCommand, UnixMs) {
-    match (command.name == "client|kill").then(|| kill_options(&arguments(&action))) {
-        Some(Ok((filter, Some(age_s)))) => {
-            (SessionCommand::ClientKill(filter), context.now().saturating_sub(age_s.saturating_mul(1000)))
-        }
-        _ => (action, UnixMs::MAX),
+    if command.special == Special::Kill
+        && let Ok((filter, Some(age_s))) = kill_options(&arguments(&action))
+    {
+        return (SessionCommand::ClientKill(filter), context.now().saturating_sub(age_s.saturating_mul(1000)));
     }
+    (action, UnixMs::MAX)
 }
 
 /// Executes `CLIENT KILL`. Returns false if the calling connection is among those killed.

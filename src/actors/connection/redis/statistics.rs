@@ -162,13 +162,13 @@ handlers!(
 
 /// Answers `MEMORY STATS`, `DOCTOR` or `PURGE`.
 pub(super) async fn memory(context: &ConnectionContext, command: &Command) -> Value {
-    if command.name == "memory|purge" {
+    if command.word() == "purge" {
         ask(context.handles.connection_actors(), || PurgeMemory).await;
         return Value::OK;
     }
     let (facts, details, _) = collect(context).await;
-    match command.name {
-        "memory|doctor" => Value::Verbatim(info::memory_report(&facts, &details).into()),
+    match command.word() {
+        "doctor" => Value::Verbatim(info::memory_report(&facts, &details).into()),
         _ => info::memory_stats(&facts, &details),
     }
 }
@@ -182,7 +182,9 @@ pub(in crate::actors::connection) async fn info(
     let handles = &context.handles;
     let (mut facts, mut details, latencies) = collect(context).await;
     details.role = super::sentinel::role(context, entry, true);
-    if let Some(address) = handles.census.sentinel.replica_address.get().filter(|_| entry.session.borrow().is_replica) {
+    if entry.session.borrow().is_replica
+        && let Some(address) = handles.census.sentinel.replica_address.get()
+    {
         facts.tcp_port = address.port();
     }
     details.databases = handles.local.database_sizes().await.unwrap_or_default();

@@ -21,6 +21,7 @@ use crate::base::counters::Counter;
 use crate::base::reply::ReplyKind;
 use crate::base::user::Right;
 use crate::commands::ErrorText;
+use crate::commands::properties::Special;
 use crate::commands::session::SessionCommand;
 use crate::commands::session::control::Replies;
 use crate::commands::sync::NO_REPLICAS;
@@ -46,7 +47,7 @@ pub(super) fn refusal(entry: &ConnectionState) -> ErrorText {
 
 pub(super) fn is_requested(entry: &ConnectionState, parsed: &Incoming) -> bool {
     entry.sync_options.get().allows_sync()
-        && parsed.as_ref().is_ok_and(|(command, _)| command.name == "sync")
+        && parsed.as_ref().is_ok_and(|(command, _)| command.special == Special::Sync)
         && entry.session.borrow().replies() == Replies::On
 }
 

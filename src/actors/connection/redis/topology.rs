@@ -10,6 +10,7 @@ use crate::base::counters::Counter;
 use crate::base::id::NodeId;
 use crate::cluster::slots::{self, SlotRange};
 use crate::cluster::view::{Liveness, Peer, PeerIx, View};
+use crate::commands::properties::Special;
 use crate::commands::session::Session;
 use crate::commands::session::topology::{ClusterQuery, Health, Link, Node, Range, Topology, links};
 use crate::commands::{Command, ParseError};
@@ -61,9 +62,7 @@ pub(super) fn admit(handles: &Handles, command: &'static Command, parsed: &mut I
     if !live.cluster_commands.unwrap_or(view.expected_mode(live.mode) != Mode::Strong) {
         let text = "ERR This instance has cluster support disabled".into();
         *parsed = Err(ParseError { command: Some(command), text, is_late: true });
-    } else if matches!(command.name, "cluster|slots" | "cluster|nodes" | "cluster|shards")
-        && !handles.census.was_probed.swap(true, Ordering::Relaxed)
-    {
+    } else if command.special == Special::ClusterSlots && !handles.census.was_probed.swap(true, Ordering::Relaxed) {
         tracing::warn!(
             "a client has asked for the slots. A library that only probes, such as rueidis or StackExchange.Redis, now \
              restricts itself to one slot per command; --cluster-commands off prevents that"

@@ -16,6 +16,7 @@ use crate::base::limits::{BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::base::op::{Op, OpKind};
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink};
 use crate::base::watch::WatchedVersion;
+use crate::commands::properties::Special;
 use crate::commands::request::{ClusterOp, Request};
 use crate::commands::session::SessionCommand;
 use crate::commands::session::transaction::{Queued, ReadyTransaction, TransactionCommand};
@@ -40,12 +41,10 @@ pub(in crate::actors::connection) fn queue(
         Ok((_, Parsed::Session(SessionCommand::Quit | SessionCommand::Reset))) => return Some(parsed),
         Ok((_, Parsed::Transaction(ref action))) if *action != TransactionCommand::Unwatch => return Some(parsed),
         Ok((command, parsed)) => Queued { command, parsed: Ok(parsed) },
-        Err(ref error) => match error.command.filter(|_| error.is_late) {
-            Some(command) => Queued { command, parsed: parsed.map(|(_, parsed)| parsed) },
-            None => return Some(parsed),
-        },
+        Err(error @ ParseError { command: Some(command), is_late: true, .. }) => Queued { command, parsed: Err(error) },
+        Err(_) => return Some(parsed),
     };
-    tracking::after_local(entry, queued.command.name);
+    tracking::after_local(entry, Some(queued.command));
     // Small transactions are exempt from the shared budget.
     let has_room = transaction.held_bytes() <= Share::FREE_BYTES || !context.budget.is_used_up();
     let mut session = entry.session.borrow_mut();
@@ -68,7 +67,7 @@ pub(in crate::actors::connection) fn queue(
 /// Notes that a command was refused before it could be queued.
 pub(in crate::actors::connection) fn refused(entry: &ConnectionState, error: &ParseError) {
     let mut transaction = entry.transaction.borrow_mut();
-    if error.command.is_some_and(|command| command.name == "exec") {
+    if error.command.is_some_and(|command| command.special == Special::Exec) {
         transaction.reset();
         entry.session.borrow_mut().note_queued(None);
     } else if transaction.is_open() {
@@ -128,7 +127,7 @@ async fn dispatch(
                 }
             }
             super::scripts::resolve_queued(context, entry, &mut taken).await?;
-            if taken.queue.iter().any(|queued| matches!(queued.command.name, "wait" | "waitaof"))
+            if taken.queue.iter().any(|queued| matches!(queued.command.special, Special::Wait | Special::WaitAof))
                 && context.handles.view.load().keyspaces.main_shard().is_some()
             {
                 Box::pin(super::wait::resolve_queued(context, entry, &mut taken)).await;

@@ -8,6 +8,7 @@ use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::actors::runtime::task::join_all;
 use crate::base::limits::WAIT_MAX;
 use crate::base::reply::ReplyKind;
+use crate::commands::properties::Special;
 use crate::commands::request::{ClusterOp, Request};
 use crate::commands::session::SessionCommand;
 use crate::commands::session::transaction::ReadyTransaction;
@@ -22,7 +23,9 @@ const LEADERLESS: &str = "ERR unknown command 'WAITAOF': it needs strong mode wi
 /// Syncs the logs of all shards. Replies with 1 if their leaders have, and with the lowest number of followers that have.
 pub(super) async fn wait_for_disks(context: &ConnectionContext, action: &SessionCommand) -> Result<Value, ErrorText> {
     let (handles, keyspaces) = (&context.handles, context.handles.view.load().keyspaces.clone());
-    let groups = handles.groups().filter(|_| !keyspaces.has_leaderless_keys()).ok_or(LEADERLESS)?;
+    let (Some(groups), false) = (handles.groups(), keyspaces.has_leaderless_keys()) else {
+        return Err(LEADERLESS.into());
+    };
     let SessionCommand::Answer(Value::Array(arguments)) = action else { return Err(LEADERLESS.into()) };
     let [Value::Int(replicas), Value::Int(timeout_ms)] = arguments[..] else { return Err(LEADERLESS.into()) };
     let timeout = if timeout_ms == 0 { WAIT_MAX } else { Duration::from_millis(timeout_ms as u64).min(WAIT_MAX) };
@@ -44,7 +47,7 @@ pub(super) async fn resolve_queued(
     for queued in &mut taken.queue {
         match &mut queued.parsed {
             Ok(Parsed::Session(SessionCommand::Answer(Value::Array(arguments))))
-                if queued.command.name == "waitaof" =>
+                if queued.command.special == Special::WaitAof =>
             {
                 arguments[1] = Value::Int(1);
             }

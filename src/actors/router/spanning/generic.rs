@@ -13,12 +13,13 @@ use crate::base::database;
 use crate::base::feature::Feature;
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink, Wire};
-use crate::commands::dispatch::{self, COMPUTE, FETCH, RESUME, STORE, UPDATE};
+use crate::commands::dispatch::{self, COMPUTE, FETCH, STORE, UPDATE};
 use crate::commands::generic::{self, ArgRefs};
 use crate::commands::moves::Move;
-use crate::commands::msetex::{self, SetAll};
+use crate::commands::msetex::SetAll;
 use crate::commands::overlay::{COPIED_BYTES_MAX, Computed, Source, TOO_LARGE};
 use crate::commands::per_key::PerKey;
+use crate::commands::properties::Span;
 use crate::commands::steps::bulk;
 use crate::commands::{Command, ErrorText, json};
 use crate::protocol::keyspace::{Keyspaces, Scope};
@@ -39,7 +40,7 @@ const UNREADABLE: &str = "ERR unexpected reply from the key's coordinator";
 pub(super) async fn run(executor: &mut Executor<'_>, op: &Op, out: &mut ReplyBuf) -> Result<(), ErrorText> {
     let mut args = ArgRefs::new();
     let (mut command, _) = dispatch::resolve(op, &mut args)?;
-    if command.name == RESUME.name {
+    if command.span == Span::Resume {
         args.remove(0);
         (command, _) = dispatch::find(&args)?;
     }
@@ -48,19 +49,19 @@ pub(super) async fn run(executor: &mut Executor<'_>, op: &Op, out: &mut ReplyBuf
     keys.iter().try_for_each(|key| generic::check_key(key))?;
     let (view, is_isolated) = (executor.router.view.load_full(), executor.draft.is_some());
     // Release 0.2.0, which lacks this feature, cannot store the result of a geo command.
-    let is_known = command.group != "geo" || view.supports(Feature::Transactions);
+    let is_known = !matches!(command.span, Span::GeoSearch | Span::GeoRadius) || view.supports(Feature::Transactions);
     let mut call = Call { executor, keyspaces: &view.keyspaces, database, command, args: &args };
     match PerKey::parse(command, &args).filter(|split| split.keys().len() == keys.len()) {
         Some(split) if split.kind == CollectionType::Stream => call.read_streams(&split, out).await,
         Some(split) => call.pop_first(&split, out).await,
-        None if is_isolated && msetex::is_op(op) => {
+        None if is_isolated && command.span == Span::SetStrings => {
             call.set_all().await.map(|is_set| out.reply(ReplyRef::Int(is_set.into())))
         }
-        None if is_isolated && command.name == json::set::MSET => {
+        None if is_isolated && command.span == Span::SetDocuments => {
             call.set_documents().await.map(|()| out.reply(ReplyRef::Ok))
         }
-        None if command.name == json::MGET => call.get_documents(out).await,
-        None if is_known && dispatch::combines_keys(command.name.as_bytes()) => {
+        None if command.span == Span::GetDocuments => call.get_documents(out).await,
+        None if is_known && command.span.combines() => {
             call.combine(&keys, generic::pattern_prefixes(op).is_empty(), out).await
         }
         None => match Move::parse(command, &args)? {
@@ -205,12 +206,13 @@ impl Call<'_, '_> {
     }
 
     async fn combine(&mut self, keys: &[&[u8]], declares_all: bool, out: &mut ReplyBuf) -> Result<(), ErrorText> {
-        let stores = self.command.writes() && keys.len() > 1 && self.command.name != "pfcount";
+        let stores = self.command.writes() && keys.len() > 1;
         let first = Bytes::copy_from_slice(keys[0]);
         let mut inputs: BTreeSet<Bytes> =
             keys[usize::from(stores)..].iter().map(|key| Bytes::copy_from_slice(key)).collect();
-        // Only a collection can be stored on another node, so a string result is computed beside its destination.
-        inputs.extend(matches!(self.command.name, "pfmerge" | "trellis.bitop").then(|| first.clone()));
+        if self.command.span == Span::CombineStrings {
+            inputs.insert(first.clone());
+        }
         let mut sources = Sources::from([(first.clone(), Source::Copy(Bytes::new()))]);
         let home = match () {
             // Every run must see the same values, or it could keep finding new keys.

@@ -19,6 +19,7 @@ use crate::base::database;
 use crate::base::mutex::lock;
 use crate::base::op::{Op, OpKind, SetReply};
 use crate::base::reply::{ReplyKind, Wire};
+use crate::commands::properties::{Flag, Special};
 use crate::commands::request::Request;
 use crate::commands::scripting::may_write;
 use crate::commands::tracking::Options;
@@ -126,7 +127,7 @@ pub(in crate::actors::connection) fn query(
             .filter(|client| client.caching == Caching::None)
             .for_each(|client| client.caching = Caching::Next);
         Ok(Value::OK)
-    } else if command.name == "client|getredir" {
+    } else if command.special == Special::GetRedirect {
         Ok(syntax::redirect(options))
     } else {
         let is_broken = client.iter().flat_map(|client| &client.redirect).any(|target| target.strong_count() == 0);
@@ -135,12 +136,13 @@ pub(in crate::actors::connection) fn query(
 }
 
 /// Updates the scope of `CLIENT CACHING` after a command was queued or answered without the router.
-pub(in crate::actors::connection) fn after_local(entry: &ConnectionState, name: &str) {
+pub(in crate::actors::connection) fn after_local(entry: &ConnectionState, command: Option<&Command>) {
     if let Some(client) = &mut *entry.tracking.borrow_mut() {
-        let is_set = client.caching != Caching::None || name == "client|caching" && client.options.opt_in;
+        let is_caching = command.is_some_and(|command| command.special == Special::Caching);
+        let is_set = client.caching != Caching::None || is_caching && client.options.opt_in;
         if is_set && entry.session.borrow().is_in_transaction() {
             client.caching = Caching::Transaction;
-        } else if !name.starts_with("client|") {
+        } else if !command.is_some_and(|command| command.has(Flag::KeepsCaching)) {
             client.caching = Caching::None;
         }
     }
@@ -223,7 +225,7 @@ pub(in crate::actors::connection) fn finish(
     for Write { command, from_end, returns_old, keys } in writes {
         let reply = out.replies().checked_sub(from_end).and_then(|n| out.kind(n)).unwrap_or(ReplyKind::Error);
         let has_changed = !returns_old && syntax::proves_change(command, keys.len(), reply);
-        if matches!(command.name, "flushall" | "flushdb") {
+        if command.has(Flag::Flushes) {
             table.invalidate_all();
         }
         for (key, is_skipped) in keys {
@@ -248,7 +250,9 @@ pub(in crate::actors::connection) fn deliver(
 ) {
     let session = entry.session.borrow();
     let is_resp3 = session.wire() == Wire::Resp3;
-    if let Some(client) = entry.tracking.borrow().as_ref().filter(|_| !own.is_empty()) {
+    if !own.is_empty()
+        && let Some(client) = &*entry.tracking.borrow()
+    {
         match client.redirect.as_ref().map(Weak::upgrade) {
             Some(Some(target)) => target.post(|mail| mail.redirected.merge(&own)),
             _ if !is_resp3 => {}
