@@ -21,8 +21,8 @@ const LOG_COUNT_DEFAULT: usize = 10;
 pub(super) const COMMANDS: &[Command] =
     &[Command::container("acl", "server", "6.0.0", "A container for Access List Control commands").subcommands(&[
         Command::new("acl|whoami", 2, |_, _| for_session(SessionCommand::WhoAmI))
-            .flags("noscript loading stale", "@slow")
-            .about("server", "6.0.0", "O(1)", "Return the name of the user associated to the current connection"),
+            .about("server", "6.0.0", "O(1)", "Return the name of the user associated to the current connection")
+            .flags("noscript loading stale", "@slow"),
         for_admins("acl|list", 2, |_, _| for_session(SessionCommand::Users { names: false })).about(
             "server",
             "6.0.0",
@@ -35,12 +35,9 @@ pub(super) const COMMANDS: &[Command] =
             "O(N)",
             "List the username of all the configured ACL rules",
         ),
-        Command::introspect("acl|cat", -2, cat).flags("noscript loading stale", "@slow").about(
-            "server",
-            "6.0.0",
-            "O(1)",
-            "List the ACL categories or the commands inside a category",
-        ),
+        Command::introspect("acl|cat", -2, cat)
+            .about("server", "6.0.0", "O(1)", "List the ACL categories or the commands inside a category")
+            .flags("noscript loading stale", "@slow"),
         deferred("acl|setuser", -3, defer).about("server", "6.0.0", "O(N)", "Create or change a user on all nodes"),
         deferred("acl|deluser", -3, defer).about("server", "6.0.0", "O(N)", "Delete users and disconnect them"),
         deferred("acl|getuser", 3, defer).about("server", "6.0.0", "O(N)", "List the rules of a user"),
@@ -54,9 +51,9 @@ pub(super) const COMMANDS: &[Command] =
             "Refused: send SIGHUP",
         ),
         Command::new("acl|genpass", -2, defer_one)
+            .about("server", "6.0.0", "O(1)", "Generate a random password")
             .flags("noscript loading stale", "@slow")
-            .special(Special::Acl)
-            .about("server", "6.0.0", "O(1)", "Generate a random password"),
+            .special(Special::Acl),
         Command::help("acl|help", HELP, "@slow", "server", "6.0.0"),
     ])];
 

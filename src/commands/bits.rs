@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::properties::Class;
 use super::request::Request;
 use super::store::{Access, CommandResult, Reply, Transaction};
 use super::{Command, Context, ErrorText, MALFORMED, Parsed, SYNTAX, integer, is, one, take};
@@ -25,47 +26,42 @@ const BAD_BIT: &str = "ERR bit is not an integer or out of range";
 const BAD_TYPE: &str =
     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.";
 
-pub(super) const COMMANDS: &[Command] =
-    &[
-        Command::new("setbit", 4, setbit)
-            .flags("write denyoom", "@write @bitmap @slow")
-            .keys(1, 1, 1, "RW access update")
-            .about("bitmap", "2.2.0", "O(1)", "Sets or clears the bit at offset in the string value stored at key"),
-        Command::new("getbit", 3, getbit)
-            .flags("readonly fast", "@read @bitmap @fast")
-            .keys(1, 1, 1, "RO access")
-            .about("bitmap", "2.2.0", "O(1)", "Returns the bit value at offset in the string value stored at key"),
-        Command::new("bitcount", -2, bitcount)
-            .flags("readonly", "@read @bitmap @slow")
-            .keys(1, 1, 1, "RO access")
-            .about("bitmap", "2.6.0", "O(N)", "Count set bits in a string"),
-        Command::new("bitpos", -3, bitpos).flags("readonly", "@read @bitmap @slow").keys(1, 1, 1, "RO access").about(
+const FAST_READ: Class = Class("readonly fast", "@read @bitmap @fast");
+const SLOW_READ: Class = Class("readonly", "@read @bitmap @slow");
+const SLOW_WRITE: Class = Class("write denyoom", "@write @bitmap @slow");
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("setbit", 4, setbit)
+        .about("bitmap", "2.2.0", "O(1)", "Sets or clears the bit at offset in the string value stored at key")
+        .on_key(SLOW_WRITE, "RW access update"),
+    Command::new("getbit", 3, getbit)
+        .about("bitmap", "2.2.0", "O(1)", "Returns the bit value at offset in the string value stored at key")
+        .on_key(FAST_READ, "RO access"),
+    Command::new("bitcount", -2, bitcount)
+        .about("bitmap", "2.6.0", "O(N)", "Count set bits in a string")
+        .on_key(SLOW_READ, "RO access"),
+    Command::new("bitpos", -3, bitpos)
+        .about("bitmap", "2.8.7", "O(N)", "Find first bit set or clear in a string")
+        .on_key(SLOW_READ, "RO access"),
+    Command::new("bitfield", -2, bitfield)
+        .about(
             "bitmap",
-            "2.8.7",
-            "O(N)",
-            "Find first bit set or clear in a string",
-        ),
-        Command::new("bitfield", -2, bitfield)
-            .flags("write denyoom", "@write @bitmap @slow")
-            .keys(1, 1, 1, "RW access update variable_flags")
-            .key_notes("This command allows both access and modification of the key")
-            .access_by(bitfield_key_flags)
-            .about(
-                "bitmap",
-                "3.2.0",
-                "O(1) for each subcommand specified",
-                "Perform arbitrary bitfield integer operations on strings",
-            ),
-        Command::new("bitfield_ro", -2, bitfield_ro)
-            .flags("readonly fast", "@read @bitmap @fast")
-            .keys(1, 1, 1, "RO access")
-            .about(
-                "bitmap",
-                "6.0.0",
-                "O(1) for each subcommand specified",
-                "Perform arbitrary bitfield integer operations on strings. Read-only variant of BITFIELD",
-            ),
-    ];
+            "3.2.0",
+            "O(1) for each subcommand specified",
+            "Perform arbitrary bitfield integer operations on strings",
+        )
+        .on_key(SLOW_WRITE, "RW access update variable_flags")
+        .key_notes("This command allows both access and modification of the key")
+        .access_by(bitfield_key_flags),
+    Command::new("bitfield_ro", -2, bitfield_ro)
+        .about(
+            "bitmap",
+            "6.0.0",
+            "O(1) for each subcommand specified",
+            "Perform arbitrary bitfield integer operations on strings. Read-only variant of BITFIELD",
+        )
+        .on_key(FAST_READ, "RO access"),
+];
 
 /// Parses a bit offset. For a field, `#n` means `n` times the field's width. `bytes_max` is the size limit for a write,
 /// and `None` for a read.

@@ -7,14 +7,14 @@ use crate::protocol::record::{decode, encode};
 
 const NOT_CAUSAL: &str = "NOTCAUSAL the key is not in a causal keyspace";
 
-pub(super) const GET: Command =
-    Command::generic("trellis.causal.get", 2, |_, _, _| Err(NOT_CAUSAL.into())).equivalent(&["get"]);
-pub(super) const PUT: Command = Command::generic("trellis.causal.put", 2, |_, _, _| Err(NOT_CAUSAL.into()))
-    .flags("write denyoom", "")
-    .equivalent(&["set"]);
-pub(super) const DELETE: Command = Command::generic("trellis.causal.delete", 2, |_, _, _| Err(NOT_CAUSAL.into()))
-    .flags("write", "")
-    .equivalent(&["del"]);
+const PREFIX: &[u8] = b"trellis.causal.";
+pub(super) const GET: Command = intercepted("trellis.causal.get", "", &["get"]);
+pub(super) const PUT: Command = intercepted("trellis.causal.put", "write denyoom", &["set"]);
+pub(super) const DELETE: Command = intercepted("trellis.causal.delete", "write", &["del"]);
+
+const fn intercepted(name: &'static str, flags: &'static str, equivalent: &'static [&'static str]) -> Command {
+    Command::generic(name, 2, |_, _, _| Err(NOT_CAUSAL.into())).flags(flags, "").equivalent(equivalent)
+}
 
 fn command(request: &Request) -> &'static Command {
     match request {
@@ -26,18 +26,13 @@ fn command(request: &Request) -> &'static Command {
 
 /// Returns true for the result of [`Request::op`]. It uses only its own key, so native clients may send it.
 pub(crate) fn is_op(op: &Op) -> bool {
-    generic::name(op).is_some_and(|name| name.starts_with(b"trellis.causal."))
-        && generic::other_keys(&op.value).next().is_none()
+    generic::is_internal(op, PREFIX)
 }
 
 /// Decodes the result of [`Request::op`]. The request must match the command, because permissions were checked against
 /// that.
 pub(crate) fn request(op: &Op) -> Option<Request> {
-    if is_op(op) {
-        decode(generic::only_argument(op)?).filter(|request| generic::calls(op, command(request)))
-    } else {
-        None
-    }
+    generic::internal_argument(op, PREFIX).and_then(decode).filter(|request| generic::calls(op, command(request)))
 }
 
 impl Request {

@@ -19,43 +19,30 @@ pub(super) const COMMANDS: &[Command] =
     &[Command::container("client", "connection", "2.4.0", "A container for client connection commands")
         .with(Flag::OnSentinel)
         .subcommands(&[
-            subcommand("client|id", 2, |_, _| for_session(SessionCommand::ClientId)).with(Flag::OnSentinel).about(
-                "connection",
-                "5.0.0",
-                "O(1)",
-                "Returns the client ID for the current connection",
-            ),
-            subcommand("client|setname", 3, client_setname).with(Flag::OnSentinel).with(Flag::Setup).about(
-                "connection",
-                "2.6.9",
-                "O(1)",
-                "Set the current connection name",
-            ),
+            subcommand("client|id", 2, |_, _| for_session(SessionCommand::ClientId))
+                .about("connection", "5.0.0", "O(1)", "Returns the client ID for the current connection")
+                .with(Flag::OnSentinel),
+            subcommand("client|setname", 3, client_setname)
+                .about("connection", "2.6.9", "O(1)", "Set the current connection name")
+                .with(Flag::OnSentinel)
+                .with(Flag::Setup),
             subcommand("client|getname", 2, |_, _| for_session(SessionCommand::ClientName))
+                .about("connection", "2.6.9", "O(1)", "Get the current connection name")
+                .with(Flag::OnSentinel),
+            subcommand("client|setinfo", 4, client_setinfo)
+                .about("connection", "7.2.0", "O(1)", "Sets information specific to the client or connection")
                 .with(Flag::OnSentinel)
-                .about("connection", "2.6.9", "O(1)", "Get the current connection name"),
-            subcommand("client|setinfo", 4, client_setinfo).with(Flag::OnSentinel).with(Flag::Setup).about(
-                "connection",
-                "7.2.0",
-                "O(1)",
-                "Sets information specific to the client or connection",
-            ),
+                .with(Flag::Setup),
             subcommand("client|info", 2, |_, _| for_session(SessionCommand::ClientInfo))
+                .about("connection", "6.2.0", "O(1)", "Returns information about the current client connection.")
                 .tips("nondeterministic_output")
-                .with(Flag::OnSentinel)
-                .about("connection", "6.2.0", "O(1)", "Returns information about the current client connection."),
-            for_admins("client|list", -2, client_list).tips("nondeterministic_output").about(
-                "connection",
-                "2.4.0",
-                "O(N)",
-                "Get the list of client connections",
-            ),
-            for_admins("client|kill", -3, client_kill).special(Special::Kill).about(
-                "connection",
-                "2.4.0",
-                "O(N)",
-                "Kill the connection of a client",
-            ),
+                .with(Flag::OnSentinel),
+            for_admins("client|list", -2, client_list)
+                .about("connection", "2.4.0", "O(N)", "Get the list of client connections")
+                .tips("nondeterministic_output"),
+            for_admins("client|kill", -3, client_kill)
+                .about("connection", "2.4.0", "O(N)", "Kill the connection of a client")
+                .special(Special::Kill),
             for_admins("client|pause", -3, client_pause).about(
                 "connection",
                 "3.0.0",
@@ -74,48 +61,28 @@ pub(super) const COMMANDS: &[Command] =
                 "O(1)",
                 "Set client eviction mode for the current connection",
             ),
-            for_admins("client|unblock", -3, client_unblock).special(Special::Unblock).about(
-                "connection",
-                "5.0.0",
-                "O(log N)",
-                "Unblock a client blocked in a blocking command",
-            ),
-            subcommand("client|reply", 3, client_reply).with(Flag::Setup).about(
-                "connection",
-                "3.2.0",
-                "O(1)",
-                "Instruct the server whether to reply to commands",
-            ),
-            subcommand("client|no-touch", 3, client_no_touch).special(Special::NoTouch).about(
-                "connection",
-                "7.2.0",
-                "O(1)",
-                "Choose whether the connection's reads affect eviction",
-            ),
-            subcommand("client|tracking", -3, client_tracking).with(Flag::OnSentinel).special(Special::Tracking).about(
-                "connection",
-                "6.0.0",
-                "O(1)",
-                "Turn invalidation messages on or off",
-            ),
-            subcommand("client|trackinginfo", 2, defer).special(Special::TrackingInfo).about(
-                "connection",
-                "6.2.0",
-                "O(1)",
-                "Return information about server assisted caching",
-            ),
-            subcommand("client|getredir", 2, defer).special(Special::GetRedirect).about(
-                "connection",
-                "6.0.0",
-                "O(1)",
-                "Get tracking notifications redirection client ID if any",
-            ),
-            subcommand("client|caching", 3, defer).special(Special::Caching).about(
-                "connection",
-                "6.0.0",
-                "O(1)",
-                "Choose whether the keys of the next command are tracked",
-            ),
+            for_admins("client|unblock", -3, client_unblock)
+                .about("connection", "5.0.0", "O(log N)", "Unblock a client blocked in a blocking command")
+                .special(Special::Unblock),
+            subcommand("client|reply", 3, client_reply)
+                .about("connection", "3.2.0", "O(1)", "Instruct the server whether to reply to commands")
+                .with(Flag::Setup),
+            subcommand("client|no-touch", 3, client_no_touch)
+                .about("connection", "7.2.0", "O(1)", "Choose whether the connection's reads affect eviction")
+                .special(Special::NoTouch),
+            subcommand("client|tracking", -3, client_tracking)
+                .about("connection", "6.0.0", "O(1)", "Turn invalidation messages on or off")
+                .with(Flag::OnSentinel)
+                .special(Special::Tracking),
+            subcommand("client|trackinginfo", 2, defer)
+                .about("connection", "6.2.0", "O(1)", "Return information about server assisted caching")
+                .special(Special::TrackingInfo),
+            subcommand("client|getredir", 2, defer)
+                .about("connection", "6.0.0", "O(1)", "Get tracking notifications redirection client ID if any")
+                .special(Special::GetRedirect),
+            subcommand("client|caching", 3, defer)
+                .about("connection", "6.0.0", "O(1)", "Choose whether the keys of the next command are tracked")
+                .special(Special::Caching),
             Command::help("client|help", CLIENT_HELP, "@slow @connection", "connection", "5.0.0")
                 .with(Flag::KeepsCaching),
         ])];

@@ -54,24 +54,15 @@ pub(super) const COMMANDS: &[Command] = &[
         change("cluster|setslot", -4),
         Command::help("cluster|help", HELP, "@slow", "cluster", "5.0.0").special(Special::Cluster),
     ]),
-    Command::new("readonly", 1, reply_ok).flags("loading stale fast", "@fast @connection").about(
-        "cluster",
-        "3.0.0",
-        "O(1)",
-        "Enables read queries for a connection to a cluster replica node",
-    ),
-    Command::new("readwrite", 1, reply_ok).flags("loading stale fast", "@fast @connection").about(
-        "cluster",
-        "3.0.0",
-        "O(1)",
-        "Disables read queries for a connection to a cluster replica node",
-    ),
-    Command::new("asking", 1, reply_ok).flags("fast", "@fast @connection").about(
-        "cluster",
-        "3.0.0",
-        "O(1)",
-        "Sent by cluster clients after an -ASK redirect",
-    ),
+    Command::new("readonly", 1, reply_ok)
+        .about("cluster", "3.0.0", "O(1)", "Enables read queries for a connection to a cluster replica node")
+        .flags("loading stale fast", "@fast @connection"),
+    Command::new("readwrite", 1, reply_ok)
+        .about("cluster", "3.0.0", "O(1)", "Disables read queries for a connection to a cluster replica node")
+        .flags("loading stale fast", "@fast @connection"),
+    Command::new("asking", 1, reply_ok)
+        .about("cluster", "3.0.0", "O(1)", "Sent by cluster clients after an -ASK redirect")
+        .flags("fast", "@fast @connection"),
 ];
 
 /// Defines a query about the whole cluster.

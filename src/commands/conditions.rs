@@ -18,26 +18,27 @@ const TOO_LONG_TOGETHER: &str =
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("delex", -2, delex)
-        .flags("write fast", "@write @string @fast")
-        .keys(1, 1, 1, "RW delete variable_flags")
         .about(
             "string",
             "8.4.0",
             "O(1) for IFEQ/IFNE, O(N) for IFDEQ/IFDNE where N is the length of the string value.",
             "Conditionally removes the specified key based on value or digest comparison.",
-        ),
-    Command::new("delifeq", 3, delifeq).flags("write fast", "@write @string @fast").keys(1, 1, 1, "RM delete").about(
-        "string",
-        "9.0.0",
-        "O(1)",
-        "Delete key if value matches string.",
-    ),
-    Command::new("digest", 2, digest).flags("readonly fast", "@read @string @fast").keys(1, 1, 1, "RO access").about(
-        "string",
-        "8.4.0",
-        "O(N) where N is the length of the string value.",
-        "Returns the XXH3 hash of a string value.",
-    ),
+        )
+        .flags("write fast", "@write @string @fast")
+        .keys(1, 1, 1, "RW delete variable_flags"),
+    Command::new("delifeq", 3, delifeq)
+        .about("string", "9.0.0", "O(1)", "Delete key if value matches string.")
+        .flags("write fast", "@write @string @fast")
+        .keys(1, 1, 1, "RM delete"),
+    Command::new("digest", 2, digest)
+        .about(
+            "string",
+            "8.4.0",
+            "O(N) where N is the length of the string value.",
+            "Returns the XXH3 hash of a string value.",
+        )
+        .flags("readonly fast", "@read @string @fast")
+        .keys(1, 1, 1, "RO access"),
 ];
 
 /// Parses the name of a comparison.

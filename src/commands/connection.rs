@@ -12,39 +12,39 @@ use crate::protocol::resp::{Args, number};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("ping", -1, ping)
+        .about("connection", "1.0.0", "O(1)", "Ping the server")
         .flags("fast", "@fast @connection")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .with(Flag::WhileSubscribed)
-        .with(Flag::OnSentinel)
-        .about("connection", "1.0.0", "O(1)", "Ping the server"),
+        .with(Flag::OnSentinel),
     Command::new("echo", 2, |args, _| answer(Value::Bulk(take(args, 1))))
-        .flags("loading stale fast", "@fast @connection")
-        .about("connection", "1.0.0", "O(1)", "Echo the given string"),
+        .about("connection", "1.0.0", "O(1)", "Echo the given string")
+        .flags("loading stale fast", "@fast @connection"),
     Command::new("hello", -1, hello)
+        .about("connection", "6.0.0", "O(1)", "Handshake with Redis")
         .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
         .with(Flag::OnSentinel)
-        .with(Flag::Setup)
-        .about("connection", "6.0.0", "O(1)", "Handshake with Redis"),
+        .with(Flag::Setup),
     Command::new("select", 2, select)
+        .about("connection", "1.0.0", "O(1)", "Change the selected database for the current connection")
         .flags("loading stale fast", "@fast @connection")
         .with(Flag::Setup)
-        .special(Special::Select)
-        .about("connection", "1.0.0", "O(1)", "Change the selected database for the current connection"),
+        .special(Special::Select),
     Command::new("quit", -1, |_, _| for_session(SessionCommand::Quit))
+        .about("connection", "1.0.0", "O(1)", "Close the connection")
         .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
         .with(Flag::WhileSubscribed)
-        .with(Flag::OnSentinel)
-        .about("connection", "1.0.0", "O(1)", "Close the connection"),
+        .with(Flag::OnSentinel),
     Command::new("reset", 1, |_, _| for_session(SessionCommand::Reset))
+        .about("connection", "6.2.0", "O(1)", "Reset the connection")
         .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
         .with(Flag::WhileSubscribed)
-        .with(Flag::OnSentinel)
-        .about("connection", "6.2.0", "O(1)", "Reset the connection"),
+        .with(Flag::OnSentinel),
     Command::new("auth", -2, auth)
+        .about("connection", "1.0.0", "O(N)", "Authenticate to the server")
         .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
         .with(Flag::OnSentinel)
-        .with(Flag::Setup)
-        .about("connection", "1.0.0", "O(N)", "Authenticate to the server"),
+        .with(Flag::Setup),
 ];
 
 fn ping(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

@@ -1,7 +1,7 @@
 //! Commands that read or change a key's expiry time: `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use super::expiry_args::{self, ExpiryFormat};
-use super::properties::Proof;
+use super::properties::{Class, Proof};
 use super::store::{Access, CommandResult, Reply, Transaction};
 use super::{Command, Context, ErrorText, Parsed, is, one, take};
 use crate::base::hlc::UnixMs;
@@ -10,48 +10,42 @@ use crate::base::number::c_text;
 use crate::base::op::{ExpireWhen, ExpiryTime, OpKind};
 use crate::protocol::resp::Args;
 
+const FAST_READ: Class = Class("readonly fast", "@keyspace @read @fast");
+const FAST_UPDATE: Class = Class("write fast", "@keyspace @write @fast");
+
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("expire", -3, |args, context| expire_in(args, context, ExpiryFormat::EX, "expire"))
-        .flags("write fast", "@keyspace @write @fast")
-        .keys(1, 1, 1, "RW update")
-        .proof(Proof::KeyCount)
-        .about("generic", "1.0.0", "O(1)", "Set a key's time to live in seconds"),
+        .about("generic", "1.0.0", "O(1)", "Set a key's time to live in seconds")
+        .on_key(FAST_UPDATE, "RW update")
+        .proof(Proof::KeyCount),
     Command::new("pexpire", -3, |args, context| expire_in(args, context, ExpiryFormat::PX, "pexpire"))
-        .flags("write fast", "@keyspace @write @fast")
-        .keys(1, 1, 1, "RW update")
-        .proof(Proof::KeyCount)
-        .about("generic", "2.6.0", "O(1)", "Set a key's time to live in milliseconds"),
+        .about("generic", "2.6.0", "O(1)", "Set a key's time to live in milliseconds")
+        .on_key(FAST_UPDATE, "RW update")
+        .proof(Proof::KeyCount),
     Command::new("expireat", -3, |args, context| expire_in(args, context, ExpiryFormat::EXAT, "expireat"))
-        .flags("write fast", "@keyspace @write @fast")
-        .keys(1, 1, 1, "RW update")
-        .about("generic", "1.2.0", "O(1)", "Set the expiration for a key as a UNIX timestamp"),
+        .about("generic", "1.2.0", "O(1)", "Set the expiration for a key as a UNIX timestamp")
+        .on_key(FAST_UPDATE, "RW update"),
     Command::new("pexpireat", -3, |args, context| expire_in(args, context, ExpiryFormat::PXAT, "pexpireat"))
-        .flags("write fast", "@keyspace @write @fast")
-        .keys(1, 1, 1, "RW update")
-        .about("generic", "2.6.0", "O(1)", "Set the expiration for a key as a UNIX timestamp in milliseconds"),
+        .about("generic", "2.6.0", "O(1)", "Set the expiration for a key as a UNIX timestamp in milliseconds")
+        .on_key(FAST_UPDATE, "RW update"),
     Command::new("ttl", 2, |args, _| Ok(one(take(args, 1), OpKind::Ttl { ms: false, absolute: false })))
-        .flags("readonly fast", "@keyspace @read @fast")
-        .keys(1, 1, 1, "RO access")
-        .tips("nondeterministic_output")
-        .about("generic", "1.0.0", "O(1)", "Get the time to live for a key in seconds"),
+        .about("generic", "1.0.0", "O(1)", "Get the time to live for a key in seconds")
+        .on_key(FAST_READ, "RO access")
+        .tips("nondeterministic_output"),
     Command::new("pttl", 2, |args, _| Ok(one(take(args, 1), OpKind::Ttl { ms: true, absolute: false })))
-        .flags("readonly fast", "@keyspace @read @fast")
-        .keys(1, 1, 1, "RO access")
-        .tips("nondeterministic_output")
-        .about("generic", "2.6.0", "O(1)", "Get the time to live for a key in milliseconds"),
+        .about("generic", "2.6.0", "O(1)", "Get the time to live for a key in milliseconds")
+        .on_key(FAST_READ, "RO access")
+        .tips("nondeterministic_output"),
     Command::new("expiretime", 2, |args, _| Ok(one(take(args, 1), OpKind::Ttl { ms: false, absolute: true })))
-        .flags("readonly fast", "@keyspace @read @fast")
-        .keys(1, 1, 1, "RO access")
-        .about("generic", "7.0.0", "O(1)", "Get the expiration Unix timestamp for a key"),
+        .about("generic", "7.0.0", "O(1)", "Get the expiration Unix timestamp for a key")
+        .on_key(FAST_READ, "RO access"),
     Command::new("pexpiretime", 2, |args, _| Ok(one(take(args, 1), OpKind::Ttl { ms: true, absolute: true })))
-        .flags("readonly fast", "@keyspace @read @fast")
-        .keys(1, 1, 1, "RO access")
-        .about("generic", "7.0.0", "O(1)", "Get the expiration Unix timestamp for a key in milliseconds"),
+        .about("generic", "7.0.0", "O(1)", "Get the expiration Unix timestamp for a key in milliseconds")
+        .on_key(FAST_READ, "RO access"),
     Command::new("persist", 2, |args, _| Ok(one(take(args, 1), OpKind::Persist)))
-        .flags("write fast", "@keyspace @write @fast")
-        .keys(1, 1, 1, "RW update")
-        .proof(Proof::KeyCount)
-        .about("generic", "2.2.0", "O(1)", "Remove the expiration from a key"),
+        .about("generic", "2.2.0", "O(1)", "Remove the expiration from a key")
+        .on_key(FAST_UPDATE, "RW update")
+        .proof(Proof::KeyCount),
 ];
 
 fn expire_in(args: &mut Args, context: &Context, form: ExpiryFormat, command: &str) -> Result<Parsed, ErrorText> {

@@ -15,58 +15,46 @@ const READS: &str = "@slow @scripting";
 const QUOTED_BYTES_MAX: usize = 128;
 
 pub(super) const COMMANDS: &[Command] = &[
-    call("fcall", Special::FunctionCall).about(GROUP, "7.0.0", "That of the function", "Call a function"),
-    read_only_call("fcall_ro", Special::FunctionCall).about(
-        GROUP,
-        "7.0.0",
-        "That of the function",
-        "Call a function that only reads",
-    ),
+    call("fcall", Special::FunctionCall, "7.0.0", "Call a function"),
+    read_only_call("fcall_ro", Special::FunctionCall, "7.0.0", "Call a function that only reads"),
     Command::container("function", GROUP, "7.0.0", "Manage function libraries").subcommands(&[
-        change("function|load", -3, "write denyoom noscript").about(
-            GROUP,
-            "7.0.0",
-            "O(N)",
-            "Store a library on all nodes",
-        ),
-        change("function|delete", 3, "write noscript").about(GROUP, "7.0.0", "O(N)", "Delete a library"),
-        change("function|flush", -2, "write noscript").about(GROUP, "7.0.0", "O(N)", "Delete all libraries"),
-        change("function|restore", -3, "write denyoom noscript").about(
-            GROUP,
-            "7.0.0",
-            "O(N)",
-            "Load the libraries in a payload",
-        ),
-        subcommand("function|list", -2, "noscript").tips("nondeterministic_output_order").about(
-            GROUP,
-            "7.0.0",
-            "O(N)",
-            "List the libraries and their functions",
-        ),
-        subcommand("function|dump", 2, "noscript").about(GROUP, "7.0.0", "O(N)", "Return all libraries as a payload"),
-        subcommand("function|stats", 2, "noscript allow_busy")
-            .tips("nondeterministic_output request_policy:all_shards response_policy:special")
-            .about(GROUP, "7.0.0", "O(1)", "Show a long-running function, and count the libraries"),
-        subcommand("function|kill", 2, "noscript allow_busy")
-            .tips("request_policy:all_shards response_policy:one_succeeded")
-            .about(GROUP, "7.0.0", "O(1)", "Stop and undo the long functions on all nodes"),
-        Command::new("function|help", 2, help).flags("loading stale", READS).about(
-            GROUP,
-            "7.0.0",
+        change("function|load", -3, "write denyoom noscript", "Store a library on all nodes"),
+        change("function|delete", 3, "write noscript", "Delete a library"),
+        change("function|flush", -2, "write noscript", "Delete all libraries"),
+        change("function|restore", -3, "write denyoom noscript", "Load the libraries in a payload"),
+        subcommand("function|list", -2, "noscript", "O(N)", "List the libraries and their functions")
+            .tips("nondeterministic_output_order"),
+        subcommand("function|dump", 2, "noscript", "O(N)", "Return all libraries as a payload"),
+        subcommand(
+            "function|stats",
+            2,
+            "noscript allow_busy",
             "O(1)",
-            "List the subcommands",
-        ),
+            "Show a long-running function, and count the libraries",
+        )
+        .tips("nondeterministic_output request_policy:all_shards response_policy:special"),
+        subcommand("function|kill", 2, "noscript allow_busy", "O(1)", "Stop and undo the long functions on all nodes")
+            .tips("request_policy:all_shards response_policy:one_succeeded"),
+        Command::new("function|help", 2, help)
+            .about(GROUP, "7.0.0", "O(1)", "List the subcommands")
+            .flags("loading stale", READS),
     ]),
 ];
 
-const fn subcommand(name: &'static str, arity: i32, flags: &'static str) -> Command {
-    Command::new(name, arity, defer).flags(flags, READS).special(Special::Function)
+const fn subcommand(
+    name: &'static str,
+    arity: i32,
+    flags: &'static str,
+    cost: &'static str,
+    summary: &'static str,
+) -> Command {
+    Command::new(name, arity, defer).about(GROUP, "7.0.0", cost, summary).flags(flags, READS).special(Special::Function)
 }
 
 /// Defines a subcommand that changes the libraries.
-const fn change(name: &'static str, arity: i32, flags: &'static str) -> Command {
+const fn change(name: &'static str, arity: i32, flags: &'static str, summary: &'static str) -> Command {
     let tips = "request_policy:all_shards response_policy:all_succeeded";
-    subcommand(name, arity, flags).flags(flags, "@write @slow @scripting").tips(tips)
+    subcommand(name, arity, flags, "O(N)", summary).flags(flags, "@write @slow @scripting").tips(tips)
 }
 
 /// What happens to the existing libraries when others are added.

@@ -190,10 +190,17 @@ pub(super) fn decode<'a>(op: &'a Op, args: &mut ArgRefs<'a>) -> Result<(), Error
     Ok(())
 }
 
-/// The argument of an operation that has exactly one.
-pub(super) fn only_argument(op: &Op) -> Option<&[u8]> {
+/// Returns true for an operation on one key whose name starts with `prefix`.
+#[inline]
+pub(super) fn is_internal(op: &Op, prefix: &[u8]) -> bool {
+    name(op).is_some_and(|name| name.starts_with(prefix)) && other_keys(&op.value).next().is_none()
+}
+
+/// The argument of such an operation, if it has exactly one.
+#[inline]
+pub(super) fn internal_argument<'a>(op: &'a Op, prefix: &[u8]) -> Option<&'a [u8]> {
     let mut args = ArgRefs::new();
-    if let (Ok(()), &[_, argument]) = (decode(op, &mut args), &args[..]) { Some(argument) } else { None }
+    if is_internal(op, prefix) && decode(op, &mut args).is_ok() && args.len() == 2 { Some(args[1]) } else { None }
 }
 
 /// Returns true if the operation names this internal command, and writes only if the command does.

@@ -5,14 +5,14 @@ use crate::base::op::Op;
 use crate::protocol::history::{NO_HISTORY, Request};
 use crate::protocol::record::{decode, encode};
 
-pub(super) const READ: Command =
-    Command::generic("trellis.history.read", 2, |_, _, _| Err(NO_HISTORY.into())).equivalent(&["get"]);
-pub(super) const SET: Command = Command::generic("trellis.history.set", 2, |_, _, _| Err(NO_HISTORY.into()))
-    .flags("write denyoom", "")
-    .equivalent(&["set"]);
-pub(super) const DELETE: Command = Command::generic("trellis.history.delete", 2, |_, _, _| Err(NO_HISTORY.into()))
-    .flags("write", "")
-    .equivalent(&["del"]);
+const PREFIX: &[u8] = b"trellis.history.";
+pub(super) const READ: Command = intercepted("trellis.history.read", "", &["get"]);
+pub(super) const SET: Command = intercepted("trellis.history.set", "write denyoom", &["set"]);
+pub(super) const DELETE: Command = intercepted("trellis.history.delete", "write", &["del"]);
+
+const fn intercepted(name: &'static str, flags: &'static str, equivalent: &'static [&'static str]) -> Command {
+    Command::generic(name, 2, |_, _, _| Err(NO_HISTORY.into())).flags(flags, "").equivalent(equivalent)
+}
 
 fn command(request: &Request) -> &'static Command {
     match request {
@@ -29,15 +29,10 @@ pub(crate) fn op(database: u8, key: &[u8], request: &Request) -> Op {
 
 /// Returns true for the result of [`op`]. It uses only its own key, so native clients may send it.
 pub(crate) fn is_op(op: &Op) -> bool {
-    generic::name(op).is_some_and(|name| name.starts_with(b"trellis.history."))
-        && generic::other_keys(&op.value).next().is_none()
+    generic::is_internal(op, PREFIX)
 }
 
 /// Decodes the result of [`op`]. The request must match the command, because permissions were checked against that.
 pub(crate) fn request(op: &Op) -> Option<Request> {
-    if is_op(op) {
-        decode(generic::only_argument(op)?).filter(|request| generic::calls(op, command(request)))
-    } else {
-        None
-    }
+    generic::internal_argument(op, PREFIX).and_then(decode).filter(|request| generic::calls(op, command(request)))
 }

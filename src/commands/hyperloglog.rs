@@ -10,20 +10,20 @@ use crate::types::hyperloglog::sketch::Sketch;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::generic("pfadd", -2, pfadd)
+        .about("hyperloglog", "2.8.9", "O(1) per element", "Add elements to a HyperLogLog")
         .flags("write denyoom fast", "@write @hyperloglog @fast")
-        .keys(1, 1, 1, "RW insert")
-        .about("hyperloglog", "2.8.9", "O(1) per element", "Add elements to a HyperLogLog"),
+        .keys(1, 1, 1, "RW insert"),
     Command::generic("pfcount", -2, pfcount)
+        .about("hyperloglog", "2.8.9", "O(1) per key", "Estimate the number of distinct elements")
         .flags("readonly", "@read @hyperloglog @slow")
         .keys(1, -1, 1, "RW access")
-        .span(Span::Combine)
-        .about("hyperloglog", "2.8.9", "O(1) per key", "Estimate the number of distinct elements"),
+        .span(Span::Combine),
     Command::generic("pfmerge", -2, pfmerge)
+        .about("hyperloglog", "2.8.9", "O(1) per key", "Merge HyperLogLogs into the first key")
         .flags("write denyoom", "@write @hyperloglog @slow")
         .keys(1, -1, 1, "RW access insert")
         .span(Span::CombineStrings)
-        .access("RW access insert", "RO access")
-        .about("hyperloglog", "2.8.9", "O(1) per key", "Merge HyperLogLogs into the first key"),
+        .access("RW access insert", "RO access"),
 ];
 
 fn load(tx: &mut dyn Transaction, access: Access) -> Result<(Sketch<'_>, Metadata), ErrorText> {

@@ -9,10 +9,10 @@ use crate::protocol::resp::writer::ReplyWriter;
 use crate::types::float::Extended;
 
 pub(super) const COMMANDS: &[Command] = &[Command::generic("increx", -2, run)
+    .about("string", "8.8.0", "O(1)", "Increment a number within bounds, and set its expiry time")
     .flags("write denyoom fast", "@write @string @fast")
     .keys(1, 1, 1, "RW access update")
-    .extended()
-    .about("string", "8.8.0", "O(1)", "Increment a number within bounds, and set its expiry time")];
+    .extended()];
 
 /// Integers use [`Extended`] too, which is exact for the sum of any two.
 #[derive(Default)]

@@ -16,43 +16,43 @@ const SCAN_COUNT_DEFAULT: u64 = 10;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("del", -2, |args, _| Ok(sum_over_keys(args, OpKind::Delete)))
+        .about("generic", "1.0.0", "O(N)", "Delete a key")
         .flags("write", "@keyspace @write @slow")
         .keys(1, -1, 1, "RM delete")
         .tips("request_policy:multi_shard response_policy:agg_sum")
-        .proof(Proof::KeyCount)
-        .about("generic", "1.0.0", "O(N)", "Delete a key"),
+        .proof(Proof::KeyCount),
     Command::new("unlink", -2, |args, _| Ok(sum_over_keys(args, OpKind::Delete)))
+        .about("generic", "4.0.0", "O(1)", "Delete a key asynchronously in another thread")
         .flags("write fast", "@keyspace @write @fast")
         .keys(1, -1, 1, "RM delete")
         .tips("request_policy:multi_shard response_policy:agg_sum")
-        .proof(Proof::KeyCount)
-        .about("generic", "4.0.0", "O(1)", "Delete a key asynchronously in another thread"),
+        .proof(Proof::KeyCount),
     Command::new("exists", -2, |args, _| Ok(sum_over_keys(args, OpKind::Exists)))
+        .about("generic", "1.0.0", "O(N)", "Determine if a key exists")
         .flags("readonly fast", "@keyspace @read @fast")
         .keys(1, -1, 1, "RO")
-        .tips("request_policy:multi_shard response_policy:agg_sum")
-        .about("generic", "1.0.0", "O(N)", "Determine if a key exists"),
+        .tips("request_policy:multi_shard response_policy:agg_sum"),
     Command::new("type", 2, |args, _| Ok(one(take(args, 1), OpKind::Type)))
+        .about("generic", "1.0.0", "O(1)", "Determine the type stored at key")
         .flags("readonly fast", "@keyspace @read @fast")
-        .keys(1, 1, 1, "RO")
-        .about("generic", "1.0.0", "O(1)", "Determine the type stored at key"),
+        .keys(1, 1, 1, "RO"),
     Command::new("touch", -2, |args, _| Ok(sum_over_keys(args, OpKind::Touch)))
+        .about("generic", "3.2.1", "O(N)", "Alters the last access time of a key(s)")
         .flags("readonly fast", "@keyspace @read @fast")
         .keys(1, -1, 1, "RO")
-        .tips("request_policy:multi_shard response_policy:agg_sum")
-        .about("generic", "3.2.1", "O(N)", "Alters the last access time of a key(s)"),
+        .tips("request_policy:multi_shard response_policy:agg_sum"),
     Command::new("keys", 2, keys_matching)
+        .about("generic", "1.0.0", "O(N)", "Find all keys matching the given pattern")
         .flags("readonly", "@keyspace @read @slow @dangerous")
-        .tips("request_policy:all_shards nondeterministic_output_order")
-        .about("generic", "1.0.0", "O(N)", "Find all keys matching the given pattern"),
+        .tips("request_policy:all_shards nondeterministic_output_order"),
     Command::new("scan", -2, scan)
+        .about("generic", "2.8.0", "O(1)", "Incrementally iterate the keys space")
         .flags("readonly", "@keyspace @read @slow")
-        .tips("nondeterministic_output request_policy:special")
-        .about("generic", "2.8.0", "O(1)", "Incrementally iterate the keys space"),
+        .tips("nondeterministic_output request_policy:special"),
     Command::new("randomkey", 1, |_, _| Ok(Parsed::Request(Request::Cluster(ClusterOp::RandomKey))))
+        .about("generic", "1.0.0", "O(1)", "Return a random key from the keyspace")
         .flags("readonly", "@keyspace @read @slow")
-        .tips("request_policy:all_shards nondeterministic_output")
-        .about("generic", "1.0.0", "O(1)", "Return a random key from the keyspace"),
+        .tips("request_policy:all_shards nondeterministic_output"),
 ];
 
 /// Builds one operation per key. The reply is the sum of their results.

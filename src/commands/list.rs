@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use super::moves::{self, ENDS};
-use super::properties::{Proof, Span};
+use super::properties::{Class, Proof, Span};
 use super::sequence::End::{self, Back, Front};
 use super::sequence::{MultiPop, NOT_POSITIVE, at_least, index_range, signed_count, timeout_ms, update_first};
 use super::store::{Access, Transaction};
@@ -19,134 +19,113 @@ use crate::types::list::ELEMENTS;
 const ZERO_RANK: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
     negative to start from the end of the list";
 
-pub(super) const COMMANDS: &[Command] =
-    &[
-        Command::generic("lpush", -3, |tx, args, out| push(tx, args, out, Front, true))
-            .flags("write denyoom fast", "@write @list @fast")
-            .keys(1, 1, 1, "RW insert")
-            .proof(Proof::AnyInteger)
-            .about("list", "1.0.0", "O(log N) per element", "Add elements at the head of a list"),
-        Command::generic("rpush", -3, |tx, args, out| push(tx, args, out, Back, true))
-            .flags("write denyoom fast", "@write @list @fast")
-            .keys(1, 1, 1, "RW insert")
-            .proof(Proof::AnyInteger)
-            .about("list", "1.0.0", "O(log N) per element", "Add elements at the tail of a list"),
-        Command::generic("lpushx", -3, |tx, args, out| push(tx, args, out, Front, false))
-            .flags("write denyoom fast", "@write @list @fast")
-            .keys(1, 1, 1, "RW insert")
-            .about("list", "2.2.0", "O(log N) per element", "Add elements at the head of an existing list"),
-        Command::generic("rpushx", -3, |tx, args, out| push(tx, args, out, Back, false))
-            .flags("write denyoom fast", "@write @list @fast")
-            .keys(1, 1, 1, "RW insert")
-            .about("list", "2.2.0", "O(log N) per element", "Add elements at the tail of an existing list"),
-        Command::generic("lpop", -2, |tx, args, out| pop(tx, args, out, Front))
-            .flags("write fast", "@write @list @fast")
-            .keys(1, 1, 1, "RW access delete")
-            .about("list", "1.0.0", "O(log N + M) for M elements", "Take elements from the head of a list"),
-        Command::generic("rpop", -2, |tx, args, out| pop(tx, args, out, Back))
-            .flags("write fast", "@write @list @fast")
-            .keys(1, 1, 1, "RW access delete")
-            .about("list", "1.0.0", "O(log N + M) for M elements", "Take elements from the tail of a list"),
-        Command::generic("blpop", -3, |tx, args, out| blocking_pop(tx, args, out, Front))
-            .flags("write blocking", "@write @list @slow @blocking")
-            .keys(1, -2, 1, "RW access delete")
-            .span(Span::Pop(List))
-            .about("list", "2.0.0", "O(K + log N) for K keys", "Wait for a list and take its head"),
-        Command::generic("brpop", -3, |tx, args, out| blocking_pop(tx, args, out, Back))
-            .flags("write blocking", "@write @list @slow @blocking")
-            .keys(1, -2, 1, "RW access delete")
-            .span(Span::Pop(List))
-            .about("list", "2.0.0", "O(K + log N) for K keys", "Wait for a list and take its tail"),
-        Command::generic("lmpop", -4, lmpop)
-            .flags("write movablekeys", "@write @list @slow")
-            .find_keys(lmpop_keys)
-            .span(Span::CountedPop(List))
-            .access("RW access delete", "RW access delete")
-            .about(
-                "list",
-                "7.0.0",
-                "O(K + log N + M) for K keys and M elements",
-                "Take elements from the first existing list",
-            ),
-        Command::generic("blmpop", -5, lmpop)
-            .flags("write blocking movablekeys", "@write @list @slow @blocking")
-            .find_keys(lmpop_keys)
-            .span(Span::CountedPop(List))
-            .access("RW access delete", "RW access delete")
-            .about(
-                "list",
-                "7.0.0",
-                "O(K + log N + M) for K keys and M elements",
-                "Wait for a list and take elements from it",
-            ),
-        Command::generic("lmove", 5, lmove)
-            .flags("write denyoom", "@write @list @slow")
-            .keys(1, 2, 1, "RW access delete")
-            .span(Span::MoveElement)
-            .access("RW access delete", "RW insert")
-            .about("list", "6.2.0", "O(log N)", "Move an element between lists"),
-        Command::generic("blmove", 6, lmove)
-            .flags("write denyoom blocking", "@write @list @slow @blocking")
-            .keys(1, 2, 1, "RW access delete")
-            .span(Span::MoveElement)
-            .access("RW access delete", "RW insert")
-            .about("list", "6.2.0", "O(log N)", "Wait for an element and move it between lists"),
-        Command::generic("rpoplpush", 3, lmove)
-            .flags("write denyoom", "@write @list @slow")
-            .keys(1, 2, 1, "RW access delete")
-            .span(Span::MoveElement)
-            .access("RW access delete", "RW insert")
-            .about("list", "1.2.0", "O(log N)", "Move the tail of one list to the head of another"),
-        Command::generic("brpoplpush", 4, lmove)
-            .flags("write denyoom blocking", "@write @list @slow @blocking")
-            .keys(1, 2, 1, "RW access delete")
-            .span(Span::MoveElement)
-            .access("RW access delete", "RW insert")
-            .about("list", "2.2.0", "O(log N)", "Wait for a list and move its tail to the head of another"),
-        Command::generic("llen", 2, llen).flags("readonly fast", "@read @list @fast").keys(1, 1, 1, "RO").about(
+const SLOW_READ: Class = Class("readonly", "@read @list @slow");
+const FAST_UPDATE: Class = Class("write fast", "@write @list @fast");
+const SLOW_UPDATE: Class = Class("write", "@write @list @slow");
+const FAST_WRITE: Class = Class("write denyoom fast", "@write @list @fast");
+const SLOW_WRITE: Class = Class("write denyoom", "@write @list @slow");
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command::generic("lpush", -3, |tx, args, out| push(tx, args, out, Front, true))
+        .about("list", "1.0.0", "O(log N) per element", "Add elements at the head of a list")
+        .on_key(FAST_WRITE, "RW insert")
+        .proof(Proof::AnyInteger),
+    Command::generic("rpush", -3, |tx, args, out| push(tx, args, out, Back, true))
+        .about("list", "1.0.0", "O(log N) per element", "Add elements at the tail of a list")
+        .on_key(FAST_WRITE, "RW insert")
+        .proof(Proof::AnyInteger),
+    Command::generic("lpushx", -3, |tx, args, out| push(tx, args, out, Front, false))
+        .about("list", "2.2.0", "O(log N) per element", "Add elements at the head of an existing list")
+        .on_key(FAST_WRITE, "RW insert"),
+    Command::generic("rpushx", -3, |tx, args, out| push(tx, args, out, Back, false))
+        .about("list", "2.2.0", "O(log N) per element", "Add elements at the tail of an existing list")
+        .on_key(FAST_WRITE, "RW insert"),
+    Command::generic("lpop", -2, |tx, args, out| pop(tx, args, out, Front))
+        .about("list", "1.0.0", "O(log N + M) for M elements", "Take elements from the head of a list")
+        .on_key(FAST_UPDATE, "RW access delete"),
+    Command::generic("rpop", -2, |tx, args, out| pop(tx, args, out, Back))
+        .about("list", "1.0.0", "O(log N + M) for M elements", "Take elements from the tail of a list")
+        .on_key(FAST_UPDATE, "RW access delete"),
+    Command::generic("blpop", -3, |tx, args, out| blocking_pop(tx, args, out, Front))
+        .about("list", "2.0.0", "O(K + log N) for K keys", "Wait for a list and take its head")
+        .flags("write blocking", "@write @list @slow @blocking")
+        .keys(1, -2, 1, "RW access delete")
+        .span(Span::Pop(List)),
+    Command::generic("brpop", -3, |tx, args, out| blocking_pop(tx, args, out, Back))
+        .about("list", "2.0.0", "O(K + log N) for K keys", "Wait for a list and take its tail")
+        .flags("write blocking", "@write @list @slow @blocking")
+        .keys(1, -2, 1, "RW access delete")
+        .span(Span::Pop(List)),
+    Command::generic("lmpop", -4, lmpop)
+        .about(
             "list",
-            "1.0.0",
-            "O(1)",
-            "Count the elements of a list",
-        ),
-        Command::generic("lindex", 3, lindex).flags("readonly", "@read @list @slow").keys(1, 1, 1, "RO access").about(
+            "7.0.0",
+            "O(K + log N + M) for K keys and M elements",
+            "Take elements from the first existing list",
+        )
+        .flags("write movablekeys", "@write @list @slow")
+        .find_keys(lmpop_keys)
+        .span(Span::CountedPop(List)),
+    Command::generic("blmpop", -5, lmpop)
+        .about(
             "list",
-            "1.0.0",
-            "O(log N)",
-            "Get the list element at an index",
-        ),
-        Command::generic("lset", 4, lset)
-            .flags("write denyoom", "@write @list @slow")
-            .keys(1, 1, 1, "RW update")
-            .about("list", "1.0.0", "O(log N)", "Replace the list element at an index"),
-        Command::generic("lrange", 4, lrange).flags("readonly", "@read @list @slow").keys(1, 1, 1, "RO access").about(
-            "list",
-            "1.0.0",
-            "O(log N + M) for M elements",
-            "Get the list elements between two indices",
-        ),
-        Command::generic("ltrim", 4, ltrim).flags("write", "@write @list @slow").keys(1, 1, 1, "RW delete").about(
+            "7.0.0",
+            "O(K + log N + M) for K keys and M elements",
+            "Wait for a list and take elements from it",
+        )
+        .flags("write blocking movablekeys", "@write @list @slow @blocking")
+        .find_keys(lmpop_keys)
+        .span(Span::CountedPop(List)),
+    Command::generic("lmove", 5, lmove)
+        .about("list", "6.2.0", "O(log N)", "Move an element between lists")
+        .on_keys(SLOW_WRITE, 2, "RW access delete")
+        .span(Span::MoveElement),
+    Command::generic("blmove", 6, lmove)
+        .about("list", "6.2.0", "O(log N)", "Wait for an element and move it between lists")
+        .flags("write denyoom blocking", "@write @list @slow @blocking")
+        .keys(1, 2, 1, "RW access delete")
+        .span(Span::MoveElement),
+    Command::generic("rpoplpush", 3, lmove)
+        .about("list", "1.2.0", "O(log N)", "Move the tail of one list to the head of another")
+        .on_keys(SLOW_WRITE, 2, "RW access delete")
+        .span(Span::MoveElement),
+    Command::generic("brpoplpush", 4, lmove)
+        .about("list", "2.2.0", "O(log N)", "Wait for a list and move its tail to the head of another")
+        .flags("write denyoom blocking", "@write @list @slow @blocking")
+        .keys(1, 2, 1, "RW access delete")
+        .span(Span::MoveElement),
+    Command::generic("llen", 2, llen)
+        .about("list", "1.0.0", "O(1)", "Count the elements of a list")
+        .flags("readonly fast", "@read @list @fast")
+        .keys(1, 1, 1, "RO"),
+    Command::generic("lindex", 3, lindex)
+        .about("list", "1.0.0", "O(log N)", "Get the list element at an index")
+        .on_key(SLOW_READ, "RO access"),
+    Command::generic("lset", 4, lset)
+        .about("list", "1.0.0", "O(log N)", "Replace the list element at an index")
+        .on_key(SLOW_WRITE, "RW update"),
+    Command::generic("lrange", 4, lrange)
+        .about("list", "1.0.0", "O(log N + M) for M elements", "Get the list elements between two indices")
+        .on_key(SLOW_READ, "RO access"),
+    Command::generic("ltrim", 4, ltrim)
+        .about(
             "list",
             "1.0.0",
             "O(log N + M) for M removed elements",
             "Keep only the list elements between two indices",
-        ),
-        Command::generic("linsert", 5, linsert)
-            .flags("write denyoom", "@write @list @slow")
-            .keys(1, 1, 1, "RW insert")
-            .about("list", "2.2.0", "O(N)", "Add a list element next to another"),
-        Command::generic("lrem", 4, lrem)
-            .flags("write", "@write @list @slow")
-            .keys(1, 1, 1, "RW delete")
-            .proof(Proof::Positive)
-            .about("list", "1.0.0", "O(N)", "Remove occurrences of a list element"),
-        Command::generic("lpos", -3, lpos).flags("readonly", "@read @list @slow").keys(1, 1, 1, "RO access").about(
-            "list",
-            "6.0.6",
-            "O(N)",
-            "Find the indices of a list element",
-        ),
-    ];
+        )
+        .on_key(SLOW_UPDATE, "RW delete"),
+    Command::generic("linsert", 5, linsert)
+        .about("list", "2.2.0", "O(N)", "Add a list element next to another")
+        .on_key(SLOW_WRITE, "RW insert"),
+    Command::generic("lrem", 4, lrem)
+        .about("list", "1.0.0", "O(N)", "Remove occurrences of a list element")
+        .on_key(SLOW_UPDATE, "RW delete")
+        .proof(Proof::Positive),
+    Command::generic("lpos", -3, lpos)
+        .about("list", "6.0.6", "O(N)", "Find the indices of a list element")
+        .on_key(SLOW_READ, "RO access"),
+];
 
 fn add(list: &mut Editor<'_>, end: End, elements: &[&[u8]]) {
     for element in elements {

@@ -14,12 +14,12 @@ const NAME: &str = "msetex";
 const INVALID_KEY_COUNT: &str = "ERR invalid numkeys value";
 
 pub(super) const COMMANDS: &[Command] = &[Command::generic(NAME, -4, run)
+    .about("string", "8.4.0", "O(N)", "Set multiple keys with an expiry time")
     .flags("write denyoom movablekeys", "@write @string @slow")
     .find_keys(|args| Ok((2..pairs_end(args)?).step_by(2).collect()))
     .tips("request_policy:multi_shard response_policy:all_succeeded")
     .span(Span::SetStrings)
-    .access("OW update", "OW update")
-    .about("string", "8.4.0", "O(N)", "Set multiple keys with an expiry time")];
+    .access("OW update", "OW update")];
 
 #[inline]
 pub(crate) fn is_op(op: &Op) -> bool {

@@ -8,38 +8,41 @@ use crate::protocol::resp::Args;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("copy", -3, copy)
-        .flags("write denyoom", "@keyspace @write @slow")
-        .keys(1, 2, 1, "RW access update")
-        .key_notes("the first is read, the second is written")
-        .access("RO access", "OW update")
         .about(
             "generic",
             "6.2.0",
             "O(N) worst case for collections, where N is the number of nested items. O(1) for string values.",
             "Copy a key",
-        ),
+        )
+        .flags("write denyoom", "@keyspace @write @slow")
+        .keys(1, 2, 1, "RW access update")
+        .key_notes("the first is read, the second is written")
+        .access("RO access", "OW update"),
     Command::new("rename", 3, rename)
+        .about("generic", "1.0.0", "O(1)", "Rename a key")
         .flags("write", "@keyspace @write @slow")
         .keys(1, 2, 1, "RW access delete update")
-        .access("RW access delete", "OW update")
-        .about("generic", "1.0.0", "O(1)", "Rename a key"),
+        .access("RW access delete", "OW update"),
     Command::new("renamenx", 3, renamenx)
+        .about("generic", "1.0.0", "O(1)", "Rename a key, only if the new key does not exist")
         .flags("write fast", "@keyspace @write @fast")
         .keys(1, 2, 1, "RW access delete insert")
-        .access("RW access delete", "OW insert")
-        .about("generic", "1.0.0", "O(1)", "Rename a key, only if the new key does not exist"),
-    Command::new("lcs", -3, lcs).flags("readonly", "@read @string @slow").keys(1, 2, 1, "RO access").about(
-        "string",
-        "7.0.0",
-        "O(N*M) where N and M are the lengths of s1 and s2, respectively",
-        "Find longest common substring",
-    ),
+        .access("RW access delete", "OW insert"),
+    Command::new("lcs", -3, lcs)
+        .about(
+            "string",
+            "7.0.0",
+            "O(N*M) where N and M are the lengths of s1 and s2, respectively",
+            "Find longest common substring",
+        )
+        .flags("readonly", "@read @string @slow")
+        .keys(1, 2, 1, "RO access"),
     Command::new("bitop", -4, bitop)
+        .about("bitmap", "2.6.0", "O(N)", "Perform bitwise operations between strings")
         .flags("write denyoom", "@write @bitmap @slow")
         .keys(2, -1, 1, "RW access update")
         .key_notes("the first is written, the others are read")
-        .access("OW update", "RO access")
-        .about("bitmap", "2.6.0", "O(N)", "Perform bitwise operations between strings"),
+        .access("OW update", "RO access"),
 ];
 
 fn multi_key(multi_key: MultiKeyCommand) -> Result<Parsed, ErrorText> {

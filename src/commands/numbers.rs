@@ -1,6 +1,6 @@
 //! Commands that treat a string as a number: `INCR`, `DECR` and their variants.
 
-use super::properties::Proof;
+use super::properties::{Class, Proof};
 use super::store::{Access, CommandResult, Metadata, NewValue, Reply, Transaction};
 use super::{Command, Context, ErrorText, Parsed, integer, one, one_with_value, take};
 use crate::base::notify::Classes;
@@ -12,31 +12,28 @@ pub(super) const OVERFLOW: &str = "ERR increment or decrement would overflow";
 pub(super) const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 pub(super) const NOT_FINITE: &str = "ERR increment would produce NaN or Infinity";
 
+const FAST_WRITE: Class = Class("write denyoom fast", "@write @string @fast");
+
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("incr", 2, |args, _| Ok(one(take(args, 1), OpKind::Incr { by: 1 })))
-        .flags("write denyoom fast", "@write @string @fast")
-        .keys(1, 1, 1, "RW access update")
-        .proof(Proof::AnyInteger)
-        .about("string", "1.0.0", "O(1)", "Increment the integer value of a key by one"),
+        .about("string", "1.0.0", "O(1)", "Increment the integer value of a key by one")
+        .on_key(FAST_WRITE, "RW access update")
+        .proof(Proof::AnyInteger),
     Command::new("decr", 2, |args, _| Ok(one(take(args, 1), OpKind::Incr { by: -1 })))
-        .flags("write denyoom fast", "@write @string @fast")
-        .keys(1, 1, 1, "RW access update")
-        .proof(Proof::AnyInteger)
-        .about("string", "1.0.0", "O(1)", "Decrement the integer value of a key by one"),
+        .about("string", "1.0.0", "O(1)", "Decrement the integer value of a key by one")
+        .on_key(FAST_WRITE, "RW access update")
+        .proof(Proof::AnyInteger),
     Command::new("incrby", 3, incrby)
-        .flags("write denyoom fast", "@write @string @fast")
-        .keys(1, 1, 1, "RW access update")
-        .proof(Proof::AnyInteger)
-        .about("string", "1.0.0", "O(1)", "Increment the integer value of a key by the given amount"),
+        .about("string", "1.0.0", "O(1)", "Increment the integer value of a key by the given amount")
+        .on_key(FAST_WRITE, "RW access update")
+        .proof(Proof::AnyInteger),
     Command::new("decrby", 3, decrby)
-        .flags("write denyoom fast", "@write @string @fast")
-        .keys(1, 1, 1, "RW access update")
-        .proof(Proof::AnyInteger)
-        .about("string", "1.0.0", "O(1)", "Decrement the integer value of a key by the given number"),
+        .about("string", "1.0.0", "O(1)", "Decrement the integer value of a key by the given number")
+        .on_key(FAST_WRITE, "RW access update")
+        .proof(Proof::AnyInteger),
     Command::new("incrbyfloat", 3, incrbyfloat)
-        .flags("write denyoom fast", "@write @string @fast")
-        .keys(1, 1, 1, "RW access update")
-        .about("string", "2.6.0", "O(1)", "Increment the float value of a key by the given amount"),
+        .about("string", "2.6.0", "O(1)", "Increment the float value of a key by the given amount")
+        .on_key(FAST_WRITE, "RW access update"),
 ];
 
 fn incrby(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

@@ -5,7 +5,7 @@ use super::properties::Special;
 use super::request::Request;
 use super::restore::{self, BAD_PAYLOAD};
 use super::store::{Access, CommandResult, Reply, Transaction};
-use super::tracking::defer;
+use super::tracking::deferred;
 use super::{Command, Context, ErrorText, Parsed, SYNTAX, integer, is, one, take};
 use crate::base::op::{Aspect, Expiry, Op, OpKind, SetReply, When};
 use crate::protocol::dump;
@@ -26,8 +26,9 @@ const BAD_TTL: &str = "ERR Invalid TTL value, must be >= 0";
 const BAD_IDLE_TIME: &str = "ERR Invalid IDLETIME value, must be >= 0";
 const BAD_FREQUENCY: &str = "ERR Invalid FREQ value, must be >= 0 and <= 255";
 
-const fn of_key(name: &'static str, parse: super::spec::Parse) -> Command {
+const fn of_key(name: &'static str, parse: super::spec::Parse, since: &'static str) -> Command {
     Command::new(name, 3, parse)
+        .about("generic", since, "O(1)", "")
         .flags("readonly", "@keyspace @read @slow")
         .keys(2, 2, 1, "RO")
         .tips("nondeterministic_output")
@@ -35,77 +36,49 @@ const fn of_key(name: &'static str, parse: super::spec::Parse) -> Command {
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("dump", 2, |args, _| aspect(args, 1, Aspect::Dump))
+        .about("generic", "2.6.0", "O(N)", "Return a serialized version of the value stored at the specified key.")
         .flags("readonly", "@keyspace @read @slow")
         .keys(1, 1, 1, "RO access")
-        .tips("nondeterministic_output")
-        .about("generic", "2.6.0", "O(N)", "Return a serialized version of the value stored at the specified key."),
+        .tips("nondeterministic_output"),
     Command::new("restore", -4, restore)
-        .flags("write denyoom", "@keyspace @write @slow @dangerous")
-        .keys(1, 1, 1, "OW update")
         .about(
             "generic",
             "2.6.0",
             "O(N)",
             "Create a key using the provided serialized value, previously obtained using DUMP.",
-        ),
+        )
+        .flags("write denyoom", "@keyspace @write @slow @dangerous")
+        .keys(1, 1, 1, "OW update"),
     Command::container("object", "generic", "2.2.3", "A container for object introspection commands").subcommands(&[
-        of_key("object|encoding", |args, _| aspect(args, 2, Aspect::Encoding)).about(
-            "generic",
-            "2.2.3",
-            "O(1)",
-            "Inspect the internal encoding of a Redis object",
-        ),
-        of_key("object|freq", |args, _| aspect(args, 2, Aspect::Frequency)).about(
-            "generic",
-            "4.0.0",
-            "O(1)",
-            "Get the logarithmic access frequency counter of a Redis object",
-        ),
-        of_key("object|idletime", |args, _| aspect(args, 2, Aspect::IdleSeconds)).about(
-            "generic",
-            "2.2.3",
-            "O(1)",
-            "Get the time since a Redis object was last accessed",
-        ),
-        of_key("object|refcount", |args, _| aspect(args, 2, Aspect::References)).about(
-            "generic",
-            "2.2.3",
-            "O(1)",
-            "Get the number of references to the value of the key",
-        ),
+        of_key("object|encoding", |args, _| aspect(args, 2, Aspect::Encoding), "2.2.3")
+            .summary("Inspect the internal encoding of a Redis object"),
+        of_key("object|freq", |args, _| aspect(args, 2, Aspect::Frequency), "4.0.0")
+            .summary("Get the logarithmic access frequency counter of a Redis object"),
+        of_key("object|idletime", |args, _| aspect(args, 2, Aspect::IdleSeconds), "2.2.3")
+            .summary("Get the time since a Redis object was last accessed"),
+        of_key("object|refcount", |args, _| aspect(args, 2, Aspect::References), "2.2.3")
+            .summary("Get the number of references to the value of the key"),
         Command::help("object|help", OBJECT_HELP, "@keyspace @slow", "generic", "6.2.0"),
     ]),
     Command::container("memory", "server", "4.0.0", "A container for memory diagnostics commands").subcommands(&[
-        Command::new("memory|usage", -3, memory_usage).flags("readonly", "@read @slow").keys(2, 2, 1, "RO").about(
-            "server",
-            "4.0.0",
-            "O(1)",
-            "Estimate the memory usage of a key",
-        ),
+        Command::new("memory|usage", -3, memory_usage)
+            .about("server", "4.0.0", "O(1)", "Estimate the memory usage of a key")
+            .flags("readonly", "@read @slow")
+            .keys(2, 2, 1, "RO"),
         Command::help("memory|help", MEMORY_HELP, "@slow", "server", "4.0.0"),
-        Command::new("memory|doctor", 2, defer).flags("", "@slow").special(Special::Memory).about(
-            "server",
-            "4.0.0",
-            "O(1)",
-            "Report memory problems of this node",
-        ),
-        Command::new("memory|malloc-stats", 2, |_, _| Err(NO_ALLOCATOR_STATS.into())).flags("", "@slow").about(
-            "server",
-            "4.0.0",
-            "O(1)",
-            "Refused: see INFO memory",
-        ),
-        Command::new("memory|purge", 2, defer).flags("", "@slow").special(Special::Memory).about(
-            "server",
-            "4.0.0",
-            "O(N) for N free pages",
-            "Return free pages to the system",
-        ),
-        Command::new("memory|stats", 2, defer)
+        deferred("memory|doctor", 2, Special::Memory)
+            .about("server", "4.0.0", "O(1)", "Report memory problems of this node")
+            .flags("", "@slow"),
+        Command::new("memory|malloc-stats", 2, |_, _| Err(NO_ALLOCATOR_STATS.into()))
+            .about("server", "4.0.0", "O(1)", "Refused: see INFO memory")
+            .flags("", "@slow"),
+        deferred("memory|purge", 2, Special::Memory)
+            .about("server", "4.0.0", "O(N) for N free pages", "Return free pages to the system")
+            .flags("", "@slow"),
+        deferred("memory|stats", 2, Special::Memory)
+            .about("server", "4.0.0", "O(1)", "Show the memory usage of this node")
             .flags("", "@slow")
-            .tips("nondeterministic_output")
-            .special(Special::Memory)
-            .about("server", "4.0.0", "O(1)", "Show the memory usage of this node"),
+            .tips("nondeterministic_output"),
     ]),
 ];
 

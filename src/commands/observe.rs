@@ -5,7 +5,7 @@ use super::database::{move_key, swapdb};
 use super::properties::{Flag, Special};
 use super::server::REDIS_VERSION;
 use super::spec::{Command, Parse};
-use super::tracking::defer;
+use super::tracking::{defer, deferred};
 use super::{Context, ErrorText, Parsed, SYNTAX, answer, for_session, integer, is};
 use crate::protocol::resp::value::Value;
 use crate::protocol::resp::{Args, number};
@@ -17,51 +17,43 @@ const DOCTOR: &str = "I'm sorry, Dave, I can't do that. Trellis does not sample 
                       the metrics page of the admin endpoint say how long commands take.\n";
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("monitor", 1, defer)
-        .flags("admin noscript loading stale", "@admin @slow @dangerous")
-        .special(Special::Monitor)
-        .about("server", "1.0.0", "O(1)", "Stream the commands that this node receives"),
-    Command::new("role", 1, defer)
+    deferred("monitor", 1, Special::Monitor)
+        .about("server", "1.0.0", "O(1)", "Stream the commands that this node receives")
+        .flags("admin noscript loading stale", "@admin @slow @dangerous"),
+    deferred("role", 1, Special::Role)
+        .about("server", "2.8.12", "O(1)", "Return the replication role")
         .flags("noscript loading stale fast", "@admin @fast @dangerous")
-        .with(Flag::OnSentinel)
-        .special(Special::Role)
-        .about("server", "2.8.12", "O(1)", "Return the replication role"),
-    Command::new("save", 1, defer)
-        .flags("admin noscript no_async_loading", "@admin @slow @dangerous")
-        .special(Special::Save)
-        .about("server", "1.0.0", "O(N) for N unsynced bytes", "Sync this node's log to disk"),
+        .with(Flag::OnSentinel),
+    deferred("save", 1, Special::Save)
+        .about("server", "1.0.0", "O(N) for N unsynced bytes", "Sync this node's log to disk")
+        .flags("admin noscript no_async_loading", "@admin @slow @dangerous"),
     Command::new("bgsave", -1, bgsave)
+        .about("server", "1.0.0", "O(N) for N unsynced bytes", "Sync this node's log to disk")
         .flags("admin noscript no_async_loading", "@admin @slow @dangerous")
-        .special(Special::BackgroundSave)
-        .about("server", "1.0.0", "O(N) for N unsynced bytes", "Sync this node's log to disk"),
-    Command::new("bgrewriteaof", 1, defer)
-        .flags("admin noscript no_async_loading", "@admin @slow @dangerous")
-        .special(Special::RewriteLog)
-        .about("server", "1.0.0", "O(1)", "Start to compact this node's log"),
-    Command::new("lolwut", -1, lolwut).flags("readonly fast", "@read @fast").about(
-        "server",
-        "5.0.0",
-        "O(1)",
-        "Show the server's version",
-    ),
-    Command::new("lastsave", 1, defer)
+        .special(Special::BackgroundSave),
+    deferred("bgrewriteaof", 1, Special::RewriteLog)
+        .about("server", "1.0.0", "O(1)", "Start to compact this node's log")
+        .flags("admin noscript no_async_loading", "@admin @slow @dangerous"),
+    Command::new("lolwut", -1, lolwut)
+        .about("server", "5.0.0", "O(1)", "Show the server's version")
+        .flags("readonly fast", "@read @fast"),
+    deferred("lastsave", 1, Special::LastSave)
+        .about("server", "1.0.0", "O(1)", "Get the time at which data was last saved")
         .flags("loading stale fast", "@admin @fast @dangerous")
-        .tips("nondeterministic_output")
-        .special(Special::LastSave)
-        .about("server", "1.0.0", "O(1)", "Get the time at which data was last saved"),
+        .tips("nondeterministic_output"),
     Command::container("slowlog", "server", "2.2.12", "A container for slow log commands").subcommands(&[
         Command::new("slowlog|get", -2, slowlog_get)
+            .about("server", "2.2.12", "O(N)", "Get the slow log's entries")
             .flags("admin loading stale", "@admin @slow @dangerous")
-            .tips("request_policy:all_nodes nondeterministic_output")
-            .about("server", "2.2.12", "O(N)", "Get the slow log's entries"),
+            .tips("request_policy:all_nodes nondeterministic_output"),
         Command::new("slowlog|len", 2, |_, _| for_session(SessionCommand::SlowLog(SlowLogCommand::Len)))
+            .about("server", "2.2.12", "O(1)", "Get the slow log's length")
             .flags("admin loading stale", "@admin @slow @dangerous")
-            .tips("request_policy:all_nodes response_policy:agg_sum nondeterministic_output")
-            .about("server", "2.2.12", "O(1)", "Get the slow log's length"),
+            .tips("request_policy:all_nodes response_policy:agg_sum nondeterministic_output"),
         Command::new("slowlog|reset", 2, |_, _| for_session(SessionCommand::SlowLog(SlowLogCommand::Reset)))
+            .about("server", "2.2.12", "O(N)", "Clear all entries from the slow log")
             .flags("admin loading stale", "@admin @slow @dangerous")
-            .tips("request_policy:all_nodes response_policy:all_succeeded")
-            .about("server", "2.2.12", "O(N)", "Clear all entries from the slow log"),
+            .tips("request_policy:all_nodes response_policy:all_succeeded"),
         Command::help("slowlog|help", SLOWLOG_HELP, "@slow", "server", "6.2.0"),
     ]),
     Command::container("latency", "server", "2.8.13", "A container for latency diagnostics commands").subcommands(&[
@@ -75,18 +67,15 @@ pub(super) const COMMANDS: &[Command] = &[
         Command::help("latency|help", LATENCY_HELP, "@slow", "server", "6.2.0"),
     ]),
     Command::new("debug", -2, |_, _| Err(NO_DEBUG.into()))
-        .flags("admin noscript loading stale", "@admin @slow @dangerous")
-        .about("server", "1.0.0", "Depends on subcommand.", "Refused: a command for Redis's own developers"),
-    Command::new("swapdb", 3, swapdb).flags("write fast", "@keyspace @write @fast @dangerous").about(
-        "server",
-        "4.0.0",
-        "O(N) for N keys in both databases",
-        "Swap two databases, in strong mode",
-    ),
+        .about("server", "1.0.0", "Depends on subcommand.", "Refused: a command for Redis's own developers")
+        .flags("admin noscript loading stale", "@admin @slow @dangerous"),
+    Command::new("swapdb", 3, swapdb)
+        .about("server", "4.0.0", "O(N) for N keys in both databases", "Swap two databases, in strong mode")
+        .flags("write fast", "@keyspace @write @fast @dangerous"),
     Command::new("move", 3, move_key)
+        .about("generic", "1.0.0", "O(1)", "Moves a key to another database")
         .flags("write fast", "@keyspace @write @fast")
-        .keys(1, 1, 1, "RW access update")
-        .about("generic", "1.0.0", "O(1)", "Moves a key to another database"),
+        .keys(1, 1, 1, "RW access update"),
 ];
 
 const fn latency(name: &'static str, arity: i32, parse: Parse, summary: &'static str) -> Command {

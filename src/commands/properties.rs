@@ -1,9 +1,12 @@
 //! The properties that a command declares in the table. Rights, routing, planning, scripts, transactions and client-side
-//! caching read these, never a command's name. Clients do not see them.
+//! caching read these, never a command's name.
 
 use bytes::Bytes;
 
 use crate::types::collection::CollectionType;
+
+/// The Redis flags and ACL categories that several commands of a family share.
+pub(super) struct Class(pub(super) &'static str, pub(super) &'static str);
 
 /// A property that a command has or lacks.
 #[derive(Clone, Copy)]

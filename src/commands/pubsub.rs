@@ -15,54 +15,54 @@ const LISTENING: &str = "pubsub noscript loading stale";
 const PUBLISHING: &str = "pubsub loading stale fast";
 
 pub(super) const COMMANDS: &[Command] = &[
-    listening("subscribe", -2, |args, _| listen(Kind::Channel, args)).with(Flag::Subscribes).with(Flag::OnSentinel).about(
+    listening("subscribe", -2, |args, _| listen(Kind::Channel, args)).about(
         "pubsub",
         "2.0.0",
         "O(N) where N is the number of channels to subscribe to.",
         "Listen for messages published to the given channels",
-    ),
-    listening("unsubscribe", -1, |args, _| leave(Kind::Channel, args)).with(Flag::OnSentinel).about(
+    ).with(Flag::Subscribes).with(Flag::OnSentinel),
+    listening("unsubscribe", -1, |args, _| leave(Kind::Channel, args)).about(
         "pubsub",
         "2.0.0",
         "O(N) where N is the number of clients already subscribed to a channel.",
         "Stop listening for messages posted to the given channels",
-    ),
-    listening("psubscribe", -2, |args, _| listen(Kind::Pattern, args)).with(Flag::Subscribes).with(Flag::Patterns).with(Flag::OnSentinel).about(
+    ).with(Flag::OnSentinel),
+    listening("psubscribe", -2, |args, _| listen(Kind::Pattern, args)).about(
         "pubsub",
         "2.0.0",
         "O(N) where N is the number of patterns the client is already subscribed to.",
         "Listen for messages published to channels matching the given patterns",
-    ),
-    listening("punsubscribe", -1, |args, _| leave(Kind::Pattern, args)).with(Flag::OnSentinel).about(
+    ).with(Flag::Subscribes).with(Flag::Patterns).with(Flag::OnSentinel),
+    listening("punsubscribe", -1, |args, _| leave(Kind::Pattern, args)).about(
         "pubsub",
         "2.0.0",
         "O(N+M) where N is the number of patterns the client is already subscribed and M is the number of total patterns subscribed in the system (by any client).",
         "Stop listening for messages posted to channels matching the given patterns",
-    ),
-    listening("ssubscribe", -2, |args, _| listen(Kind::Shard, args)).keys(1, -1, 1, "not_key").with(Flag::Subscribes).about(
+    ).with(Flag::OnSentinel),
+    listening("ssubscribe", -2, |args, _| listen(Kind::Shard, args)).about(
         "pubsub",
         "7.0.0",
         "O(N) where N is the number of shard channels to subscribe to.",
         "Listen for messages published to the given shard channels",
-    ),
-    listening("sunsubscribe", -1, |args, _| leave(Kind::Shard, args)).keys(1, -1, 1, "not_key").about(
+    ).keys(1, -1, 1, "not_key").with(Flag::Subscribes),
+    listening("sunsubscribe", -1, |args, _| leave(Kind::Shard, args)).about(
         "pubsub",
         "7.0.0",
         "O(N) where N is the number of clients already subscribed to a shard channel.",
         "Stop listening for messages posted to the given shard channels",
-    ),
-    Command::new("publish", 3, publish).flags(PUBLISHING, "@pubsub @fast").with(Flag::Publishes).about(
+    ).keys(1, -1, 1, "not_key"),
+    Command::new("publish", 3, publish).about(
         "pubsub",
         "2.0.0",
         "O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number of subscribed patterns (by any client).",
         "Post a message to a channel",
-    ),
-    Command::new("spublish", 3, spublish).flags(PUBLISHING, "@pubsub @fast").keys(1, 1, 1, "not_key").with(Flag::Publishes).about(
+    ).flags(PUBLISHING, "@pubsub @fast").with(Flag::Publishes),
+    Command::new("spublish", 3, spublish).about(
         "pubsub",
         "7.0.0",
         "O(N) where N is the number of clients subscribed to the receiving shard channel.",
         "Post a message to a shard channel",
-    ),
+    ).flags(PUBLISHING, "@pubsub @fast").keys(1, 1, 1, "not_key").with(Flag::Publishes),
     Command::container("pubsub", "pubsub", "2.8.0", "A container for Pub/Sub commands")
         .subcommands(&[
             asking("pubsub|shardchannels", -2, |args, _| list(Kind::Shard, args)).about(

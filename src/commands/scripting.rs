@@ -11,57 +11,55 @@ use crate::protocol::resp::value::Value;
 pub(super) const GROUP: &str = "scripting";
 
 pub(super) const COMMANDS: &[Command] = &[
-    call("eval", Special::Eval).about(GROUP, "2.6.0", "That of the script", "Run a Lua script"),
-    call("evalsha", Special::EvalSha).about(GROUP, "2.6.0", "That of the script", "Run a cached Lua script"),
-    read_only_call("eval_ro", Special::Eval).about(
-        GROUP,
-        "7.0.0",
-        "That of the script",
-        "Run a Lua script that only reads",
-    ),
-    read_only_call("evalsha_ro", Special::EvalSha).about(
-        GROUP,
-        "7.0.0",
-        "That of the script",
-        "Run a cached Lua script that only reads",
-    ),
+    call("eval", Special::Eval, "2.6.0", "Run a Lua script"),
+    call("evalsha", Special::EvalSha, "2.6.0", "Run a cached Lua script"),
+    read_only_call("eval_ro", Special::Eval, "7.0.0", "Run a Lua script that only reads"),
+    read_only_call("evalsha_ro", Special::EvalSha, "7.0.0", "Run a cached Lua script that only reads"),
     Command::container("script", GROUP, "2.6.0", "Manage the script cache").subcommands(&[
         subcommand("script|load", 3, defer, "noscript stale")
-            .tips("request_policy:all_nodes response_policy:all_succeeded")
-            .about(GROUP, "2.6.0", "O(N)", "Cache a script on all nodes"),
+            .about(GROUP, "2.6.0", "O(N)", "Cache a script on all nodes")
+            .tips("request_policy:all_nodes response_policy:all_succeeded"),
         subcommand("script|exists", -3, defer, "noscript")
-            .tips("request_policy:all_shards response_policy:agg_logical_and")
-            .about(GROUP, "2.6.0", "O(N)", "Check whether scripts are cached"),
+            .about(GROUP, "2.6.0", "O(N)", "Check whether scripts are cached")
+            .tips("request_policy:all_shards response_policy:agg_logical_and"),
         subcommand("script|flush", -2, flush, "noscript")
-            .tips("request_policy:all_nodes response_policy:all_succeeded")
-            .about(GROUP, "2.6.0", "O(N)", "Empty the script cache of all nodes"),
+            .about(GROUP, "2.6.0", "O(N)", "Empty the script cache of all nodes")
+            .tips("request_policy:all_nodes response_policy:all_succeeded"),
         subcommand("script|kill", 2, defer, "noscript allow_busy")
-            .tips("request_policy:all_shards response_policy:one_succeeded")
-            .about(GROUP, "2.6.0", "O(1)", "Stop and undo the long scripts on all nodes"),
+            .about(GROUP, "2.6.0", "O(1)", "Stop and undo the long scripts on all nodes")
+            .tips("request_policy:all_shards response_policy:one_succeeded"),
         subcommand("script|debug", 3, debug, "noscript").about(
             GROUP,
             "3.2.0",
             "O(1)",
             "Accepts only NO: there is no debugger",
         ),
-        Command::new("script|help", 2, help).flags("loading stale", "@slow @scripting").about(
-            GROUP,
-            "5.0.0",
-            "O(1)",
-            "List the subcommands",
-        ),
+        Command::new("script|help", 2, help)
+            .about(GROUP, "5.0.0", "O(1)", "List the subcommands")
+            .flags("loading stale", "@slow @scripting"),
     ]),
 ];
 
 /// Defines a command that runs a script or a function.
-pub(super) const fn call(name: &'static str, special: Special) -> Command {
+pub(super) const fn call(name: &'static str, special: Special, since: &'static str, summary: &'static str) -> Command {
     let flags = "noscript stale skip_monitor no_mandatory_keys movablekeys";
-    read_only_call(name, special).flags(flags, "@slow @scripting").with(Flag::MayWrite)
+    read_only_call(name, special, since, summary).flags(flags, "@slow @scripting").with(Flag::MayWrite)
 }
 
-pub(super) const fn read_only_call(name: &'static str, special: Special) -> Command {
+pub(super) const fn read_only_call(
+    name: &'static str,
+    special: Special,
+    since: &'static str,
+    summary: &'static str,
+) -> Command {
     let flags = "readonly noscript stale skip_monitor no_mandatory_keys movablekeys";
-    Command::new(name, -3, defer).flags(flags, "@slow @scripting").find_keys(find_keys).special(special)
+    let complexity =
+        if matches!(special, Special::FunctionCall) { "That of the function" } else { "That of the script" };
+    Command::new(name, -3, defer)
+        .about(GROUP, since, complexity, summary)
+        .flags(flags, "@slow @scripting")
+        .find_keys(find_keys)
+        .special(special)
 }
 
 /// Defines a subcommand of `SCRIPT` that the connection executes.

@@ -6,6 +6,7 @@ use super::action::SessionCommand;
 use super::properties::{Flag, Special};
 use super::request::{ClusterOp, Request};
 use super::spec::Table;
+use super::tracking::deferred;
 use super::{
     Command, Context, ErrorText, Parsed, SYNTAX, answer, container, for_session, integer, introspect, is, wrong_arity,
 };
@@ -17,106 +18,104 @@ pub const REDIS_VERSION: &str = "7.4.0";
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::introspect("command", -1, |table, _| Ok(introspect::info(table, &[])))
+        .about("server", "2.8.13", "O(N)", "Get array of Redis command details")
         .flags("loading stale", "@slow @connection")
         .tips("nondeterministic_output_order")
         .with(Flag::OnSentinel)
-        .about("server", "2.8.13", "O(N)", "Get array of Redis command details")
         .subcommands(&[
             Command::introspect("command|count", 2, |table, _| Ok(Value::Int(table.commands.len() as i64)))
+                .about("server", "2.8.13", "O(1)", "Get total number of Redis commands")
                 .flags("loading stale", "@slow @connection")
-                .with(Flag::OnSentinel)
-                .about("server", "2.8.13", "O(1)", "Get total number of Redis commands"),
+                .with(Flag::OnSentinel),
             Command::introspect("command|docs", -2, |table, args| Ok(introspect::docs(table, &args[2..])))
+                .about("server", "7.0.0", "O(N)", "Get array of specific Redis command documentation")
                 .flags("loading stale", "@slow @connection")
                 .tips("nondeterministic_output_order")
-                .with(Flag::OnSentinel)
-                .about("server", "7.0.0", "O(N)", "Get array of specific Redis command documentation"),
+                .with(Flag::OnSentinel),
             Command::introspect("command|info", -2, |table, args| Ok(introspect::info(table, &args[2..])))
+                .about("server", "2.8.13", "O(N)", "Get array of specific Redis command details")
                 .flags("loading stale", "@slow @connection")
                 .tips("nondeterministic_output_order")
-                .with(Flag::OnSentinel)
-                .about("server", "2.8.13", "O(N)", "Get array of specific Redis command details"),
+                .with(Flag::OnSentinel),
             Command::introspect("command|list", -2, command_list)
+                .about("server", "7.0.0", "O(N)", "Get an array of Redis command names")
                 .flags("loading stale", "@slow @connection")
                 .tips("nondeterministic_output_order")
-                .with(Flag::OnSentinel)
-                .about("server", "7.0.0", "O(N)", "Get an array of Redis command names"),
+                .with(Flag::OnSentinel),
             Command::introspect("command|getkeys", -4, |table, args| introspect::keys_of(table, &args[2..]))
-                .flags("loading stale", "@slow @connection")
-                .about("server", "2.8.13", "O(N)", "Extract keys given a full Redis command"),
+                .about("server", "2.8.13", "O(N)", "Extract keys given a full Redis command")
+                .flags("loading stale", "@slow @connection"),
             Command::introspect("command|getkeysandflags", -4, |table, args| {
                 introspect::keys_and_flags_of(table, &args[2..])
             })
-            .flags("loading stale", "@slow @connection")
-            .about("server", "7.0.0", "O(N)", "Extract keys and access flags given a full Redis command"),
+            .about("server", "7.0.0", "O(N)", "Extract keys and access flags given a full Redis command")
+            .flags("loading stale", "@slow @connection"),
             Command::help("command|help", COMMAND_HELP, "@slow @connection", "server", "5.0.0"),
         ]),
     Command::new("info", -1, |args, _| for_session(SessionCommand::Info(args.drain(1..).collect())))
+        .about("server", "1.0.0", "O(1)", "Get information and statistics about the server")
         .flags("loading stale", "@slow @dangerous")
         .tips("nondeterministic_output request_policy:all_shards response_policy:special")
         .with(Flag::OnSentinel)
-        .special(Special::Info)
-        .about("server", "1.0.0", "O(1)", "Get information and statistics about the server"),
+        .special(Special::Info),
     Command::container("config", "server", "2.0.0", "A container for server configuration commands").subcommands(&[
         Command::new("config|get", -3, |args, _| for_session(SessionCommand::ConfigGet(args.drain(2..).collect())))
-            .flags("admin noscript loading stale", "@admin @slow @dangerous")
-            .about("server", "2.0.0", "O(N)", "Get the values of configuration parameters"),
+            .about("server", "2.0.0", "O(N)", "Get the values of configuration parameters")
+            .flags("admin noscript loading stale", "@admin @slow @dangerous"),
         Command::new("config|set", -4, config_set)
+            .about("server", "2.0.0", "O(N)", "Set configuration parameters to the given values")
             .flags("admin noscript loading stale", "@admin @slow @dangerous")
-            .tips("request_policy:all_nodes response_policy:all_succeeded")
-            .about("server", "2.0.0", "O(N)", "Set configuration parameters to the given values"),
+            .tips("request_policy:all_nodes response_policy:all_succeeded"),
         Command::new("config|resetstat", 2, |_, _| for_session(SessionCommand::ResetStatistics))
-            .flags("admin noscript loading stale", "@admin @slow @dangerous")
-            .about("server", "2.0.0", "O(1)", "Reset the stats returned by INFO"),
+            .about("server", "2.0.0", "O(1)", "Reset the stats returned by INFO")
+            .flags("admin noscript loading stale", "@admin @slow @dangerous"),
         Command::new("config|rewrite", 2, config_rewrite)
-            .flags("admin noscript loading stale", "@admin @slow @dangerous")
-            .about("server", "2.8.0", "O(N)", "Refused: settings are not written to a file"),
+            .about("server", "2.8.0", "O(N)", "Refused: settings are not written to a file")
+            .flags("admin noscript loading stale", "@admin @slow @dangerous"),
         Command::help("config|help", CONFIG_HELP, "@slow", "server", "5.0.0"),
     ]),
     Command::new("dbsize", 1, |_, _| cluster(ClusterOp::DbSize))
+        .about("server", "1.0.0", "O(1)", "Return the number of keys in the selected database")
         .flags("readonly fast", "@keyspace @read @fast")
-        .tips("request_policy:all_shards response_policy:agg_sum")
-        .about("server", "1.0.0", "O(1)", "Return the number of keys in the selected database"),
-    Command::new("flushall", -1, flushall)
+        .tips("request_policy:all_shards response_policy:agg_sum"),
+    Command::new("flushall", -1, flush)
+        .about("server", "1.0.0", "O(N)", "Remove all keys from all databases")
+        .flags("write", "@keyspace @write @slow @dangerous")
+        .tips("request_policy:all_shards response_policy:all_succeeded")
+        .with(Flag::Flushes),
+    Command::new("flushdb", -1, flush)
+        .about("server", "1.0.0", "O(N)", "Remove all keys from the current database")
         .flags("write", "@keyspace @write @slow @dangerous")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .with(Flag::Flushes)
-        .about("server", "1.0.0", "O(N)", "Remove all keys from all databases"),
-    Command::new("flushdb", -1, flushdb)
-        .flags("write", "@keyspace @write @slow @dangerous")
-        .tips("request_policy:all_shards response_policy:all_succeeded")
-        .with(Flag::Flushes)
-        .special(Special::FlushDb)
-        .about("server", "1.0.0", "O(N)", "Remove all keys from the current database"),
+        .special(Special::FlushDb),
     Command::new("time", 1, |_, _| for_session(SessionCommand::Time))
+        .about("server", "2.6.0", "O(1)", "Return the current server time")
         .flags("loading stale fast", "@fast")
-        .tips("nondeterministic_output")
-        .about("server", "2.6.0", "O(1)", "Return the current server time"),
+        .tips("nondeterministic_output"),
     Command::new("wait", 3, wait)
+        .about("generic", "3.0.0", "O(1)", "Wait for replicas to hold all writes so far")
         .flags("noscript", "@slow @blocking @connection")
         .tips("request_policy:all_shards response_policy:agg_min")
-        .special(Special::Wait)
-        .about("generic", "3.0.0", "O(1)", "Wait for replicas to hold all writes so far"),
+        .special(Special::Wait),
     Command::new("waitaof", 4, waitaof)
+        .about("generic", "7.2.0", "O(1)", "Wait for all writes so far to reach the disks, in strong mode")
         .flags("noscript", "@slow @blocking @connection")
         .tips("request_policy:all_shards response_policy:agg_min")
-        .special(Special::WaitAof)
-        .about("generic", "7.2.0", "O(1)", "Wait for all writes so far to reach the disks, in strong mode"),
+        .special(Special::WaitAof),
     Command::new("trellis", -2, container)
-        .flags("loading stale", "@slow @connection")
         .about("server", "7.0.0", "Depends on subcommand.", "A container for Trellis-specific commands")
+        .flags("loading stale", "@slow @connection")
         .subcommands(&[
             Command::new("trellis|consistency", -2, trellis_consistency)
-                .flags("noscript loading stale fast", "@fast @connection")
-                .about("server", "7.0.0", "O(1)", "Show or set the acknowledgement level of the connection"),
-            Command::new("trellis|order", -2, super::tracking::defer)
-                .flags("noscript loading stale fast", "@fast @connection")
-                .special(Special::Order)
-                .about("server", "7.0.0", "O(1)", "Show or set the order in which the connection's pipelines run"),
-            Command::new("trellis|readfrom", -2, super::tracking::defer)
-                .flags("noscript loading stale fast", "@fast @connection")
-                .special(Special::ReadFrom)
-                .about("server", "7.0.0", "O(1)", "Show or set the node that answers the connection's reads"),
+                .about("server", "7.0.0", "O(1)", "Show or set the acknowledgement level of the connection")
+                .flags("noscript loading stale fast", "@fast @connection"),
+            deferred("trellis|order", -2, Special::Order)
+                .about("server", "7.0.0", "O(1)", "Show or set the order in which the connection's pipelines run")
+                .flags("noscript loading stale fast", "@fast @connection"),
+            deferred("trellis|readfrom", -2, Special::ReadFrom)
+                .about("server", "7.0.0", "O(1)", "Show or set the node that answers the connection's reads")
+                .flags("noscript loading stale fast", "@fast @connection"),
             Command::help("trellis|help", TRELLIS_HELP, "@slow @connection", "server", "7.0.0"),
         ]),
 ];
@@ -182,17 +181,13 @@ const CONFIG_HELP: &[&str] = &[
     "    Rewrite the configuration file.",
 ];
 
-fn flushall(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+/// For `FLUSHDB`, `database::scope_command` narrows the request to the selected database.
+fn flush(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     match &args[1..] {
         [] => cluster(ClusterOp::Flush),
         [how] if is(how, "sync") || is(how, "async") => cluster(ClusterOp::Flush),
         _ => Err(SYNTAX.into()),
     }
-}
-
-/// `database::scope_command` narrows the request to the selected database.
-fn flushdb(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    flushall(args, context)
 }
 
 fn wait(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

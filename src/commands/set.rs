@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::elements::{ScanOptions, check_inputs, check_reply_size, sample, sample_count, scan_cursor, scan_header};
-use super::properties::{Proof, Span};
+use super::properties::{Class, Proof, Span};
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, SYNTAX, is};
 use crate::base::notify::Classes;
@@ -15,98 +15,82 @@ use crate::types::collection::CollectionType::Set;
 use crate::types::collection::dict::{self, Dict};
 use crate::types::set::{INTSET_LEN_MAX, is_intset, members};
 
+const FAST_READ: Class = Class("readonly fast", "@read @set @fast");
+const SLOW_READ: Class = Class("readonly", "@read @set @slow");
+const FAST_UPDATE: Class = Class("write fast", "@write @set @fast");
+
 pub(super) const COMMANDS: &[Command] = &[
     Command::generic("sadd", -3, |tx, args, out| add(tx, &args[2..]).map(|added| out.int(added)))
+        .about("set", "1.0.0", "O(N)", "Add members")
         .flags("write denyoom fast", "@write @set @fast")
         .keys(1, 1, 1, "RW insert")
-        .proof(Proof::Positive)
-        .about("set", "1.0.0", "O(N)", "Add members"),
+        .proof(Proof::Positive),
     Command::generic("srem", -3, |tx, args, out| remove(tx, &args[2..]).map(|removed| out.int(removed)))
-        .flags("write fast", "@write @set @fast")
-        .keys(1, 1, 1, "RW delete")
-        .proof(Proof::Positive)
-        .about("set", "1.0.0", "O(N)", "Remove members"),
+        .about("set", "1.0.0", "O(N)", "Remove members")
+        .on_key(FAST_UPDATE, "RW delete")
+        .proof(Proof::Positive),
     Command::generic("smove", 4, smove)
-        .flags("write fast", "@write @set @fast")
-        .keys(1, 2, 1, "RW access delete")
-        .span(Span::MoveMember)
-        .access("RW access delete", "RW insert")
-        .about("set", "1.0.0", "O(1)", "Move a member to another set"),
+        .about("set", "1.0.0", "O(1)", "Move a member to another set")
+        .on_keys(FAST_UPDATE, 2, "RW access delete")
+        .span(Span::MoveMember),
     Command::generic("spop", -2, spop)
-        .flags("write fast", "@write @set @fast")
-        .keys(1, 1, 1, "RW access delete")
-        .tips("nondeterministic_output")
-        .about("set", "1.0.0", "O(N)", "Remove and return random members"),
-    Command::generic("scard", 2, scard).flags("readonly fast", "@read @set @fast").keys(1, 1, 1, "RO").about(
-        "set",
-        "1.0.0",
-        "O(1)",
-        "Count the members",
-    ),
+        .about("set", "1.0.0", "O(N)", "Remove and return random members")
+        .on_key(FAST_UPDATE, "RW access delete")
+        .tips("nondeterministic_output"),
+    Command::generic("scard", 2, scard).about("set", "1.0.0", "O(1)", "Count the members").on_key(FAST_READ, "RO"),
     Command::generic("sismember", 3, |tx, args, out| read(tx).map(|set| out.int(set.get(args[2]).is_some())))
-        .flags("readonly fast", "@read @set @fast")
-        .keys(1, 1, 1, "RO")
-        .about("set", "1.0.0", "O(1)", "Test whether a set has a member"),
+        .about("set", "1.0.0", "O(1)", "Test whether a set has a member")
+        .on_key(FAST_READ, "RO"),
     Command::generic("smismember", -3, smismember)
-        .flags("readonly fast", "@read @set @fast")
-        .keys(1, 1, 1, "RO access")
-        .about("set", "6.2.0", "O(N)", "Test whether a set has each of several members"),
+        .about("set", "6.2.0", "O(N)", "Test whether a set has each of several members")
+        .on_key(FAST_READ, "RO access"),
     Command::generic("smembers", 2, smembers)
-        .flags("readonly", "@read @set @slow")
-        .keys(1, 1, 1, "RO access")
-        .tips("nondeterministic_output_order")
-        .about("set", "1.0.0", "O(N)", "List the members"),
+        .about("set", "1.0.0", "O(N)", "List the members")
+        .on_key(SLOW_READ, "RO access")
+        .tips("nondeterministic_output_order"),
     Command::generic("srandmember", -2, srandmember)
-        .flags("readonly", "@read @set @slow")
-        .keys(1, 1, 1, "RO access")
-        .tips("nondeterministic_output")
-        .about("set", "1.0.0", "O(N)", "Select random members"),
+        .about("set", "1.0.0", "O(N)", "Select random members")
+        .on_key(SLOW_READ, "RO access")
+        .tips("nondeterministic_output"),
     Command::generic("sscan", -3, sscan)
-        .flags("readonly", "@read @set @slow")
-        .keys(1, 1, 1, "RO access")
-        .tips("nondeterministic_output")
-        .about("set", "2.8.0", "O(1)", "List the members page by page"),
+        .about("set", "2.8.0", "O(1)", "List the members page by page")
+        .on_key(SLOW_READ, "RO access")
+        .tips("nondeterministic_output"),
     Command::generic("sinter", -2, |tx, args, out| combine(tx, args, out, intersection))
-        .flags("readonly", "@read @set @slow")
-        .keys(1, -1, 1, "RO access")
+        .about("set", "1.0.0", "O(N*M)", "List the members that every set has")
+        .on_keys(SLOW_READ, -1, "RO access")
         .tips("nondeterministic_output_order")
-        .span(Span::Combine)
-        .about("set", "1.0.0", "O(N*M)", "List the members that every set has"),
+        .span(Span::Combine),
     Command::generic("sunion", -2, |tx, args, out| combine(tx, args, out, union))
-        .flags("readonly", "@read @set @slow")
-        .keys(1, -1, 1, "RO access")
+        .about("set", "1.0.0", "O(N)", "List the members that any set has")
+        .on_keys(SLOW_READ, -1, "RO access")
         .tips("nondeterministic_output_order")
-        .span(Span::Combine)
-        .about("set", "1.0.0", "O(N)", "List the members that any set has"),
+        .span(Span::Combine),
     Command::generic("sdiff", -2, |tx, args, out| combine(tx, args, out, difference))
-        .flags("readonly", "@read @set @slow")
-        .keys(1, -1, 1, "RO access")
+        .about("set", "1.0.0", "O(N)", "List the members that only the first set has")
+        .on_keys(SLOW_READ, -1, "RO access")
         .tips("nondeterministic_output_order")
-        .span(Span::Combine)
-        .about("set", "1.0.0", "O(N)", "List the members that only the first set has"),
+        .span(Span::Combine),
     Command::generic("sinterstore", -3, |tx, args, out| store(tx, args, out, intersection, "sinterstore"))
+        .about("set", "1.0.0", "O(N*M)", "Store the members that every set has")
         .flags("write denyoom", "@write @set @slow")
         .keys(1, -1, 1, "OW update")
-        .span(Span::Combine)
-        .access("OW update", "RO access")
-        .about("set", "1.0.0", "O(N*M)", "Store the members that every set has"),
+        .span(Span::Combine),
     Command::generic("sunionstore", -3, |tx, args, out| store(tx, args, out, union, "sunionstore"))
+        .about("set", "1.0.0", "O(N)", "Store the members that any set has")
         .flags("write denyoom", "@write @set @slow")
         .keys(1, -1, 1, "OW update")
-        .span(Span::Combine)
-        .access("OW update", "RO access")
-        .about("set", "1.0.0", "O(N)", "Store the members that any set has"),
+        .span(Span::Combine),
     Command::generic("sdiffstore", -3, |tx, args, out| store(tx, args, out, difference, "sdiffstore"))
+        .about("set", "1.0.0", "O(N)", "Store the members that only the first set has")
         .flags("write denyoom", "@write @set @slow")
         .keys(1, -1, 1, "OW update")
-        .span(Span::Combine)
-        .access("OW update", "RO access")
-        .about("set", "1.0.0", "O(N)", "Store the members that only the first set has"),
+        .span(Span::Combine),
     Command::generic("sintercard", -3, sintercard)
+        .about("set", "7.0.0", "O(N*M)", "Count the members that every set has")
         .flags("readonly movablekeys", "@read @set @slow")
         .find_keys(|args| Ok(sintercard_args(args)?.0.collect()))
-        .span(Span::Combine)
-        .about("set", "7.0.0", "O(N*M)", "Count the members that every set has"),
+        .span(Span::Combine),
 ];
 
 /// Sorts the members if they are a small set of integers.

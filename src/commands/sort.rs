@@ -30,17 +30,17 @@ const NOT_A_SCORE: &str = "ERR One or more scores can't be converted into double
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::generic("sort", -2, sort)
+        .about("generic", "1.0.0", "O(N log N)", "Order the elements of a collection, and return or store them")
         .flags("write denyoom movablekeys", "@write @set @sortedset @list @slow @dangerous")
         .keys(1, 1, 1, "RO access")
         .find_keys(keys)
         .span(Span::Sort)
-        .access("RO access", "OW update")
-        .about("generic", "1.0.0", "O(N log N)", "Order the elements of a collection, and return or store them"),
+        .access("RO access", "OW update"),
     Command::generic("sort_ro", -2, sort)
+        .about("generic", "7.0.0", "O(N log N)", "Order the elements of a collection and return them")
         .flags("readonly movablekeys", "@read @set @sortedset @list @slow @dangerous")
         .keys(1, 1, 1, "RO access")
-        .span(Span::Sort)
-        .about("generic", "7.0.0", "O(N log N)", "Order the elements of a collection and return them"),
+        .span(Span::Sort),
 ];
 
 /// Finds a command of this family. Routing asks for every generic operation, so this avoids the table.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::properties::{Flag, KeyFlags, Proof, Span, Special};
+use super::properties::{Class, Flag, KeyFlags, Proof, Span, Special};
 use super::store::Transaction;
 use super::{Context, ErrorText, Parsed, container};
 use crate::protocol::resp::Args;
@@ -208,8 +208,15 @@ impl Command {
         Self { properties: self.properties & !(1 << flag as u16) | (is_set as u16) << flag as u16, ..self }
     }
 
-    pub(super) const fn span(self, span: Span) -> Self {
-        Self { span, ..self }
+    /// Also declares the access to the keys, if it follows from the span. The flags must be set first.
+    pub(super) const fn span(mut self, span: Span) -> Self {
+        self.span = span;
+        match span {
+            Span::CountedPop(_) => self.access("RW access delete", "RW access delete"),
+            Span::MoveElement | Span::MoveMember => self.access("RW access delete", "RW insert"),
+            Span::Combine | Span::GeoSearch if self.writes => self.access("OW update", "RO access"),
+            _ => self,
+        }
     }
 
     pub(super) const fn special(self, special: Special) -> Self {
@@ -243,19 +250,26 @@ impl Command {
     }
 
     /// Batches the command like those with the flag `fast`, which Redis does not give it.
-    pub(super) const fn like_fast(mut self) -> Self {
-        self.is_fast = true;
-        self
+    pub(super) const fn like_fast(self) -> Self {
+        Self { is_fast: true, ..self }
     }
 
-    pub(crate) const fn keys(mut self, first: usize, last: isize, step: usize, flags: &'static str) -> Self {
-        self.keys = Some(Keys { first, last, step, flags, notes: "" });
-        self
+    pub(crate) const fn keys(self, first: usize, last: isize, step: usize, flags: &'static str) -> Self {
+        Self { keys: Some(Keys { first, last, step, flags, notes: "" }), ..self }
     }
 
-    pub(super) const fn find_keys(mut self, find: FindKeys) -> Self {
-        self.find_keys = Some(find);
-        self
+    /// Declares the class of a command whose only key is its first argument, and the flags of that key.
+    pub(super) const fn on_key(self, class: Class, key_flags: &'static str) -> Self {
+        self.on_keys(class, 1, key_flags)
+    }
+
+    /// The same for keys up to the index `last`.
+    pub(super) const fn on_keys(self, class: Class, last: isize, key_flags: &'static str) -> Self {
+        self.flags(class.0, class.1).keys(1, last, 1, key_flags)
+    }
+
+    pub(super) const fn find_keys(self, find: FindKeys) -> Self {
+        Self { find_keys: Some(find), ..self }
     }
 
     pub(super) const fn key_notes(mut self, notes: &'static str) -> Self {
@@ -265,9 +279,8 @@ impl Command {
         self
     }
 
-    pub(super) const fn tips(mut self, tips: &'static str) -> Self {
-        self.tips = tips;
-        self
+    pub(super) const fn tips(self, tips: &'static str) -> Self {
+        Self { tips, ..self }
     }
 
     pub(crate) const fn about(
@@ -285,9 +298,8 @@ impl Command {
         Self { summary, ..self }
     }
 
-    pub(super) const fn subcommands(mut self, subcommands: &'static [Command]) -> Self {
-        self.subcommands = subcommands;
-        self
+    pub(super) const fn subcommands(self, subcommands: &'static [Command]) -> Self {
+        Self { subcommands, ..self }
     }
 
     /// Returns true if the command accepts `count` arguments, including its name.

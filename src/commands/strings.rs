@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::conditions::{self, Condition};
 use super::expiry::change_expiry;
 use super::expiry_args::{self, ExpiryFormat};
-use super::properties::Proof;
+use super::properties::{Class, Proof};
 use super::request::{Gather, Request};
 use super::store::{Access, CommandResult, Metadata, NewValue, Reply, Transaction};
 use super::{
@@ -29,86 +29,75 @@ pub(super) const GET: usize = 0;
 /// The index of `SET` in the command table.
 pub(super) const SET: usize = 1;
 
-pub(super) const COMMANDS: &[Command] =
-    &[
-        Command::new("get", 2, |args, _| Ok(one(take(args, 1), OpKind::Get)))
-            .flags("readonly fast", "@read @string @fast")
-            .keys(1, 1, 1, "RO access")
-            .about("string", "1.0.0", "O(1)", "Get the value of a key"),
-        Command::new("set", -3, set_with_options)
-            .flags("write denyoom", "@write @string @slow")
-            .keys(1, 1, 1, "RW access update variable_flags")
-            .key_notes("RW and ACCESS due to the optional `GET` argument")
-            .proof(Proof::Ok)
-            .access_by(set_key_flags)
-            .about("string", "1.0.0", "O(1)", "Set the string value of a key"),
-        Command::new("setnx", 3, setnx)
-            .flags("write denyoom fast", "@write @string @fast")
-            .keys(1, 1, 1, "OW insert")
-            .proof(Proof::Positive)
-            .about("string", "1.0.0", "O(1)", "Set the value of a key, only if the key does not exist"),
-        Command::new("setex", 4, setex)
-            .flags("write denyoom", "@write @string @slow")
-            .keys(1, 1, 1, "OW update")
-            .proof(Proof::Ok)
-            .about("string", "2.0.0", "O(1)", "Set the value and expiration of a key"),
-        Command::new("psetex", 4, psetex)
-            .flags("write denyoom", "@write @string @slow")
-            .keys(1, 1, 1, "OW update")
-            .proof(Proof::Ok)
-            .about("string", "2.6.0", "O(1)", "Set the value and expiration in milliseconds of a key"),
-        Command::new("getset", 3, getset)
-            .flags("write denyoom fast", "@write @string @fast")
-            .keys(1, 1, 1, "RW access update")
-            .about("string", "1.0.0", "O(1)", "Set the string value of a key and return its old value"),
-        Command::new("getdel", 2, |args, _| Ok(one(take(args, 1), OpKind::GetDel)))
-            .flags("write fast", "@write @string @fast")
-            .keys(1, 1, 1, "RW access delete")
-            .about("string", "6.2.0", "O(1)", "Get the value of a key and delete the key"),
-        Command::new("getex", -2, getex)
-            .flags("write fast", "@write @string @fast")
-            .keys(1, 1, 1, "RW access update")
-            .key_notes("RW and UPDATE because it changes the TTL")
-            .about("string", "6.2.0", "O(1)", "Get the value of a key and optionally set its expiration"),
-        Command::new("mget", -2, mget)
-            .flags("readonly fast", "@read @string @fast")
-            .keys(1, -1, 1, "RO access")
-            .tips("request_policy:multi_shard")
-            .about("string", "1.0.0", "O(N)", "Get the values of all the given keys"),
-        Command::new("mset", -3, mset)
-            .flags("write denyoom", "@write @string @slow")
-            .keys(1, -1, 2, "OW update")
-            .tips("request_policy:multi_shard response_policy:all_succeeded")
-            .proof(Proof::Ok)
-            .about("string", "1.0.1", "O(N)", "Set multiple keys to multiple values"),
-        Command::new("msetnx", -3, msetnx)
-            .flags("write denyoom", "@write @string @slow")
-            .keys(1, -1, 2, "OW insert")
-            .tips("request_policy:multi_shard response_policy:agg_min")
-            .about("string", "1.0.1", "O(N)", "Set multiple keys to multiple values, only if none of the keys exist"),
-        Command::new("append", 3, |args, _| Ok(one_with_value(args, OpKind::Append, 2)))
-            .flags("write denyoom fast", "@write @string @fast")
-            .keys(1, 1, 1, "RW insert")
-            .about("string", "2.0.0", "O(1)", "Append a value to a key"),
-        Command::new("strlen", 2, |args, _| Ok(one(take(args, 1), OpKind::Strlen)))
-            .flags("readonly fast", "@read @string @fast")
-            .keys(1, 1, 1, "RO")
-            .about("string", "2.2.0", "O(1)", "Get the length of the value stored in a key"),
-        Command::new("getrange", 4, getrange)
-            .flags("readonly", "@read @string @slow")
-            .keys(1, 1, 1, "RO access")
-            .about("string", "2.4.0", "O(N)", "Get a substring of the string stored at a key"),
-        Command::new("substr", 4, getrange).flags("readonly", "@read @string @slow").keys(1, 1, 1, "RO access").about(
-            "string",
-            "1.0.0",
-            "O(N)",
-            "Get a substring of the string stored at a key",
-        ),
-        Command::new("setrange", 4, setrange)
-            .flags("write denyoom", "@write @string @slow")
-            .keys(1, 1, 1, "RW update")
-            .about("string", "2.2.0", "O(1)", "Overwrite part of a string at key starting at the specified offset"),
-    ];
+const FAST_READ: Class = Class("readonly fast", "@read @string @fast");
+const SLOW_READ: Class = Class("readonly", "@read @string @slow");
+const FAST_UPDATE: Class = Class("write fast", "@write @string @fast");
+const FAST_WRITE: Class = Class("write denyoom fast", "@write @string @fast");
+const SLOW_WRITE: Class = Class("write denyoom", "@write @string @slow");
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("get", 2, |args, _| Ok(one(take(args, 1), OpKind::Get)))
+        .about("string", "1.0.0", "O(1)", "Get the value of a key")
+        .on_key(FAST_READ, "RO access"),
+    Command::new("set", -3, set_with_options)
+        .about("string", "1.0.0", "O(1)", "Set the string value of a key")
+        .on_key(SLOW_WRITE, "RW access update variable_flags")
+        .key_notes("RW and ACCESS due to the optional `GET` argument")
+        .proof(Proof::Ok)
+        .access_by(set_key_flags),
+    Command::new("setnx", 3, setnx)
+        .about("string", "1.0.0", "O(1)", "Set the value of a key, only if the key does not exist")
+        .on_key(FAST_WRITE, "OW insert")
+        .proof(Proof::Positive),
+    Command::new("setex", 4, setex)
+        .about("string", "2.0.0", "O(1)", "Set the value and expiration of a key")
+        .on_key(SLOW_WRITE, "OW update")
+        .proof(Proof::Ok),
+    Command::new("psetex", 4, psetex)
+        .about("string", "2.6.0", "O(1)", "Set the value and expiration in milliseconds of a key")
+        .on_key(SLOW_WRITE, "OW update")
+        .proof(Proof::Ok),
+    Command::new("getset", 3, getset)
+        .about("string", "1.0.0", "O(1)", "Set the string value of a key and return its old value")
+        .on_key(FAST_WRITE, "RW access update"),
+    Command::new("getdel", 2, |args, _| Ok(one(take(args, 1), OpKind::GetDel)))
+        .about("string", "6.2.0", "O(1)", "Get the value of a key and delete the key")
+        .on_key(FAST_UPDATE, "RW access delete"),
+    Command::new("getex", -2, getex)
+        .about("string", "6.2.0", "O(1)", "Get the value of a key and optionally set its expiration")
+        .on_key(FAST_UPDATE, "RW access update")
+        .key_notes("RW and UPDATE because it changes the TTL"),
+    Command::new("mget", -2, mget)
+        .about("string", "1.0.0", "O(N)", "Get the values of all the given keys")
+        .on_keys(FAST_READ, -1, "RO access")
+        .tips("request_policy:multi_shard"),
+    Command::new("mset", -3, mset)
+        .about("string", "1.0.1", "O(N)", "Set multiple keys to multiple values")
+        .flags("write denyoom", "@write @string @slow")
+        .keys(1, -1, 2, "OW update")
+        .tips("request_policy:multi_shard response_policy:all_succeeded")
+        .proof(Proof::Ok),
+    Command::new("msetnx", -3, msetnx)
+        .about("string", "1.0.1", "O(N)", "Set multiple keys to multiple values, only if none of the keys exist")
+        .flags("write denyoom", "@write @string @slow")
+        .keys(1, -1, 2, "OW insert")
+        .tips("request_policy:multi_shard response_policy:agg_min"),
+    Command::new("append", 3, |args, _| Ok(one_with_value(args, OpKind::Append, 2)))
+        .about("string", "2.0.0", "O(1)", "Append a value to a key")
+        .on_key(FAST_WRITE, "RW insert"),
+    Command::new("strlen", 2, |args, _| Ok(one(take(args, 1), OpKind::Strlen)))
+        .about("string", "2.2.0", "O(1)", "Get the length of the value stored in a key")
+        .on_key(FAST_READ, "RO"),
+    Command::new("getrange", 4, getrange)
+        .about("string", "2.4.0", "O(N)", "Get a substring of the string stored at a key")
+        .on_key(SLOW_READ, "RO access"),
+    Command::new("substr", 4, getrange)
+        .about("string", "1.0.0", "O(N)", "Get a substring of the string stored at a key")
+        .on_key(SLOW_READ, "RO access"),
+    Command::new("setrange", 4, setrange)
+        .about("string", "2.2.0", "O(1)", "Overwrite part of a string at key starting at the specified offset")
+        .on_key(SLOW_WRITE, "RW update"),
+];
 
 /// `SET` reads its key only with the `GET` option.
 fn set_key_flags(args: &[Bytes]) -> Option<&'static str> {

@@ -2,7 +2,7 @@
 
 use super::action::SessionCommand;
 use super::properties::Special;
-use super::tracking::{arguments, defer};
+use super::tracking::{arguments, deferred};
 use super::{Command, Context, ErrorText, Parsed, SYNTAX, answer, is};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
@@ -12,13 +12,12 @@ pub(crate) const NO_REPLICAS: &str = "ERR Trellis cannot be the master of a Redi
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("replconf", -1, replconf)
+        .about("server", "3.0.0", "O(1)", "Select the RDB file that SYNC sends")
         .flags("admin noscript loading stale allow_busy", "@admin @slow @dangerous")
-        .special(Special::ReplConf)
-        .about("server", "3.0.0", "O(1)", "Select the RDB file that SYNC sends"),
-    Command::new("sync", 1, defer)
-        .flags("admin noscript no_async_loading", "@admin @slow @dangerous")
-        .special(Special::Sync)
-        .about("server", "1.0.0", "O(N)", "Send the cluster's data as an RDB file, without later writes"),
+        .special(Special::ReplConf),
+    deferred("sync", 1, Special::Sync)
+        .about("server", "1.0.0", "O(N)", "Send the cluster's data as an RDB file, without later writes")
+        .flags("admin noscript no_async_loading", "@admin @slow @dangerous"),
 ];
 
 /// The options that a connection has set with `REPLCONF`.

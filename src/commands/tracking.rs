@@ -6,7 +6,7 @@ use std::ops::Bound::{Included, Unbounded};
 use bytes::Bytes;
 
 use super::action::SessionCommand;
-use super::properties::Proof;
+use super::properties::{Proof, Special};
 use super::{Command, Context, ErrorText, Parsed, SYNTAX, answer, check_length, integer, is};
 use crate::base::reply::ReplyKind;
 use crate::protocol::resp::Args;
@@ -143,6 +143,11 @@ pub(crate) fn proves_change(command: &Command, keys: usize, reply: ReplyKind) ->
         (Proof::KeyCount, ReplyKind::Int(count)) => count == keys as i64,
         _ => false,
     }
+}
+
+/// Defines a command that the connection parses and executes.
+pub(super) const fn deferred(name: &'static str, arity: i32, special: Special) -> Command {
+    Command::new(name, arity, defer).special(special)
 }
 
 /// Passes the arguments after the subcommand to the connection, which reads them with [`arguments`].

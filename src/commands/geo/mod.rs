@@ -4,7 +4,7 @@ mod search;
 
 use self::search::Syntax;
 use super::numbers::NOT_A_FLOAT;
-use super::properties::Span;
+use super::properties::{Class, Span};
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, SYNTAX, is, sorted_set};
 use crate::protocol::resp::writer::ReplyWriter;
@@ -16,61 +16,51 @@ use crate::types::sorted_set::score;
 
 const SEARCH_COST: &str = "O(log N + M log M) for M members near the area";
 
-pub(super) const COMMANDS: &[Command] =
-    &[
-        Command::generic("geoadd", -5, geoadd)
-            .flags("write denyoom", "@write @geo @slow")
-            .keys(1, 1, 1, "RW update")
-            .about("geo", "3.2.0", "O(log N) per member", "Add members with positions to a sorted set"),
-        Command::generic("geodist", -4, geodist)
-            .flags("readonly", "@read @geo @slow")
-            .keys(1, 1, 1, "RO access")
-            .about("geo", "3.2.0", "O(log N)", "Get the distance between two members"),
-        Command::generic("geohash", -2, geohash)
-            .flags("readonly", "@read @geo @slow")
-            .keys(1, 1, 1, "RO access")
-            .about("geo", "3.2.0", "O(log N) per member", "Get the positions of members as geohashes"),
-        Command::generic("geopos", -2, geopos).flags("readonly", "@read @geo @slow").keys(1, 1, 1, "RO access").about(
-            "geo",
-            "3.2.0",
-            "O(log N) per member",
-            "Get the longitudes and latitudes of members",
-        ),
-        Command::generic("geosearch", -7, |tx, args, out| search::run(tx, args, out, Syntax::Search))
-            .flags("readonly", "@read @geo @slow")
-            .keys(1, 1, 1, "RO access")
-            .about("geo", "6.2.0", SEARCH_COST, "Get the members in a circle or box"),
-        Command::generic("geosearchstore", -8, |tx, args, out| search::run(tx, args, out, Syntax::SearchStore))
-            .flags("write denyoom", "@write @geo @slow")
-            .keys(1, 2, 1, "OW update")
-            .span(Span::GeoSearch)
-            .access("OW update", "RO access")
-            .about("geo", "6.2.0", SEARCH_COST, "Store the members in a circle or box"),
-        Command::generic("georadius", -6, |tx, args, out| search::run(tx, args, out, Syntax::Radius))
-            .flags("write denyoom movablekeys", "@write @geo @slow")
-            .keys(1, 1, 1, "RO access")
-            .find_keys(|args| Ok(search::radius_keys(args, 6)))
-            .span(Span::GeoRadius)
-            .access("RO access", "OW update")
-            .about("geo", "3.2.0", SEARCH_COST, "Get or store the members around a position"),
-        Command::generic("georadius_ro", -6, |tx, args, out| search::run(tx, args, out, Syntax::Radius))
-            .flags("readonly", "@read @geo @slow")
-            .keys(1, 1, 1, "RO access")
-            .about("geo", "3.2.10", SEARCH_COST, "Get the members around a position"),
-        Command::generic("georadiusbymember", -5, |tx, args, out| search::run(tx, args, out, Syntax::RadiusByMember))
-            .flags("write denyoom movablekeys", "@write @geo @slow")
-            .keys(1, 1, 1, "RO access")
-            .find_keys(|args| Ok(search::radius_keys(args, 5)))
-            .span(Span::GeoRadius)
-            .access("RO access", "OW update")
-            .about("geo", "3.2.0", SEARCH_COST, "Get or store the members around a member"),
-        Command::generic("georadiusbymember_ro", -5, |tx, args, out| {
-            search::run(tx, args, out, Syntax::RadiusByMember)
-        })
-        .flags("readonly", "@read @geo @slow")
+const SLOW_READ: Class = Class("readonly", "@read @geo @slow");
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command::generic("geoadd", -5, geoadd)
+        .about("geo", "3.2.0", "O(log N) per member", "Add members with positions to a sorted set")
+        .flags("write denyoom", "@write @geo @slow")
+        .keys(1, 1, 1, "RW update"),
+    Command::generic("geodist", -4, geodist)
+        .about("geo", "3.2.0", "O(log N)", "Get the distance between two members")
+        .on_key(SLOW_READ, "RO access"),
+    Command::generic("geohash", -2, geohash)
+        .about("geo", "3.2.0", "O(log N) per member", "Get the positions of members as geohashes")
+        .on_key(SLOW_READ, "RO access"),
+    Command::generic("geopos", -2, geopos)
+        .about("geo", "3.2.0", "O(log N) per member", "Get the longitudes and latitudes of members")
+        .on_key(SLOW_READ, "RO access"),
+    Command::generic("geosearch", -7, |tx, args, out| search::run(tx, args, out, Syntax::Search))
+        .about("geo", "6.2.0", SEARCH_COST, "Get the members in a circle or box")
+        .on_key(SLOW_READ, "RO access"),
+    Command::generic("geosearchstore", -8, |tx, args, out| search::run(tx, args, out, Syntax::SearchStore))
+        .about("geo", "6.2.0", SEARCH_COST, "Store the members in a circle or box")
+        .flags("write denyoom", "@write @geo @slow")
+        .keys(1, 2, 1, "OW update")
+        .span(Span::GeoSearch),
+    Command::generic("georadius", -6, |tx, args, out| search::run(tx, args, out, Syntax::Radius))
+        .about("geo", "3.2.0", SEARCH_COST, "Get or store the members around a position")
+        .flags("write denyoom movablekeys", "@write @geo @slow")
         .keys(1, 1, 1, "RO access")
-        .about("geo", "3.2.10", SEARCH_COST, "Get the members around a member"),
-    ];
+        .find_keys(|args| Ok(search::radius_keys(args, 6)))
+        .span(Span::GeoRadius)
+        .access("RO access", "OW update"),
+    Command::generic("georadius_ro", -6, |tx, args, out| search::run(tx, args, out, Syntax::Radius))
+        .about("geo", "3.2.10", SEARCH_COST, "Get the members around a position")
+        .on_key(SLOW_READ, "RO access"),
+    Command::generic("georadiusbymember", -5, |tx, args, out| search::run(tx, args, out, Syntax::RadiusByMember))
+        .about("geo", "3.2.0", SEARCH_COST, "Get or store the members around a member")
+        .flags("write denyoom movablekeys", "@write @geo @slow")
+        .keys(1, 1, 1, "RO access")
+        .find_keys(|args| Ok(search::radius_keys(args, 5)))
+        .span(Span::GeoRadius)
+        .access("RO access", "OW update"),
+    Command::generic("georadiusbymember_ro", -5, |tx, args, out| search::run(tx, args, out, Syntax::RadiusByMember))
+        .about("geo", "3.2.10", SEARCH_COST, "Get the members around a member")
+        .on_key(SLOW_READ, "RO access"),
+];
 
 fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<Point, ErrorText> {
     let (longitude, latitude) = double::parse(longitude).zip(double::parse(latitude)).ok_or(NOT_A_FLOAT)?;

@@ -20,19 +20,19 @@ const INVALID_FIELD_COUNT: &str = "ERR invalid number of fields";
 
 pub(in crate::commands) const COMMANDS: &[Command] = &[
     Command::generic("hgetdel", -5, hgetdel)
+        .about("hash", "8.0.0", "O(N)", "Read fields and remove them")
         .flags("write fast", "@write @hash @fast")
         .keys(1, 1, 1, "RW access delete")
-        .with(Flag::Announces)
-        .about("hash", "8.0.0", "O(N)", "Read fields and remove them"),
+        .with(Flag::Announces),
     Command::generic("hgetex", -5, hgetex)
+        .about("hash", "8.0.0", "O(N)", "Read fields and change their expiry times")
         .flags("write fast", "@write @hash @fast")
         .keys(1, 1, 1, "RW access update")
-        .key_notes("RW and UPDATE because it changes the TTL")
-        .about("hash", "8.0.0", "O(N)", "Read fields and change their expiry times"),
+        .key_notes("RW and UPDATE because it changes the TTL"),
     Command::generic("hsetex", -6, hsetex)
+        .about("hash", "8.0.0", "O(N)", "Set fields with an expiry time")
         .flags("write denyoom fast", "@write @hash @fast")
-        .keys(1, 1, 1, "RW update")
-        .about("hash", "8.0.0", "O(N)", "Set fields with an expiry time"),
+        .keys(1, 1, 1, "RW update"),
 ];
 
 /// What happens to each of the named fields.

@@ -8,6 +8,7 @@ use crate::base::notify::Classes;
 use crate::base::number;
 use crate::base::op::{Op, OpKind};
 use crate::base::wall::WallOffset;
+use crate::commands::properties::Class;
 use crate::commands::store::{Access, Transaction};
 use crate::commands::{Command, ErrorText, integer, is};
 use crate::protocol::resp::writer::ReplyWriter;
@@ -25,43 +26,38 @@ const CHANGED: i64 = 1;
 const DELETED: i64 = 2;
 pub(super) const BAD_FIELD_COUNT: &str = "ERR Number of fields must be a positive integer";
 
+const FAST_READ: Class = Class("readonly fast", "@read @hash @fast");
+const FAST_WRITE: Class = Class("write denyoom fast", "@write @hash @fast");
+
 pub(in crate::commands) const COMMANDS: &[Command] = &[
     Command::generic("hexpire", -6, |tx, args, out| expire(tx, args, out, SECONDS))
-        .flags("write denyoom fast", "@write @hash @fast")
-        .keys(1, 1, 1, "RW update")
-        .about("hash", "7.4.0", "O(N)", "Expire fields after a number of seconds"),
+        .about("hash", "7.4.0", "O(N)", "Expire fields after a number of seconds")
+        .on_key(FAST_WRITE, "RW update"),
     Command::generic("hpexpire", -6, |tx, args, out| expire(tx, args, out, MILLISECONDS))
-        .flags("write denyoom fast", "@write @hash @fast")
-        .keys(1, 1, 1, "RW update")
-        .about("hash", "7.4.0", "O(N)", "Expire fields after a number of milliseconds"),
+        .about("hash", "7.4.0", "O(N)", "Expire fields after a number of milliseconds")
+        .on_key(FAST_WRITE, "RW update"),
     Command::generic("hexpireat", -6, |tx, args, out| expire(tx, args, out, UNIX_SECONDS))
-        .flags("write denyoom fast", "@write @hash @fast")
-        .keys(1, 1, 1, "RW update")
-        .about("hash", "7.4.0", "O(N)", "Expire fields at a Unix time in seconds"),
+        .about("hash", "7.4.0", "O(N)", "Expire fields at a Unix time in seconds")
+        .on_key(FAST_WRITE, "RW update"),
     Command::generic("hpexpireat", -6, |tx, args, out| expire(tx, args, out, UNIX_MILLISECONDS))
-        .flags("write denyoom fast", "@write @hash @fast")
-        .keys(1, 1, 1, "RW update")
-        .about("hash", "7.4.0", "O(N)", "Expire fields at a Unix time in milliseconds"),
+        .about("hash", "7.4.0", "O(N)", "Expire fields at a Unix time in milliseconds")
+        .on_key(FAST_WRITE, "RW update"),
     Command::generic("httl", -5, |tx, args, out| ttl(tx, args, out, SECONDS))
-        .flags("readonly fast", "@read @hash @fast")
-        .keys(1, 1, 1, "RO access")
-        .about("hash", "7.4.0", "O(N)", "Read the seconds until fields expire"),
+        .about("hash", "7.4.0", "O(N)", "Read the seconds until fields expire")
+        .on_key(FAST_READ, "RO access"),
     Command::generic("hpttl", -5, |tx, args, out| ttl(tx, args, out, MILLISECONDS))
-        .flags("readonly fast", "@read @hash @fast")
-        .keys(1, 1, 1, "RO access")
-        .about("hash", "7.4.0", "O(N)", "Read the milliseconds until fields expire"),
+        .about("hash", "7.4.0", "O(N)", "Read the milliseconds until fields expire")
+        .on_key(FAST_READ, "RO access"),
     Command::generic("hexpiretime", -5, |tx, args, out| ttl(tx, args, out, UNIX_SECONDS))
-        .flags("readonly fast", "@read @hash @fast")
-        .keys(1, 1, 1, "RO access")
-        .about("hash", "7.4.0", "O(N)", "Read the expiry times of fields in Unix seconds"),
+        .about("hash", "7.4.0", "O(N)", "Read the expiry times of fields in Unix seconds")
+        .on_key(FAST_READ, "RO access"),
     Command::generic("hpexpiretime", -5, |tx, args, out| ttl(tx, args, out, UNIX_MILLISECONDS))
-        .flags("readonly fast", "@read @hash @fast")
-        .keys(1, 1, 1, "RO access")
-        .about("hash", "7.4.0", "O(N)", "Read the expiry times of fields in Unix milliseconds"),
+        .about("hash", "7.4.0", "O(N)", "Read the expiry times of fields in Unix milliseconds")
+        .on_key(FAST_READ, "RO access"),
     Command::generic("hpersist", -5, hpersist)
+        .about("hash", "7.4.0", "O(N)", "Keep fields from expiring")
         .flags("write fast", "@write @hash @fast")
-        .keys(1, 1, 1, "RW update")
-        .about("hash", "7.4.0", "O(N)", "Keep fields from expiring"),
+        .keys(1, 1, 1, "RW update"),
 ];
 
 /// Removes some expired fields. Nodes send it; it is not in the command table.

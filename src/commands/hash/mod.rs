@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::elements::{ScanOptions, check_reply_size, sample, sample_count, scan_cursor, scan_header};
 use super::numbers::{NOT_A_FLOAT, NOT_FINITE, OVERFLOW};
-use super::properties::{Flag, Proof};
+use super::properties::{Class, Flag, Proof};
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, SYNTAX, integer, is, wrong_arity};
 use crate::base::notify::Classes;
@@ -18,87 +18,69 @@ use crate::types::collection::{Editor, dict};
 use crate::types::float::Extended;
 use crate::types::hash::{self, Fields};
 
-pub(super) const COMMANDS: &[Command] =
-    &[
-        Command::generic("hset", -4, |tx, args, out| set_fields(tx, "hset", &args[2..]).map(|added| out.int(added)))
-            .flags("write denyoom fast", "@write @hash @fast")
-            .keys(1, 1, 1, "RW update")
-            .proof(Proof::AnyInteger)
-            .about("hash", "2.0.0", "O(N)", "Set fields and count the new ones"),
-        Command::generic("hmset", -4, |tx, args, out| set_fields(tx, "hmset", &args[2..]).map(|_| out.ok()))
-            .flags("write denyoom fast", "@write @hash @fast")
-            .keys(1, 1, 1, "RW update")
-            .proof(Proof::Ok)
-            .about("hash", "2.0.0", "O(N)", "Set fields"),
-        Command::generic("hsetnx", 4, hsetnx)
-            .flags("write denyoom fast", "@write @hash @fast")
-            .keys(1, 1, 1, "RW insert")
-            .proof(Proof::Positive)
-            .about("hash", "2.0.0", "O(1)", "Set a field unless it exists"),
-        Command::generic("hdel", -3, hdel)
-            .flags("write fast", "@write @hash @fast")
-            .keys(1, 1, 1, "RW delete")
-            .with(Flag::Announces)
-            .proof(Proof::Positive)
-            .about("hash", "2.0.0", "O(N)", "Remove fields"),
-        Command::generic("hincrby", 4, hincrby)
-            .flags("write denyoom fast", "@write @hash @fast")
-            .keys(1, 1, 1, "RW access update")
-            .about("hash", "2.0.0", "O(1)", "Add an integer to a field"),
-        Command::generic("hincrbyfloat", 4, hincrbyfloat)
-            .flags("write denyoom fast", "@write @hash @fast")
-            .keys(1, 1, 1, "RW access update")
-            .about("hash", "2.6.0", "O(1)", "Add a decimal number to a field"),
-        Command::generic("hget", 3, |tx, args, out| read(tx).map(|hash| out.bulk_or_null(hash.get(args[2]))))
-            .flags("readonly fast", "@read @hash @fast")
-            .keys(1, 1, 1, "RO access")
-            .about("hash", "2.0.0", "O(1)", "Read a field"),
-        Command::generic("hmget", -3, hmget)
-            .flags("readonly fast", "@read @hash @fast")
-            .keys(1, 1, 1, "RO access")
-            .about("hash", "2.0.0", "O(N)", "Read several fields"),
-        Command::generic("hexists", 3, |tx, args, out| read(tx).map(|hash| out.int(hash.get(args[2]).is_some())))
-            .flags("readonly fast", "@read @hash @fast")
-            .keys(1, 1, 1, "RO")
-            .about("hash", "2.0.0", "O(1)", "Test whether a field exists"),
-        Command::generic("hstrlen", 3, hstrlen).flags("readonly fast", "@read @hash @fast").keys(1, 1, 1, "RO").about(
-            "hash",
-            "3.2.0",
-            "O(1)",
-            "Count the bytes of a field's value",
-        ),
-        Command::generic("hlen", 2, hlen).flags("readonly fast", "@read @hash @fast").keys(1, 1, 1, "RO").about(
-            "hash",
-            "2.0.0",
-            "O(1)",
-            "Count the fields",
-        ),
-        Command::generic("hgetall", 2, hgetall)
-            .flags("readonly", "@read @hash @slow")
-            .keys(1, 1, 1, "RO access")
-            .tips("nondeterministic_output_order")
-            .about("hash", "2.0.0", "O(N)", "List the fields with their values"),
-        Command::generic("hkeys", 2, hkeys)
-            .flags("readonly", "@read @hash @slow")
-            .keys(1, 1, 1, "RO access")
-            .tips("nondeterministic_output_order")
-            .about("hash", "2.0.0", "O(N)", "List the fields"),
-        Command::generic("hvals", 2, hvals)
-            .flags("readonly", "@read @hash @slow")
-            .keys(1, 1, 1, "RO access")
-            .tips("nondeterministic_output_order")
-            .about("hash", "2.0.0", "O(N)", "List the values"),
-        Command::generic("hrandfield", -2, hrandfield)
-            .flags("readonly", "@read @hash @slow")
-            .keys(1, 1, 1, "RO access")
-            .tips("nondeterministic_output")
-            .about("hash", "6.2.0", "O(N)", "Select random fields"),
-        Command::generic("hscan", -3, hscan)
-            .flags("readonly", "@read @hash @slow")
-            .keys(1, 1, 1, "RO access")
-            .tips("nondeterministic_output")
-            .about("hash", "2.8.0", "O(1)", "List the fields page by page"),
-    ];
+const FAST_READ: Class = Class("readonly fast", "@read @hash @fast");
+const SLOW_READ: Class = Class("readonly", "@read @hash @slow");
+const FAST_WRITE: Class = Class("write denyoom fast", "@write @hash @fast");
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command::generic("hset", -4, |tx, args, out| set_fields(tx, "hset", &args[2..]).map(|added| out.int(added)))
+        .about("hash", "2.0.0", "O(N)", "Set fields and count the new ones")
+        .on_key(FAST_WRITE, "RW update")
+        .proof(Proof::AnyInteger),
+    Command::generic("hmset", -4, |tx, args, out| set_fields(tx, "hmset", &args[2..]).map(|_| out.ok()))
+        .about("hash", "2.0.0", "O(N)", "Set fields")
+        .on_key(FAST_WRITE, "RW update")
+        .proof(Proof::Ok),
+    Command::generic("hsetnx", 4, hsetnx)
+        .about("hash", "2.0.0", "O(1)", "Set a field unless it exists")
+        .on_key(FAST_WRITE, "RW insert")
+        .proof(Proof::Positive),
+    Command::generic("hdel", -3, hdel)
+        .about("hash", "2.0.0", "O(N)", "Remove fields")
+        .flags("write fast", "@write @hash @fast")
+        .keys(1, 1, 1, "RW delete")
+        .with(Flag::Announces)
+        .proof(Proof::Positive),
+    Command::generic("hincrby", 4, hincrby)
+        .about("hash", "2.0.0", "O(1)", "Add an integer to a field")
+        .on_key(FAST_WRITE, "RW access update"),
+    Command::generic("hincrbyfloat", 4, hincrbyfloat)
+        .about("hash", "2.6.0", "O(1)", "Add a decimal number to a field")
+        .on_key(FAST_WRITE, "RW access update"),
+    Command::generic("hget", 3, |tx, args, out| read(tx).map(|hash| out.bulk_or_null(hash.get(args[2]))))
+        .about("hash", "2.0.0", "O(1)", "Read a field")
+        .on_key(FAST_READ, "RO access"),
+    Command::generic("hmget", -3, hmget)
+        .about("hash", "2.0.0", "O(N)", "Read several fields")
+        .on_key(FAST_READ, "RO access"),
+    Command::generic("hexists", 3, |tx, args, out| read(tx).map(|hash| out.int(hash.get(args[2]).is_some())))
+        .about("hash", "2.0.0", "O(1)", "Test whether a field exists")
+        .on_key(FAST_READ, "RO"),
+    Command::generic("hstrlen", 3, hstrlen)
+        .about("hash", "3.2.0", "O(1)", "Count the bytes of a field's value")
+        .on_key(FAST_READ, "RO"),
+    Command::generic("hlen", 2, hlen).about("hash", "2.0.0", "O(1)", "Count the fields").on_key(FAST_READ, "RO"),
+    Command::generic("hgetall", 2, hgetall)
+        .about("hash", "2.0.0", "O(N)", "List the fields with their values")
+        .on_key(SLOW_READ, "RO access")
+        .tips("nondeterministic_output_order"),
+    Command::generic("hkeys", 2, hkeys)
+        .about("hash", "2.0.0", "O(N)", "List the fields")
+        .on_key(SLOW_READ, "RO access")
+        .tips("nondeterministic_output_order"),
+    Command::generic("hvals", 2, hvals)
+        .about("hash", "2.0.0", "O(N)", "List the values")
+        .on_key(SLOW_READ, "RO access")
+        .tips("nondeterministic_output_order"),
+    Command::generic("hrandfield", -2, hrandfield)
+        .about("hash", "6.2.0", "O(N)", "Select random fields")
+        .on_key(SLOW_READ, "RO access")
+        .tips("nondeterministic_output"),
+    Command::generic("hscan", -3, hscan)
+        .about("hash", "2.8.0", "O(1)", "List the fields page by page")
+        .on_key(SLOW_READ, "RO access")
+        .tips("nondeterministic_output"),
+];
 
 #[inline]
 fn read(tx: &mut dyn Transaction) -> Result<Fields<'_>, ErrorText> {

@@ -57,16 +57,13 @@ pub(super) const COMMANDS: &[Command] = &[
     READ.json("json.objlen", -2, read::object_len, "Count the members of objects"),
     READ.json("json.objkeys", -2, read::object_keys, "Get the names in objects"),
     Command::new("json.debug", -2, container)
-        .flags("readonly module", "@read @json")
         .about("module", "8.0.0", "Depends on subcommand.", "A container for JSON debugging commands")
+        .flags("readonly module", "@read @json")
         .subcommands(&[
             READ.json("json.debug|memory", -3, read::memory, "Get the sizes of values").keys(2, 2, 1, "RO"),
-            Command::new("json.debug|help", 2, read::help).flags("readonly module", "@read @json").about(
-                "module",
-                "8.0.0",
-                "O(1)",
-                "List the subcommands",
-            ),
+            Command::new("json.debug|help", 2, read::help)
+                .about("module", "8.0.0", "O(1)", "List the subcommands")
+                .flags("readonly module", "@read @json"),
         ]),
 ];
 
