@@ -59,7 +59,8 @@ fn run(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> R
             for bytes in [&mut result, &mut any, &mut several] {
                 bytes.resize(value.len().max(bytes.len()), 0);
             }
-            for (at, byte) in value.iter().enumerate().filter(|_| n > 0) {
+            let others = if n > 0 { value } else { &[] };
+            for (at, byte) in others.iter().enumerate() {
                 several[at] |= any[at] & byte;
                 any[at] |= byte;
             }

@@ -217,7 +217,7 @@ pub(crate) fn run_bitcount(tx: &mut dyn Transaction, start: i64, end: i64, unit:
     let Some(stored) = tx.get(Access::Read) else { return Ok(Reply::Int(0)) };
     // A reversed negative range is empty, even if clamping would move both offsets to the first byte.
     let reversed = start < 0 && end < 0 && start > end;
-    let span = bitmap::span(stored.value.len(), start, end, unit).filter(|_| !reversed);
+    let span = if reversed { None } else { bitmap::span(stored.value.len(), start, end, unit) };
     Ok(Reply::Int(span.map_or(0, |span| bitmap::count(stored.value, &span)).cast_signed()))
 }
 

@@ -161,7 +161,7 @@ pub(crate) fn name(op: &Op) -> Option<&[u8]> {
 /// The name and arguments in a generic operation.
 #[inline]
 pub(crate) fn args(op: &Op) -> Option<impl Iterator<Item = &[u8]>> {
-    let mut value = matches!(op.act, OpKind::Command { .. }).then_some(&op.value[..])?;
+    let mut value = if matches!(op.act, OpKind::Command { .. }) { &op.value[..] } else { return None };
     let keys = take_varint(&mut value)?;
     Some(std::iter::from_fn(move || take_bytes(&mut value)).skip(keys))
 }
@@ -185,7 +185,8 @@ pub(super) fn decode<'a>(op: &'a Op, args: &mut ArgRefs<'a>) -> Result<(), Error
         take_bytes(&mut value).ok_or(MALFORMED)?;
     }
     while !value.is_empty() || args.is_empty() {
-        args.push(take_bytes(&mut value).filter(|_| args.len() < ARGS_MAX).ok_or(MALFORMED)?);
+        let arg = if args.len() < ARGS_MAX { take_bytes(&mut value) } else { None };
+        args.push(arg.ok_or(MALFORMED)?);
     }
     Ok(())
 }

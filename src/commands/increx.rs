@@ -57,7 +57,7 @@ impl<'a> Options<'a> {
 
     fn number(&self, text: &[u8], name: &str) -> Result<Extended, ErrorText> {
         let expected = if self.is_float { "a valid float" } else { "an integer or out of range" };
-        let number = Extended::parse(text).filter(|_| self.is_float || integer(text).is_ok());
+        let number = if self.is_float || integer(text).is_ok() { Extended::parse(text) } else { None };
         number.ok_or_else(|| format!("ERR {name} is not {expected}").into())
     }
 
@@ -114,7 +114,7 @@ fn run(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> R
     if is_refused {
         return Ok(());
     }
-    let deadline = deadline.filter(|_| !options.keeps_expiry || metadata.expires_at.is_none());
+    let deadline = if options.keeps_expiry && metadata.expires_at.is_some() { None } else { deadline };
     if deadline.is_some_and(|deadline| deadline <= now) {
         if exists {
             tx.delete();
@@ -122,7 +122,7 @@ fn run(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> R
         }
         return Ok(());
     }
-    let expires_at = deadline.or(metadata.expires_at).filter(|_| !options.persists);
+    let expires_at = if options.persists { None } else { deadline.or(metadata.expires_at) };
     tx.put(NewValue::Copied(text.as_bytes()), Metadata { expires_at, ..metadata })?;
     tx.notify(Classes::STRING, if options.is_float { "incrbyfloat" } else { "incrby" });
     if deadline.is_some() {

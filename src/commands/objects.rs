@@ -103,7 +103,8 @@ fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
         } else if is(option, "freq") && more && !idle {
             at += 1;
             let known = integer(&args[at])?;
-            frequency = (0..=255).contains(&known).then_some(true).ok_or(BAD_FREQUENCY)?;
+            u8::try_from(known).map_err(|_| BAD_FREQUENCY)?;
+            frequency = true;
         } else {
             return Err(SYNTAX.into());
         }

@@ -61,7 +61,8 @@ fn append(editor: &mut Editor<'_>, part: &Part<'_>, is_trusted: bool) -> Option<
         let edit = Edit::take(&mut edits).filter(|edit| edit.section < INCOMPLETE && edit.remove == 0)?;
         match editor.section(edit.section).len() {
             len if len == edit.index => editor.apply(edit),
-            len => (edit.index.checked_add(edit.inserted)? <= len).then_some(())?,
+            len if edit.index.checked_add(edit.inserted)? <= len => {}
+            _ => return None,
         }
     }
     let Some(checksum) = part.checksum else { return Some(()) };

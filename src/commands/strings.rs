@@ -127,7 +127,7 @@ impl Options {
         let mut at = first;
         while let Some(arg) = args.get(at).map(AsRef::as_ref) {
             let form = options.form(arg);
-            let comparison = options.comparison(arg).filter(|_| setting && at + 1 < args.len());
+            let comparison = if setting && at + 1 < args.len() { options.comparison(arg) } else { None };
             if setting && is(arg, "nx") && options.when != Some(When::Present) && options.comparison.is_none() {
                 options.when = Some(When::Absent);
             } else if setting && is(arg, "xx") && options.when != Some(When::Absent) && options.comparison.is_none() {

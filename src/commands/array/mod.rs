@@ -163,7 +163,9 @@ fn resize_ring(editor: &mut Editor<'_>, size: u64) -> u64 {
     let copy = editor.view().to_collection();
     let (old, mut kept) = (Array(copy.view()), Vec::new());
     let mut index = if cursor == 0 { len - 1 } else { (cursor - 1) % len };
-    while let Some(value) = old.get(index).filter(|_| (kept.len() as u64) < size.min(len)) {
+    while (kept.len() as u64) < size.min(len)
+        && let Some(value) = old.get(index)
+    {
         kept.push(value);
         index = index.checked_sub(1).unwrap_or(len - 1);
     }

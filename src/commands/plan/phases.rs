@@ -73,10 +73,12 @@ pub(super) fn assign(keyspaces: &Keyspaces, requests: &[Request], is_strict: boo
     let mut phase_of_key: BTreeMap<Bytes, usize> = BTreeMap::new();
     let (main_shard, mut main_phase) = (keyspaces.main_shard().map(Scope::Group), 0);
     let assign = |request| {
-        let (name, scope) = (write_name(request).filter(|_| !is_strict), keyspaces.request_scope(request));
+        let (name, scope) = (if is_strict { None } else { write_name(request) }, keyspaces.request_scope(request));
         let mut phase = earliest;
         request.for_each_key(|key| phase = phase.max(phase_of_key.get(key).copied().unwrap_or(0)));
-        if let Some(last) = last.as_ref().filter(|_| is_strict || announces(request)) {
+        if let Some(last) = &last
+            && (is_strict || announces(request))
+        {
             let may_share = name.is_some() && name == last.name || scope.is_some() && scope == last.scope;
             phase = phase.max(last.number + usize::from(!may_share));
         }
@@ -89,7 +91,8 @@ pub(super) fn assign(keyspaces: &Keyspaces, requests: &[Request], is_strict: boo
             _ if name.is_none() && !is_strict => {}
             Some(last) if last.number > phase => {}
             Some(last) if last.number == phase => {
-                (last.name, last.scope) = (name.filter(|_| name == last.name), scope.filter(|_| scope == last.scope));
+                last.name = if name == last.name { name } else { None };
+                last.scope = if scope == last.scope { scope } else { None };
             }
             _ => last = Some(LastPhase { number: phase, name, scope }),
         }

@@ -283,7 +283,8 @@ impl ReadyTransaction {
 
     /// The commands' keys in strong keyspaces, and whether each command may write.
     fn strong_keys(&self, keyspaces: &Keyspaces) -> impl Iterator<Item = (Bytes, bool)> {
-        let keys = self.queue.iter().take_while(|_| !keyspaces.is_empty()).flat_map(|queued| {
+        let queue = if keyspaces.is_empty() { &[] } else { &self.queue[..] };
+        let keys = queue.iter().flat_map(|queued| {
             let keys = match &queued.parsed {
                 Ok(Parsed::Request(Request::One(op))) if !is_keyless(op) => generic::stored_keys(op).collect(),
                 Ok(Parsed::Request(Request::Many(_, ops))) => ops.iter().map(|op| op.key.clone()).collect(),
@@ -316,7 +317,7 @@ impl ReadyTransaction {
                 Ok(Parsed::Session(_) | Parsed::Transaction(_) | Parsed::PubSub(_)) | Err(_) => {}
             }
         }
-        all.filter(|_| !self.changes_session())
+        if self.changes_session() { None } else { all }
     }
 
     /// Returns true if a command changes the protocol or the consistency level for those that follow it.

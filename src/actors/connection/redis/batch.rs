@@ -30,14 +30,14 @@ pub(in crate::actors::connection) struct PendingBatch {
     /// Total size of the arguments.
     pub(in crate::actors::connection) bytes: usize,
     /// Whether the requests form a transaction.
-    pub(in crate::actors::connection) together: bool,
+    pub(in crate::actors::connection) is_atomic: bool,
     /// The consistency level at arrival, or `None` for the session's level. On a native connection, a later command can
     /// change the session while this one waits.
     pub(in crate::actors::connection) level: Option<Level>,
     /// Whether the client chose `level`.
     pub(in crate::actors::connection) names_level: bool,
     /// Command summaries for the slow log.
-    pub(super) told: SmallVec<[CapturedArgs; 1]>,
+    pub(super) summaries: SmallVec<[CapturedArgs; 1]>,
     /// The sources that the scripts among the requests omit.
     pub(super) sources: Sources,
     /// The cached current time. Cleared before waiting.
@@ -69,7 +69,7 @@ impl PendingBatch {
     pub(super) fn needs_summary(&self, name: &[u8], count: usize, is: impl FnOnce(&Command) -> bool) -> bool {
         let repeats = || self.commands.last().is_some_and(|last| last.is_fast && is(last));
         let is_plain = || name.len() == 3 && count <= 3 || count <= 5 && repeats();
-        self.told.is_empty() || self.told.len() < SLOWLOG_SAMPLES_MAX && !is_plain()
+        self.summaries.is_empty() || self.summaries.len() < SLOWLOG_SAMPLES_MAX && !is_plain()
     }
 
     #[inline(always)]
@@ -84,7 +84,7 @@ impl PendingBatch {
         self.commands.push(command);
         self.bytes += bytes;
         if let Some(summary) = summary {
-            self.told.push(summary);
+            self.summaries.push(summary);
         }
     }
 
@@ -113,8 +113,7 @@ pub(in crate::actors::connection) async fn flush(
     }
     let ops = run.ops();
     let names_level = if run.level.is_some() { run.names_level } else { entry.session.borrow().names_level };
-    let PendingBatch { requests, commands, bytes, together: atomic, level, told: summary, sources, .. } =
-        std::mem::take(run);
+    let PendingBatch { requests, commands, bytes, is_atomic, level, summaries, sources, .. } = std::mem::take(run);
     let count = requests.len();
     // A stock client's batch began before the node stopped taking requests, and is completed.
     if context.is_stopping() && !entry.is_stock_client() {
@@ -132,7 +131,7 @@ pub(in crate::actors::connection) async fn flush(
     };
     let tracked_writes = tracking::begin(context, entry, &requests, &commands);
     let mut batch =
-        Batch { requests, together: atomic, wire, level, now: started, deadline: started + REQUEST_TIMEOUT };
+        Batch { requests, together: is_atomic, wire, level, now: started, deadline: started + REQUEST_TIMEOUT };
     if is_untouched
         && let view = context.handles.view.load()
         && view.supports(Feature::ExtendedCommands)
@@ -144,7 +143,7 @@ pub(in crate::actors::connection) async fn flush(
     let answered = if let Some(shard) = shard {
         entry.local_reads.suspend();
         Box::pin(context.router.execute_scripts(shard, batch, client, &sources)).await
-    } else if !atomic && batch.requests.iter().any(|request| multi_get::needs_parts(context, entry, request)) {
+    } else if !is_atomic && batch.requests.iter().any(|request| multi_get::needs_parts(context, entry, request)) {
         Box::pin(multi_get::answer(context, entry, batch, client)).await
     } else {
         local_reads::answer(context, entry, batch, client).await
@@ -159,7 +158,7 @@ pub(in crate::actors::connection) async fn flush(
     statistics::count_failures(context, &commands, out);
     let took = started.elapsed();
     context.record(&commands, took);
-    observe::record_slow(context, entry, &summary, took);
+    observe::record_slow(context, entry, &summaries, took);
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ pub(super) fn leading_requests(
     for raw in commands.iter() {
         let Some((command, request)) = parser.parse(raw, &mut run) else { break };
         if has_slowlog && run.needs_summary(raw.arg(0), raw.len(), |last| std::ptr::eq(last, command)) {
-            run.told.push(CapturedArgs::of_raw(raw));
+            run.summaries.push(CapturedArgs::of_raw(raw));
         }
         run.push(request, command, raw.bytes(), None);
     }

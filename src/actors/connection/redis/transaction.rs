@@ -285,7 +285,7 @@ async fn execute_atomic(
     conditions: Vec<Op>,
 ) -> (ReplyBuf, Vec<(usize, Queued)>) {
     let requests = conditions.into_iter().map(Request::One).collect();
-    let mut run = PendingBatch { requests, bytes: taken.bytes, together: true, ..PendingBatch::default() };
+    let mut run = PendingBatch { requests, bytes: taken.bytes, is_atomic: true, ..PendingBatch::default() };
     let mut local_commands = Vec::new();
     for queued in taken.queue {
         if let Queued { command, parsed: Ok(Parsed::Request(request)) } = queued {
