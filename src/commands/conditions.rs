@@ -3,6 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::properties::Class;
 use super::store::{Access, CommandResult, Reply, Transaction};
 use super::{Command, Context, ErrorText, Parsed, is, one, one_with_value, take, wrong_arity};
 use crate::base::notify::Classes;
@@ -24,12 +25,10 @@ pub(super) const COMMANDS: &[Command] = &[
             "O(1) for IFEQ/IFNE, O(N) for IFDEQ/IFDNE where N is the length of the string value.",
             "Conditionally removes the specified key based on value or digest comparison.",
         )
-        .flags("write fast", "@write @string @fast")
-        .keys(1, 1, 1, "RW delete variable_flags"),
+        .on_key(Class("write fast", "@write @string @fast"), "RW delete variable_flags"),
     Command::new("delifeq", 3, delifeq)
         .about("string", "9.0.0", "O(1)", "Delete key if value matches string.")
-        .flags("write fast", "@write @string @fast")
-        .keys(1, 1, 1, "RM delete"),
+        .on_key(Class("write fast", "@write @string @fast"), "RM delete"),
     Command::new("digest", 2, digest)
         .about(
             "string",
@@ -37,8 +36,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "O(N) where N is the length of the string value.",
             "Returns the XXH3 hash of a string value.",
         )
-        .flags("readonly fast", "@read @string @fast")
-        .keys(1, 1, 1, "RO access"),
+        .on_key(Class("readonly fast", "@read @string @fast"), "RO access"),
 ];
 
 /// Parses the name of a comparison.

@@ -1,6 +1,6 @@
 //! HyperLogLog commands. The values are strings that Redis can read, and give the same counts there.
 
-use super::properties::Span;
+use super::properties::{Class, Span};
 use super::store::{Access, Metadata, NewValue, Transaction};
 use super::{Command, ErrorText};
 use crate::base::notify::Classes;
@@ -11,17 +11,14 @@ use crate::types::hyperloglog::sketch::Sketch;
 pub(super) const COMMANDS: &[Command] = &[
     Command::generic("pfadd", -2, pfadd)
         .about("hyperloglog", "2.8.9", "O(1) per element", "Add elements to a HyperLogLog")
-        .flags("write denyoom fast", "@write @hyperloglog @fast")
-        .keys(1, 1, 1, "RW insert"),
+        .on_key(Class("write denyoom fast", "@write @hyperloglog @fast"), "RW insert"),
     Command::generic("pfcount", -2, pfcount)
         .about("hyperloglog", "2.8.9", "O(1) per key", "Estimate the number of distinct elements")
-        .flags("readonly", "@read @hyperloglog @slow")
-        .keys(1, -1, 1, "RW access")
+        .on_keys(Class("readonly", "@read @hyperloglog @slow"), -1, "RW access")
         .span(Span::Combine),
     Command::generic("pfmerge", -2, pfmerge)
         .about("hyperloglog", "2.8.9", "O(1) per key", "Merge HyperLogLogs into the first key")
-        .flags("write denyoom", "@write @hyperloglog @slow")
-        .keys(1, -1, 1, "RW access insert")
+        .on_keys(Class("write denyoom", "@write @hyperloglog @slow"), -1, "RW access insert")
         .span(Span::CombineStrings)
         .access("RW access insert", "RO access"),
 ];

@@ -1,6 +1,6 @@
 //! Commands on keys of any type, and commands that list keys.
 
-use super::properties::Proof;
+use super::properties::{Class, Proof};
 use super::request::{ClusterOp, Gather, Request};
 use super::store::{Access, CommandResult, Reply, Transaction};
 use super::{Command, Context, ErrorText, Parsed, SYNTAX, check_length, integer, is, one, take};
@@ -17,29 +17,24 @@ const SCAN_COUNT_DEFAULT: u64 = 10;
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("del", -2, |args, _| Ok(sum_over_keys(args, OpKind::Delete)))
         .about("generic", "1.0.0", "O(N)", "Delete a key")
-        .flags("write", "@keyspace @write @slow")
-        .keys(1, -1, 1, "RM delete")
+        .on_keys(Class("write", "@keyspace @write @slow"), -1, "RM delete")
         .tips("request_policy:multi_shard response_policy:agg_sum")
         .proof(Proof::KeyCount),
     Command::new("unlink", -2, |args, _| Ok(sum_over_keys(args, OpKind::Delete)))
         .about("generic", "4.0.0", "O(1)", "Delete a key asynchronously in another thread")
-        .flags("write fast", "@keyspace @write @fast")
-        .keys(1, -1, 1, "RM delete")
+        .on_keys(Class("write fast", "@keyspace @write @fast"), -1, "RM delete")
         .tips("request_policy:multi_shard response_policy:agg_sum")
         .proof(Proof::KeyCount),
     Command::new("exists", -2, |args, _| Ok(sum_over_keys(args, OpKind::Exists)))
         .about("generic", "1.0.0", "O(N)", "Determine if a key exists")
-        .flags("readonly fast", "@keyspace @read @fast")
-        .keys(1, -1, 1, "RO")
+        .on_keys(Class("readonly fast", "@keyspace @read @fast"), -1, "RO")
         .tips("request_policy:multi_shard response_policy:agg_sum"),
     Command::new("type", 2, |args, _| Ok(one(take(args, 1), OpKind::Type)))
         .about("generic", "1.0.0", "O(1)", "Determine the type stored at key")
-        .flags("readonly fast", "@keyspace @read @fast")
-        .keys(1, 1, 1, "RO"),
+        .on_key(Class("readonly fast", "@keyspace @read @fast"), "RO"),
     Command::new("touch", -2, |args, _| Ok(sum_over_keys(args, OpKind::Touch)))
         .about("generic", "3.2.1", "O(N)", "Alters the last access time of a key(s)")
-        .flags("readonly fast", "@keyspace @read @fast")
-        .keys(1, -1, 1, "RO")
+        .on_keys(Class("readonly fast", "@keyspace @read @fast"), -1, "RO")
         .tips("request_policy:multi_shard response_policy:agg_sum"),
     Command::new("keys", 2, keys_matching)
         .about("generic", "1.0.0", "O(N)", "Find all keys matching the given pattern")

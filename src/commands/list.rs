@@ -48,13 +48,11 @@ pub(super) const COMMANDS: &[Command] = &[
         .on_key(FAST_UPDATE, "RW access delete"),
     Command::generic("blpop", -3, |tx, args, out| blocking_pop(tx, args, out, Front))
         .about("list", "2.0.0", "O(K + log N) for K keys", "Wait for a list and take its head")
-        .flags("write blocking", "@write @list @slow @blocking")
-        .keys(1, -2, 1, "RW access delete")
+        .on_keys(Class("write blocking", "@write @list @slow @blocking"), -2, "RW access delete")
         .span(Span::Pop(List)),
     Command::generic("brpop", -3, |tx, args, out| blocking_pop(tx, args, out, Back))
         .about("list", "2.0.0", "O(K + log N) for K keys", "Wait for a list and take its tail")
-        .flags("write blocking", "@write @list @slow @blocking")
-        .keys(1, -2, 1, "RW access delete")
+        .on_keys(Class("write blocking", "@write @list @slow @blocking"), -2, "RW access delete")
         .span(Span::Pop(List)),
     Command::generic("lmpop", -4, lmpop)
         .about(
@@ -82,8 +80,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .span(Span::MoveElement),
     Command::generic("blmove", 6, lmove)
         .about("list", "6.2.0", "O(log N)", "Wait for an element and move it between lists")
-        .flags("write denyoom blocking", "@write @list @slow @blocking")
-        .keys(1, 2, 1, "RW access delete")
+        .on_keys(Class("write denyoom blocking", "@write @list @slow @blocking"), 2, "RW access delete")
         .span(Span::MoveElement),
     Command::generic("rpoplpush", 3, lmove)
         .about("list", "1.2.0", "O(log N)", "Move the tail of one list to the head of another")
@@ -91,13 +88,11 @@ pub(super) const COMMANDS: &[Command] = &[
         .span(Span::MoveElement),
     Command::generic("brpoplpush", 4, lmove)
         .about("list", "2.2.0", "O(log N)", "Wait for a list and move its tail to the head of another")
-        .flags("write denyoom blocking", "@write @list @slow @blocking")
-        .keys(1, 2, 1, "RW access delete")
+        .on_keys(Class("write denyoom blocking", "@write @list @slow @blocking"), 2, "RW access delete")
         .span(Span::MoveElement),
     Command::generic("llen", 2, llen)
         .about("list", "1.0.0", "O(1)", "Count the elements of a list")
-        .flags("readonly fast", "@read @list @fast")
-        .keys(1, 1, 1, "RO"),
+        .on_key(Class("readonly fast", "@read @list @fast"), "RO"),
     Command::generic("lindex", 3, lindex)
         .about("list", "1.0.0", "O(log N)", "Get the list element at an index")
         .on_key(SLOW_READ, "RO access"),

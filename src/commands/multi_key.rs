@@ -1,5 +1,6 @@
 //! Parses commands whose result depends on multiple keys. The router splits them into single-key operations.
 
+use super::properties::Class;
 use super::request::{LcsOptions, LcsOutput, MultiKeyCommand, Request};
 use super::{Command, Context, ErrorText, Parsed, SYNTAX, database, integer, is, take};
 use crate::base::database::with_prefix;
@@ -14,19 +15,16 @@ pub(super) const COMMANDS: &[Command] = &[
             "O(N) worst case for collections, where N is the number of nested items. O(1) for string values.",
             "Copy a key",
         )
-        .flags("write denyoom", "@keyspace @write @slow")
-        .keys(1, 2, 1, "RW access update")
+        .on_keys(Class("write denyoom", "@keyspace @write @slow"), 2, "RW access update")
         .key_notes("the first is read, the second is written")
         .access("RO access", "OW update"),
     Command::new("rename", 3, rename)
         .about("generic", "1.0.0", "O(1)", "Rename a key")
-        .flags("write", "@keyspace @write @slow")
-        .keys(1, 2, 1, "RW access delete update")
+        .on_keys(Class("write", "@keyspace @write @slow"), 2, "RW access delete update")
         .access("RW access delete", "OW update"),
     Command::new("renamenx", 3, renamenx)
         .about("generic", "1.0.0", "O(1)", "Rename a key, only if the new key does not exist")
-        .flags("write fast", "@keyspace @write @fast")
-        .keys(1, 2, 1, "RW access delete insert")
+        .on_keys(Class("write fast", "@keyspace @write @fast"), 2, "RW access delete insert")
         .access("RW access delete", "OW insert"),
     Command::new("lcs", -3, lcs)
         .about(
@@ -35,8 +33,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "O(N*M) where N and M are the lengths of s1 and s2, respectively",
             "Find longest common substring",
         )
-        .flags("readonly", "@read @string @slow")
-        .keys(1, 2, 1, "RO access"),
+        .on_keys(Class("readonly", "@read @string @slow"), 2, "RO access"),
     Command::new("bitop", -4, bitop)
         .about("bitmap", "2.6.0", "O(N)", "Perform bitwise operations between strings")
         .flags("write denyoom", "@write @bitmap @slow")

@@ -1,7 +1,7 @@
 //! Commands that inspect or serialize a value: `OBJECT`, `MEMORY`, `DUMP` and `RESTORE`.
 
 use super::expiry_args::{self, ExpiryFormat};
-use super::properties::Special;
+use super::properties::{Class, Special};
 use super::request::Request;
 use super::restore::{self, BAD_PAYLOAD};
 use super::store::{Access, CommandResult, Reply, Transaction};
@@ -37,8 +37,7 @@ const fn of_key(name: &'static str, parse: super::spec::Parse, since: &'static s
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("dump", 2, |args, _| aspect(args, 1, Aspect::Dump))
         .about("generic", "2.6.0", "O(N)", "Return a serialized version of the value stored at the specified key.")
-        .flags("readonly", "@keyspace @read @slow")
-        .keys(1, 1, 1, "RO access")
+        .on_key(Class("readonly", "@keyspace @read @slow"), "RO access")
         .tips("nondeterministic_output"),
     Command::new("restore", -4, restore)
         .about(
@@ -47,8 +46,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "O(N)",
             "Create a key using the provided serialized value, previously obtained using DUMP.",
         )
-        .flags("write denyoom", "@keyspace @write @slow @dangerous")
-        .keys(1, 1, 1, "OW update"),
+        .on_key(Class("write denyoom", "@keyspace @write @slow @dangerous"), "OW update"),
     Command::container("object", "generic", "2.2.3", "A container for object introspection commands").subcommands(&[
         of_key("object|encoding", |args, _| aspect(args, 2, Aspect::Encoding), "2.2.3")
             .summary("Inspect the internal encoding of a Redis object"),

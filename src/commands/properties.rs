@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use crate::types::collection::CollectionType;
 
-/// The Redis flags and ACL categories that several commands of a family share.
+/// The Redis flags and ACL categories of a command. A family names those that it repeats.
 pub(super) struct Class(pub(super) &'static str, pub(super) &'static str);
 
 /// A property that a command has or lacks.

@@ -22,8 +22,7 @@ const FAST_UPDATE: Class = Class("write fast", "@write @set @fast");
 pub(super) const COMMANDS: &[Command] = &[
     Command::generic("sadd", -3, |tx, args, out| add(tx, &args[2..]).map(|added| out.int(added)))
         .about("set", "1.0.0", "O(N)", "Add members")
-        .flags("write denyoom fast", "@write @set @fast")
-        .keys(1, 1, 1, "RW insert")
+        .on_key(Class("write denyoom fast", "@write @set @fast"), "RW insert")
         .proof(Proof::Positive),
     Command::generic("srem", -3, |tx, args, out| remove(tx, &args[2..]).map(|removed| out.int(removed)))
         .about("set", "1.0.0", "O(N)", "Remove members")
@@ -73,18 +72,15 @@ pub(super) const COMMANDS: &[Command] = &[
         .span(Span::Combine),
     Command::generic("sinterstore", -3, |tx, args, out| store(tx, args, out, intersection, "sinterstore"))
         .about("set", "1.0.0", "O(N*M)", "Store the members that every set has")
-        .flags("write denyoom", "@write @set @slow")
-        .keys(1, -1, 1, "OW update")
+        .on_keys(Class("write denyoom", "@write @set @slow"), -1, "OW update")
         .span(Span::Combine),
     Command::generic("sunionstore", -3, |tx, args, out| store(tx, args, out, union, "sunionstore"))
         .about("set", "1.0.0", "O(N)", "Store the members that any set has")
-        .flags("write denyoom", "@write @set @slow")
-        .keys(1, -1, 1, "OW update")
+        .on_keys(Class("write denyoom", "@write @set @slow"), -1, "OW update")
         .span(Span::Combine),
     Command::generic("sdiffstore", -3, |tx, args, out| store(tx, args, out, difference, "sdiffstore"))
         .about("set", "1.0.0", "O(N)", "Store the members that only the first set has")
-        .flags("write denyoom", "@write @set @slow")
-        .keys(1, -1, 1, "OW update")
+        .on_keys(Class("write denyoom", "@write @set @slow"), -1, "OW update")
         .span(Span::Combine),
     Command::generic("sintercard", -3, sintercard)
         .about("set", "7.0.0", "O(N*M)", "Count the members that every set has")

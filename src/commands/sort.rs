@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-use super::properties::Span;
+use super::properties::{Class, Span};
 use super::sequence::{End, store_result};
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, integer, is};
@@ -31,15 +31,13 @@ const NOT_A_SCORE: &str = "ERR One or more scores can't be converted into double
 pub(super) const COMMANDS: &[Command] = &[
     Command::generic("sort", -2, sort)
         .about("generic", "1.0.0", "O(N log N)", "Order the elements of a collection, and return or store them")
-        .flags("write denyoom movablekeys", "@write @set @sortedset @list @slow @dangerous")
-        .keys(1, 1, 1, "RO access")
+        .on_key(Class("write denyoom movablekeys", "@write @set @sortedset @list @slow @dangerous"), "RO access")
         .find_keys(keys)
         .span(Span::Sort)
         .access("RO access", "OW update"),
     Command::generic("sort_ro", -2, sort)
         .about("generic", "7.0.0", "O(N log N)", "Order the elements of a collection and return them")
-        .flags("readonly movablekeys", "@read @set @sortedset @list @slow @dangerous")
-        .keys(1, 1, 1, "RO access")
+        .on_key(Class("readonly movablekeys", "@read @set @sortedset @list @slow @dangerous"), "RO access")
         .span(Span::Sort),
 ];
 

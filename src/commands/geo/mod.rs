@@ -21,8 +21,7 @@ const SLOW_READ: Class = Class("readonly", "@read @geo @slow");
 pub(super) const COMMANDS: &[Command] = &[
     Command::generic("geoadd", -5, geoadd)
         .about("geo", "3.2.0", "O(log N) per member", "Add members with positions to a sorted set")
-        .flags("write denyoom", "@write @geo @slow")
-        .keys(1, 1, 1, "RW update"),
+        .on_key(Class("write denyoom", "@write @geo @slow"), "RW update"),
     Command::generic("geodist", -4, geodist)
         .about("geo", "3.2.0", "O(log N)", "Get the distance between two members")
         .on_key(SLOW_READ, "RO access"),
@@ -37,13 +36,11 @@ pub(super) const COMMANDS: &[Command] = &[
         .on_key(SLOW_READ, "RO access"),
     Command::generic("geosearchstore", -8, |tx, args, out| search::run(tx, args, out, Syntax::SearchStore))
         .about("geo", "6.2.0", SEARCH_COST, "Store the members in a circle or box")
-        .flags("write denyoom", "@write @geo @slow")
-        .keys(1, 2, 1, "OW update")
+        .on_keys(Class("write denyoom", "@write @geo @slow"), 2, "OW update")
         .span(Span::GeoSearch),
     Command::generic("georadius", -6, |tx, args, out| search::run(tx, args, out, Syntax::Radius))
         .about("geo", "3.2.0", SEARCH_COST, "Get or store the members around a position")
-        .flags("write denyoom movablekeys", "@write @geo @slow")
-        .keys(1, 1, 1, "RO access")
+        .on_key(Class("write denyoom movablekeys", "@write @geo @slow"), "RO access")
         .find_keys(|args| Ok(search::radius_keys(args, 6)))
         .span(Span::GeoRadius)
         .access("RO access", "OW update"),
@@ -52,8 +49,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .on_key(SLOW_READ, "RO access"),
     Command::generic("georadiusbymember", -5, |tx, args, out| search::run(tx, args, out, Syntax::RadiusByMember))
         .about("geo", "3.2.0", SEARCH_COST, "Get or store the members around a member")
-        .flags("write denyoom movablekeys", "@write @geo @slow")
-        .keys(1, 1, 1, "RO access")
+        .on_key(Class("write denyoom movablekeys", "@write @geo @slow"), "RO access")
         .find_keys(|args| Ok(search::radius_keys(args, 5)))
         .span(Span::GeoRadius)
         .access("RO access", "OW update"),

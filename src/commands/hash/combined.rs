@@ -6,7 +6,7 @@ use crate::base::hlc::UnixMs;
 use crate::base::notify::Classes;
 use crate::base::number::c_text;
 use crate::commands::elements::check_reply_size;
-use crate::commands::properties::Flag;
+use crate::commands::properties::{Class, Flag};
 use crate::commands::sequence::at_least;
 use crate::commands::store::{Access, Transaction};
 use crate::commands::{Command, ErrorText, is, wrong_arity};
@@ -21,18 +21,15 @@ const INVALID_FIELD_COUNT: &str = "ERR invalid number of fields";
 pub(in crate::commands) const COMMANDS: &[Command] = &[
     Command::generic("hgetdel", -5, hgetdel)
         .about("hash", "8.0.0", "O(N)", "Read fields and remove them")
-        .flags("write fast", "@write @hash @fast")
-        .keys(1, 1, 1, "RW access delete")
+        .on_key(Class("write fast", "@write @hash @fast"), "RW access delete")
         .with(Flag::Announces),
     Command::generic("hgetex", -5, hgetex)
         .about("hash", "8.0.0", "O(N)", "Read fields and change their expiry times")
-        .flags("write fast", "@write @hash @fast")
-        .keys(1, 1, 1, "RW access update")
+        .on_key(Class("write fast", "@write @hash @fast"), "RW access update")
         .key_notes("RW and UPDATE because it changes the TTL"),
     Command::generic("hsetex", -6, hsetex)
         .about("hash", "8.0.0", "O(N)", "Set fields with an expiry time")
-        .flags("write denyoom fast", "@write @hash @fast")
-        .keys(1, 1, 1, "RW update"),
+        .on_key(Class("write denyoom fast", "@write @hash @fast"), "RW update"),
 ];
 
 /// What happens to each of the named fields.

@@ -56,8 +56,7 @@ pub(in crate::commands) const COMMANDS: &[Command] = &[
         .on_key(FAST_READ, "RO access"),
     Command::generic("hpersist", -5, hpersist)
         .about("hash", "7.4.0", "O(N)", "Keep fields from expiring")
-        .flags("write fast", "@write @hash @fast")
-        .keys(1, 1, 1, "RW update"),
+        .on_key(Class("write fast", "@write @hash @fast"), "RW update"),
 ];
 
 /// Removes some expired fields. Nodes send it; it is not in the command table.

@@ -37,8 +37,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .proof(Proof::Positive),
     Command::generic("hdel", -3, hdel)
         .about("hash", "2.0.0", "O(N)", "Remove fields")
-        .flags("write fast", "@write @hash @fast")
-        .keys(1, 1, 1, "RW delete")
+        .on_key(Class("write fast", "@write @hash @fast"), "RW delete")
         .with(Flag::Announces)
         .proof(Proof::Positive),
     Command::generic("hincrby", 4, hincrby)

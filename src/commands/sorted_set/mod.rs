@@ -60,8 +60,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .on_key(SLOW_READ, "RO access"),
     Command::generic("zrangestore", -5, range::store)
         .about("sorted-set", "6.2.0", "O(log N) per member", "Copy an interval of a sorted set to a key")
-        .flags("write denyoom", "@write @sortedset @slow")
-        .keys(1, 2, 1, "OW update")
+        .on_keys(Class("write denyoom", "@write @sortedset @slow"), 2, "OW update")
         .span(Span::Combine),
     Command::generic("zrevrange", -4, |tx, args, out| range::read(tx, args, out, Some((By::Rank, Back))))
         .about("sorted-set", "1.2.0", "O(log N + M) for M members", "Get members by rank, highest first")
@@ -98,16 +97,14 @@ pub(super) const COMMANDS: &[Command] = &[
         .on_key(FAST_UPDATE, "RW access delete"),
     Command::generic("bzpopmin", -3, |tx, args, out| pop::blocking(tx, args, out, Front))
         .about("sorted-set", "5.0.0", "O(K + log N) for K keys", "Wait for a sorted set and take its lowest member")
-        .flags("write blocking fast", "@write @sortedset @fast @blocking")
-        .keys(1, -2, 1, "RW access delete")
+        .on_keys(Class("write blocking fast", "@write @sortedset @fast @blocking"), -2, "RW access delete")
         .span(Span::Pop(SortedSet)),
     Command::generic("zpopmax", -2, |tx, args, out| pop::pop(tx, args, out, Back))
         .about("sorted-set", "5.0.0", "O(log N) per member", "Take the members with the highest scores")
         .on_key(FAST_UPDATE, "RW access delete"),
     Command::generic("bzpopmax", -3, |tx, args, out| pop::blocking(tx, args, out, Back))
         .about("sorted-set", "5.0.0", "O(K + log N) for K keys", "Wait for a sorted set and take its highest member")
-        .flags("write blocking fast", "@write @sortedset @fast @blocking")
-        .keys(1, -2, 1, "RW access delete")
+        .on_keys(Class("write blocking fast", "@write @sortedset @fast @blocking"), -2, "RW access delete")
         .span(Span::Pop(SortedSet)),
     Command::generic("zmpop", -4, pop::zmpop)
         .about(
@@ -136,8 +133,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .span(Span::Combine),
     Command::generic("zunionstore", -4, |tx, args, out| algebra::store(tx, args, out, Union))
         .about("sorted-set", "2.0.0", "O(N log N)", "Store the union of sorted sets")
-        .flags("write denyoom movablekeys", "@write @sortedset @slow")
-        .keys(1, 1, 1, "OW update")
+        .on_key(Class("write denyoom movablekeys", "@write @sortedset @slow"), "OW update")
         .find_keys(algebra::store_keys)
         .span(Span::Combine)
         .extended_if(algebra::aggregates_count),
@@ -148,8 +144,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .span(Span::Combine),
     Command::generic("zinterstore", -4, |tx, args, out| algebra::store(tx, args, out, Intersection))
         .about("sorted-set", "2.0.0", "O(N log N)", "Store the intersection of sorted sets")
-        .flags("write denyoom movablekeys", "@write @sortedset @slow")
-        .keys(1, 1, 1, "OW update")
+        .on_key(Class("write denyoom movablekeys", "@write @sortedset @slow"), "OW update")
         .find_keys(algebra::store_keys)
         .span(Span::Combine)
         .extended_if(algebra::aggregates_count),
@@ -160,8 +155,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .span(Span::Combine),
     Command::generic("zdiffstore", -4, |tx, args, out| algebra::store(tx, args, out, Difference))
         .about("sorted-set", "6.2.0", "O(N log N)", "Store the difference of sorted sets")
-        .flags("write denyoom movablekeys", "@write @sortedset @slow")
-        .keys(1, 1, 1, "OW update")
+        .on_key(Class("write denyoom movablekeys", "@write @sortedset @slow"), "OW update")
         .find_keys(algebra::store_keys)
         .span(Span::Combine),
     Command::generic("zintercard", -3, algebra::zintercard)

@@ -25,8 +25,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .extended_if(add::has_producer),
     Command::generic("xtrim", -4, add::xtrim)
         .about("stream", "5.0.0", "O(log N + M) for M entries", "Remove the oldest entries")
-        .flags("write", "@write @stream @slow")
-        .keys(1, 1, 1, "RW delete")
+        .on_key(Class("write", "@write @stream @slow"), "RW delete")
         .tips("nondeterministic_output"),
     Command::generic("xdel", -3, delete::xdel)
         .about("stream", "5.0.0", "O(M log N) for M entries", "Remove entries by ID")
@@ -39,8 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .on_key(FAST_UPDATE, "RW update delete"),
     Command::generic("xlen", 2, entries::xlen)
         .about("stream", "5.0.0", "O(1)", "Count the entries of a stream")
-        .flags("readonly fast", "@read @stream @fast")
-        .keys(1, 1, 1, "RO"),
+        .on_key(Class("readonly fast", "@read @stream @fast"), "RO"),
     Command::generic("xrange", -4, entries::xrange)
         .about("stream", "5.0.0", "O(log N + M) for M entries", "Get a range of entries, oldest first")
         .on_key(SLOW_READ, "RO access"),
