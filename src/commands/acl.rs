@@ -23,26 +23,18 @@ pub(super) const COMMANDS: &[Command] =
         Command::new("acl|whoami", 2, |_, _| for_session(SessionCommand::WhoAmI))
             .about("server", "6.0.0", "O(1)", "Return the name of the user associated to the current connection")
             .flags("noscript loading stale", "@slow"),
-        for_admins("acl|list", 2, |_, _| for_session(SessionCommand::Users { names: false })).about(
-            "server",
-            "6.0.0",
-            "O(N)",
-            "List the current ACL rules in ACL config file format",
-        ),
-        for_admins("acl|users", 2, |_, _| for_session(SessionCommand::Users { names: true })).about(
-            "server",
-            "6.0.0",
-            "O(N)",
-            "List the username of all the configured ACL rules",
-        ),
+        for_admins("acl|list", 2, |_, _| for_session(SessionCommand::Users { names: false }))
+            .summary("List the current ACL rules in ACL config file format"),
+        for_admins("acl|users", 2, |_, _| for_session(SessionCommand::Users { names: true }))
+            .summary("List the username of all the configured ACL rules"),
         Command::introspect("acl|cat", -2, cat)
             .about("server", "6.0.0", "O(1)", "List the ACL categories or the commands inside a category")
             .flags("noscript loading stale", "@slow"),
-        deferred("acl|setuser", -3, defer).about("server", "6.0.0", "O(N)", "Create or change a user on all nodes"),
-        deferred("acl|deluser", -3, defer).about("server", "6.0.0", "O(N)", "Delete users and disconnect them"),
-        deferred("acl|getuser", 3, defer).about("server", "6.0.0", "O(N)", "List the rules of a user"),
+        deferred("acl|setuser", -3, defer).summary("Create or change a user on all nodes"),
+        deferred("acl|deluser", -3, defer).summary("Delete users and disconnect them"),
+        deferred("acl|getuser", 3, defer).summary("List the rules of a user"),
         deferred("acl|dryrun", -4, defer).about("server", "7.0.0", "O(1)", "Check whether a user may run a command"),
-        deferred("acl|log", -2, defer_one).about("server", "6.0.0", "O(N)", "List this node's recent denials"),
+        deferred("acl|log", -2, defer_one).summary("List this node's recent denials"),
         deferred("acl|save", 2, defer).about("server", "6.0.0", "O(1)", "Confirm that this node persists users"),
         for_admins("acl|load", 2, |_, _| Err(NOTHING_TO_LOAD.into())).about(
             "server",
@@ -58,7 +50,9 @@ pub(super) const COMMANDS: &[Command] =
     ])];
 
 const fn for_admins(name: &'static str, arity: i32, parse: Parse) -> Command {
-    Command::new(name, arity, parse).flags("admin noscript loading stale", "@admin @slow @dangerous")
+    Command::new(name, arity, parse)
+        .about("server", "6.0.0", "O(N)", "")
+        .flags("admin noscript loading stale", "@admin @slow @dangerous")
 }
 
 /// Defines a subcommand that needs the node's users.

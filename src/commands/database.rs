@@ -60,11 +60,7 @@ pub(crate) fn scope_command(command: &'static Command, parsed: &mut Parsed, data
         Parsed::Request(Request::Cluster(op)) if command.special == Special::FlushDb => {
             *op = Action::Flush.on(database)
         }
-        Parsed::Request(request) => scope(request, database).map_err(|text| ParseError {
-            command: Some(command),
-            text: text.0,
-            is_late: true,
-        })?,
+        Parsed::Request(request) => scope(request, database).map_err(|text| ParseError::late(command, text))?,
         Parsed::Transaction(TransactionCommand::Watch(keys)) => scope_keys(keys, database),
         Parsed::Session(_) => super::scripting::set_database(parsed, database),
         Parsed::Transaction(_) | Parsed::PubSub(_) => {}

@@ -19,6 +19,8 @@ use crate::types::list::ELEMENTS;
 const ZERO_RANK: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
     negative to start from the end of the list";
 
+const MULTI_POP_COST: &str = "O(K + log N + M) for K keys and M elements";
+
 const SLOW_READ: Class = Class("readonly", "@read @list @slow");
 const FAST_UPDATE: Class = Class("write fast", "@write @list @fast");
 const SLOW_UPDATE: Class = Class("write", "@write @list @slow");
@@ -55,22 +57,12 @@ pub(super) const COMMANDS: &[Command] = &[
         .on_keys(Class("write blocking", "@write @list @slow @blocking"), -2, "RW access delete")
         .span(Span::Pop(List)),
     Command::generic("lmpop", -4, lmpop)
-        .about(
-            "list",
-            "7.0.0",
-            "O(K + log N + M) for K keys and M elements",
-            "Take elements from the first existing list",
-        )
+        .about("list", "7.0.0", MULTI_POP_COST, "Take elements from the first existing list")
         .flags("write movablekeys", "@write @list @slow")
         .find_keys(lmpop_keys)
         .span(Span::CountedPop(List)),
     Command::generic("blmpop", -5, lmpop)
-        .about(
-            "list",
-            "7.0.0",
-            "O(K + log N + M) for K keys and M elements",
-            "Wait for a list and take elements from it",
-        )
+        .about("list", "7.0.0", MULTI_POP_COST, "Wait for a list and take elements from it")
         .flags("write blocking movablekeys", "@write @list @slow @blocking")
         .find_keys(lmpop_keys)
         .span(Span::CountedPop(List)),

@@ -3,9 +3,9 @@
 //! A family of key commands holds their syntax, key positions, flags, execution and keyspace events. Execution runs
 //! against `store::Transaction`, which `storage` implements. Error texts and the order of checks match Redis.
 //!
-//! Imports go down these layers: `request`, `action`, `properties` and `spec`; argument parsing and `generic`; the families; `table`;
-//! and the modules that look commands up, such as `parser`, `dispatch`, `rules`, `plan` and `session`.
-//! ADR 0026 explains how to add a command.
+//! Imports go down these layers: `request`, `action`, `properties` and `spec`; argument parsing and `generic`; the
+//! families; `table`; and the modules that look commands up, such as `parser`, `dispatch`, `rules`, `plan` and
+//! `session`. ADR 0026 explains how to add a command.
 
 use bytes::Bytes;
 
@@ -133,6 +133,10 @@ pub struct ParseError {
 }
 
 impl ParseError {
+    pub(crate) fn late(command: &'static Command, text: ErrorText) -> Self {
+        Self { command: Some(command), text: text.0, is_late: true }
+    }
+
     /// Returns the error reply.
     pub fn reply(&self) -> Value {
         Value::error(self.text.clone())

@@ -71,7 +71,7 @@ fn parse_any(args: &mut Args, context: &Context) -> Result<(&'static Command, Pa
     };
     match parsed {
         Ok(parsed) => Ok((command, parsed)),
-        Err(text) => Err(ParseError { command: Some(command), text: text.0, is_late: true }),
+        Err(text) => Err(ParseError::late(command, text)),
     }
 }
 

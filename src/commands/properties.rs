@@ -1,5 +1,5 @@
-//! The properties that a command declares in the table. Rights, routing, planning, scripts, transactions and client-side
-//! caching read these, never a command's name.
+//! The properties that a command declares in the table. Rights, routing, planning, scripts, transactions and
+//! client-side caching read these, never a command's name.
 
 use bytes::Bytes;
 
@@ -78,7 +78,8 @@ pub(crate) enum Span {
     GetDocuments,
     /// It computes its result from whole values, and writes only its first key.
     Combine,
-    /// The same with a string result. Only a collection can be stored on another node, so it runs beside its destination.
+    /// The same with a string result. Only a collection can be stored on another node, so it runs beside its
+    /// destination.
     CombineStrings,
     /// These combine too. `SORT` also reads keys through patterns, and release 0.2.0 cannot store a geo result.
     Sort,

@@ -14,6 +14,8 @@ use super::properties::{Class, Proof, Span};
 use super::sequence::End::{Back, Front};
 use crate::types::collection::CollectionType::SortedSet;
 
+const MULTI_POP_COST: &str = "O(K + M log N) for K keys and M members";
+
 const FAST_READ: Class = Class("readonly fast", "@read @sortedset @fast");
 const SLOW_READ: Class = Class("readonly", "@read @sortedset @slow");
 const FAST_UPDATE: Class = Class("write fast", "@write @sortedset @fast");
@@ -107,22 +109,12 @@ pub(super) const COMMANDS: &[Command] = &[
         .on_keys(Class("write blocking fast", "@write @sortedset @fast @blocking"), -2, "RW access delete")
         .span(Span::Pop(SortedSet)),
     Command::generic("zmpop", -4, pop::zmpop)
-        .about(
-            "sorted-set",
-            "7.0.0",
-            "O(K + M log N) for K keys and M members",
-            "Take members from the first existing sorted set",
-        )
+        .about("sorted-set", "7.0.0", MULTI_POP_COST, "Take members from the first existing sorted set")
         .flags("write movablekeys", "@write @sortedset @slow")
         .find_keys(pop::zmpop_keys)
         .span(Span::CountedPop(SortedSet)),
     Command::generic("bzmpop", -5, pop::zmpop)
-        .about(
-            "sorted-set",
-            "7.0.0",
-            "O(K + M log N) for K keys and M members",
-            "Wait for a sorted set and take members from it",
-        )
+        .about("sorted-set", "7.0.0", MULTI_POP_COST, "Wait for a sorted set and take members from it")
         .flags("write blocking movablekeys", "@write @sortedset @slow @blocking")
         .find_keys(pop::zmpop_keys)
         .span(Span::CountedPop(SortedSet)),

@@ -8,8 +8,8 @@ use super::session::Hello;
 use super::session::control::{ClientFilter, ClientKind};
 use super::*;
 use crate::base::level::Level;
-use crate::base::limits::VALUE_BYTES_MAX;
-use crate::base::op::{BitOp, Comparison, ExpireWhen, ExpiryTime};
+use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::op::{BitOp, Comparison, ExpireWhen, Expiry, ExpiryTime, SetReply, When};
 use crate::base::reply::Wire;
 use crate::protocol::resp::inline;
 

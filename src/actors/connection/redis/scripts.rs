@@ -66,7 +66,7 @@ pub(super) async fn resolve_queued(
             if let Some((_, args)) = queued.parsed.clone().as_mut().ok().and_then(take_deferred)
                 && let Err(text) = Box::pin(functions::stage(context, entry, queued.command, &args, &mut staged)).await
             {
-                queued.parsed = Err(late_error(queued.command, text));
+                queued.parsed = Err(ParseError::late(queued.command, text));
             }
         } else if let Some(deferred) = queued.parsed.as_mut().ok().and_then(take_deferred) {
             queued.parsed = resolve(context, entry, queued.command, deferred, staged.as_ref(), &mut taken.bytes).await;
@@ -94,10 +94,6 @@ fn changes_libraries(command: &Command) -> bool {
     command.writes() && command.special == Special::Function
 }
 
-fn late_error(command: &'static Command, text: ErrorText) -> ParseError {
-    ParseError { command: Some(command), text: text.0, is_late: true }
-}
-
 /// Returns a request or a reply. Adds the size of a cached source to `bytes`.
 async fn resolve(
     context: &ConnectionContext,
@@ -113,7 +109,7 @@ async fn resolve(
         Special::Function => Box::pin(functions::execute(context, entry, command, &args, staged)).await.map(answer),
         _ => eval(context, entry, command, database, &args, staged, bytes).await.map(Parsed::Request),
     };
-    result.map_err(|text| late_error(command, text))
+    result.map_err(|text| ParseError::late(command, text))
 }
 
 async fn eval(

@@ -60,8 +60,7 @@ impl Client {
 pub(super) fn admit(handles: &Handles, command: &'static Command, parsed: &mut Incoming) {
     let (live, view) = (&handles.live, handles.view.load());
     if !live.cluster_commands.unwrap_or(view.expected_mode(live.mode) != Mode::Strong) {
-        let text = "ERR This instance has cluster support disabled".into();
-        *parsed = Err(ParseError { command: Some(command), text, is_late: true });
+        *parsed = Err(ParseError::late(command, "ERR This instance has cluster support disabled".into()));
     } else if command.special == Special::ClusterSlots && !handles.census.was_probed.swap(true, Ordering::Relaxed) {
         tracing::warn!(
             "a client has asked for the slots. A library that only probes, such as rueidis or StackExchange.Redis, now \
