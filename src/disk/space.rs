@@ -2,7 +2,8 @@
 //!
 //! Deleting keys first makes a log longer, and frees space only once a new snapshot is complete. The reserve is
 //! therefore the size of the live data plus a margin. Other programs can fill the disk too, so a part of the margin is
-//! allocated as a file without a name, and released when a write needs it.
+//! allocated as files without names. A write releases only those that it needs, because a program that is still filling
+//! the disk takes whatever is released.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -15,6 +16,7 @@ const MARGIN_SHARE: u64 = 32;
 const MARGIN_BYTES_MIN: u64 = 1 << 20;
 const MARGIN_BYTES_MAX: u64 = 64 << 20;
 const ALLOCATED_BYTES_MAX: u64 = 16 << 20;
+const ALLOCATED_FILES: u64 = 8;
 /// The largest blob chunk.
 const CHUNK_BYTES_MAX: u64 = 2 << 20;
 
@@ -37,7 +39,7 @@ impl Room {
 pub(crate) struct Space {
     files: Arc<dyn FileSystem>,
     margin: u64,
-    allocation: Mutex<Option<Box<dyn Send>>>,
+    allocation: Mutex<Vec<Box<dyn Send>>>,
     /// An allocation was attempted since the last release.
     has_allocated: AtomicBool,
     allocated: AtomicU64,
@@ -119,6 +121,10 @@ impl Space {
         self.margin.min(ALLOCATED_BYTES_MAX)
     }
 
+    fn file_bytes(&self) -> u64 {
+        self.allocation_bytes() / ALLOCATED_FILES
+    }
+
     /// Returns true if what is left must be kept for the node's own log.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.free_bytes() < self.allocation_bytes() / 2
@@ -153,9 +159,10 @@ impl Space {
         }
         if room < Room::Full && !self.has_allocated.swap(true, Relaxed) {
             let mut allocation = lock(&self.allocation);
-            *allocation = self.files.allocate(self.allocation_bytes()).ok();
+            let missing = allocation.len() as u64..ALLOCATED_FILES;
+            allocation.extend(missing.map_while(|_| self.files.allocate(self.file_bytes()).ok()));
             self.measure();
-            self.allocated.store(allocation.as_ref().map_or(0, |_| self.allocation_bytes()), Relaxed);
+            self.allocated.store(allocation.len() as u64 * self.file_bytes(), Relaxed);
         }
     }
 
@@ -169,11 +176,15 @@ impl Space {
         self.measure() >= bytes + self.margin
     }
 
-    /// Releases the allocated part of the reserve if a write of `bytes` to a log or snapshot needs it. Blocks.
+    /// Releases as much of the allocated reserve as a write of `bytes` to a log or snapshot needs. Blocks.
     pub(crate) fn prepare_write(&self, bytes: u64) {
-        if self.measure() < bytes + self.allocation_bytes() / 4 && lock(&self.allocation).take().is_some() {
+        let missing = (bytes + self.allocation_bytes() / 4).saturating_sub(self.measure());
+        if missing > 0 {
+            let mut allocation = lock(&self.allocation);
+            let kept = (allocation.len() as u64).saturating_sub(missing.div_ceil(self.file_bytes()));
+            allocation.truncate(kept as usize);
             self.measure();
-            self.allocated.store(0, Relaxed);
+            self.allocated.store(kept * self.file_bytes(), Relaxed);
             self.has_allocated.store(false, Relaxed);
         }
     }
