@@ -45,11 +45,6 @@ impl CollectionType {
             Self::Bloom => "MBbloom--",
         }
     }
-
-    /// Returns true for a type that release 0.3.0 would misread.
-    pub(crate) fn needs_format_6(self) -> bool {
-        matches!(self, Self::Array | Self::Json | Self::Bloom)
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,11 +61,6 @@ pub(crate) enum Encoding {
 }
 
 impl Encoding {
-    /// See [`CollectionType::needs_format_6`].
-    pub(crate) fn needs_format_6(self) -> bool {
-        matches!(self, Self::Collection(kind) if kind.needs_format_6())
-    }
-
     pub(super) fn code(self) -> u8 {
         match self {
             Self::String => 0,

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::formats::Formats;
+
 use super::round_trip::RoundTrip;
 
 /// An addition to the formats of release 0.2.0. The discriminant is its bit in [`Features`]: append only.
@@ -70,6 +72,8 @@ impl Features {
     pub(crate) const FORMAT_4_IN_USE: Self = Self(1 << 63);
     /// Not a feature: the member knows that the cluster has stored a type of format 6.
     pub(crate) const FORMAT_6_IN_USE: Self = Self(1 << 62);
+    const FORMATS_IN_USE: [(Formats, Self); 2] =
+        [(Formats::V4, Self::FORMAT_4_IN_USE), (Formats::V6, Self::FORMAT_6_IN_USE)];
     /// Not a feature: all of the member's seeds answered before it knew of a cluster.
     pub(crate) const SEEDS_MET: Self = Self(1 << 61);
 
@@ -103,12 +107,16 @@ impl Features {
         self.intersection(Self::REQUIRED) == Self::REQUIRED
     }
 
-    pub(crate) fn uses_format_4(self) -> bool {
-        self.intersection(Self::FORMAT_4_IN_USE).0 != 0
+    /// The formats that the cluster has stored, as far as this member knows.
+    pub(crate) fn formats_in_use(self) -> Formats {
+        let reported = Self::FORMATS_IN_USE.into_iter().rfind(|(_, bit)| self.intersection(*bit).0 != 0);
+        reported.map_or(Formats::NONE, |(formats, _)| formats)
     }
 
-    pub(crate) fn uses_format_6(self) -> bool {
-        self.intersection(Self::FORMAT_6_IN_USE).0 != 0
+    /// The bits by which a member reports `formats`.
+    pub(crate) fn reporting(formats: Formats) -> Self {
+        let used = Self::FORMATS_IN_USE.into_iter().filter(|(it, _)| formats.contains(*it));
+        used.fold(Self::default(), |bits, (_, bit)| bits.union(bit))
     }
 
     pub(crate) fn has_met_seeds(self) -> bool {

@@ -17,6 +17,7 @@ pub(crate) mod error;
 pub mod eviction;
 pub(crate) mod feature;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
+pub(crate) mod formats;
 pub mod full_value;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod glob;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::membership::{Member, Membership};
 use crate::base::feature::{Feature, Features};
+use crate::base::formats::Formats;
 use crate::base::id::NodeId;
 
 /// Why a node of release 0.1.0 is refused.
@@ -41,14 +42,9 @@ impl FeatureTable {
         self.0.get(id).filter(|entry| entry.0 == incarnation).map(|entry| entry.1)
     }
 
-    /// Returns true if any member reports that the cluster has stored records of format 4.
-    pub(crate) fn uses_format_4(&self) -> bool {
-        self.0.values().any(|(_, features)| features.uses_format_4())
-    }
-
-    /// Returns true if any member reports that the cluster has stored a type of format 6.
-    pub(crate) fn uses_format_6(&self) -> bool {
-        self.0.values().any(|(_, features)| features.uses_format_6())
+    /// The formats that any member reports the cluster to have stored.
+    pub(crate) fn formats_in_use(&self) -> Formats {
+        self.0.values().fold(Features::default(), |all, (_, features)| all.union(*features)).formats_in_use()
     }
 
     /// Returns true if this incarnation is known to run release 0.2.0 or later.
@@ -72,7 +68,8 @@ impl FeatureTable {
 
     /// Returns true if the cluster stores format 4, or has a member that is newer than release 0.2.0.
     pub(crate) fn excludes_0_1_0(&self) -> bool {
-        self.uses_format_4() || self.0.values().any(|(_, features)| features.contains(Feature::Transactions))
+        self.formats_in_use().contains(Formats::V4)
+            || self.0.values().any(|(_, features)| features.contains(Feature::Transactions))
     }
 
     /// The entries of both tables that describe a current member.

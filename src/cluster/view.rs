@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap}; // looked up, never walked
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
@@ -22,6 +21,7 @@ use super::ring::Ring;
 use super::rules::{Mark, RuleTable};
 use super::standby::Standby;
 use crate::base::feature::{Feature, Features};
+use crate::base::formats::{Formats, SharedFormats};
 use crate::base::id::NodeId;
 use crate::base::level::Level;
 use crate::base::lock::LockActivity;
@@ -174,13 +174,6 @@ impl Route {
     }
 }
 
-/// What the cluster is known to have stored that older releases would misread.
-#[derive(Debug, Default)]
-struct FormatsInUse {
-    format_4: AtomicBool,
-    format_6: AtomicBool,
-}
-
 /// The published routing state of a node.
 #[derive(Debug)]
 pub struct View {
@@ -215,7 +208,7 @@ pub struct View {
     /// The features that all members support.
     common_features: Features,
     /// Shared by all views of a node, and never reset.
-    formats: Arc<FormatsInUse>,
+    formats: Arc<SharedFormats>,
     /// The ID of the bootstrap that this node's data descends from, if another bootstrap has won over it.
     pub(crate) lost_bootstrap: Option<u64>,
     /// Memory-only members whose address a later process has taken. They cannot return.
@@ -309,33 +302,16 @@ impl View {
         self.paths.get(self.peer(peer)?.address?)
     }
 
-    /// Returns true if the cluster is known to have stored records of format 4.
-    pub(crate) fn uses_format_4(&self) -> bool {
-        self.formats.format_4.load(Ordering::Relaxed)
+    /// The formats that the cluster is known to have stored. The ring actor informs the other members, and refuses
+    /// nodes that lack them.
+    pub(crate) fn formats(&self) -> &SharedFormats {
+        &self.formats
     }
 
-    /// Sets [`Self::uses_format_4`]. The ring actor informs the other members.
-    pub(crate) fn use_format_4(&self) {
-        if !self.uses_format_4() {
-            self.formats.format_4.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Returns true if the cluster is known to have stored a type of format 6. It then refuses nodes that lack those.
-    pub(crate) fn uses_format_6(&self) -> bool {
-        self.formats.format_6.load(Ordering::Relaxed)
-    }
-
-    /// Sets [`Self::uses_format_6`]. The ring actor informs the other members.
-    pub(crate) fn use_format_6(&self) {
-        if !self.uses_format_6() {
-            self.formats.format_6.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Returns true if commands may create an array, a JSON document or a Bloom filter.
-    pub(crate) fn allows_format_6(&self) -> bool {
-        self.supports(Feature::ExtendedCommands) || self.uses_format_6()
+    /// The formats of the types that commands may create.
+    pub(crate) fn allowed_formats(&self) -> Formats {
+        let is_allowed = self.supports(Feature::ExtendedCommands) || self.formats.get().contains(Formats::V6);
+        if is_allowed { Formats::ALL } else { Formats::V4 }
     }
 
     /// Returns true if every member supports a feature.
@@ -471,7 +447,7 @@ impl View {
 /// Assigns member indices and builds views. One per node.
 #[derive(Debug)]
 pub struct ViewBuilder {
-    formats: Arc<FormatsInUse>,
+    formats: Arc<SharedFormats>,
     me: NodeId,
     numbers: VecMap<NodeId, PeerIx>,
     lock_activity: Arc<LockActivity>,

@@ -7,8 +7,6 @@
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
-// For `storage`, until it imports them from `dispatch`.
-pub(crate) use super::dispatch::{combines_keys, only_removes, resolve};
 use super::request::Request;
 use super::{Command, ErrorText, Keys, MALFORMED, Parsed, sort, take};
 use crate::base::arena::Arena;

@@ -7,12 +7,12 @@ use super::store::{Access, Transaction};
 use super::strings::BUSY_KEY;
 use super::{Command, ErrorText, MALFORMED, generic, is};
 use crate::base::database;
+use crate::base::formats::Formats;
 use crate::base::notify::Classes;
 use crate::base::op::{Expiry, Op, SetReply, When};
 use crate::protocol::record::{decode, encode};
 use crate::protocol::resp::writer::ReplyWriter;
 use crate::protocol::{dump, rdb};
-use crate::types::collection::CollectionType;
 use crate::types::stream::producers;
 use crate::types::{is_valid, shift_times};
 
@@ -33,7 +33,7 @@ type Options = (Expiry, When, SetReply);
 
 /// Returns true for a payload that release 0.3.0 cannot store.
 fn is_extended(args: &[&[u8]]) -> bool {
-    dump::collection_type(args[2]).is_some_and(CollectionType::needs_format_6)
+    dump::collection_type(args[2]).is_some_and(|kind| Formats::of_type(kind).contains(Formats::V6))
         || dump::unpack_collection(args[2]).is_some_and(producers::are_used)
 }
 

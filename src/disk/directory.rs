@@ -18,6 +18,7 @@ use std::sync::Arc;
 use super::cold::COLD;
 use super::damage::Damage;
 use super::file_system::{FileSystem, LOCK};
+use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
 use crate::protocol::journal::{
     BLOCK_HEAD_BYTES, BadFile, BlockHead, Change, FILE_HEAD_BYTES, FileHead, Kind, NodeRecord,
@@ -113,10 +114,8 @@ pub struct Directory {
     pub node: Option<NodeRecord>,
     /// The bytes that followed the node record when it was saved.
     pub(crate) node_extension: Vec<u8>,
-    /// The directory has held records that older releases would misread.
-    pub(crate) uses_format_4: bool,
-    pub(crate) uses_format_6: bool,
-    pub(super) is_strong_mode: bool,
+    /// The formats of everything that the directory has held.
+    pub(crate) formats: Formats,
     /// The format of the node record, which covers all files, or 0.
     pub(crate) format: u32,
     /// The latest timestamp in the logs and snapshot.
@@ -154,9 +153,6 @@ struct Extent {
     head: Option<FileHead>,
     bad_head: Option<Damage>,
     format: u32,
-    is_format_4: bool,
-    uses_format_6: bool,
-    is_strong_mode: bool,
     /// Length of the valid prefix.
     valid_len: u64,
     /// True if the entire file is valid.
@@ -218,9 +214,7 @@ impl Directory {
             required: LogPosition::default(),
             node: None,
             node_extension: Vec::new(),
-            uses_format_4: false,
-            uses_format_6: false,
-            is_strong_mode: false,
+            formats: Formats::NONE,
             format: 0,
             last_ms: 0,
             next: last + 1,
@@ -283,8 +277,7 @@ impl Directory {
             return Ok(());
         };
         (self.node, self.required) = (Some(record), LogPosition { log: head.follows, offset: head.before_synced });
-        (self.node_extension, self.uses_format_4) = (blocks.pop().unwrap_or_default(), extent.is_format_4);
-        (self.is_strong_mode, self.uses_format_6) = (extent.is_strong_mode, extent.uses_format_6);
+        (self.node_extension, self.formats) = (blocks.pop().unwrap_or_default(), Formats::of_number(extent.format));
         self.format = extent.format;
         Ok(())
     }
@@ -392,9 +385,6 @@ impl Directory {
         };
         let mut extent = Extent { head: Some(head), valid_len: FILE_HEAD_BYTES as u64, ..Extent::default() };
         extent.format = FileHead::format(&bytes);
-        extent.is_format_4 = FileHead::is_format_4(&bytes);
-        extent.uses_format_6 = FileHead::uses_format_6(&bytes);
-        extent.is_strong_mode = FileHead::is_strong_mode(&bytes);
         let mut content = Vec::new();
         loop {
             let mut bytes = Vec::with_capacity(BLOCK_HEAD_BYTES);

@@ -7,7 +7,7 @@ use std::io;
 use super::damage::DamagedFile;
 use super::directory::{Directory, LogPosition, UNFINISHED, data_or_log_number, log_name, number_of};
 use super::writer::write_node;
-use crate::protocol::journal::{Contents, FileHead, Kind, NodeRecord, close_block, open_block};
+use crate::protocol::journal::{FileHead, Kind, NodeRecord, close_block, open_block};
 use crate::protocol::native::encode_payload;
 
 impl Directory {
@@ -52,15 +52,8 @@ impl Directory {
 
     /// Stores the node record, with the position that a start must reach.
     fn require(&self, node: &NodeRecord, position: LogPosition) -> io::Result<()> {
-        let Self { uses_format_4, is_strong_mode, uses_format_6, .. } = *self;
         let record = [&encode_payload(node)[..], &self.node_extension].concat();
-        write_node(
-            &*self.fs,
-            &record,
-            self.last_ms,
-            position,
-            Contents { uses_format_4, is_strong_mode, uses_format_6 },
-        )
+        write_node(&*self.fs, &record, self.last_ms, position, self.formats)
     }
 
     /// Replaces a file with `head` and the intact blocks among its first `length` bytes.

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use super::cold::ColdStore;
 use super::set_aside_lww::SetAside;
 use super::space::{Room, Space};
+use crate::base::formats::SharedFormats;
 use crate::base::hlc::UnixMs;
 use crate::base::mutex::lock;
 use crate::config::Fsync;
@@ -53,12 +54,9 @@ pub(super) struct State {
     pub(super) heartbeats: AtomicU64,
     pub(super) stalled: AtomicBool,
     pub(super) hung: AtomicBool,
-    /// Queued changes may need format 4.
-    pub(super) needs_format_4: AtomicBool,
-    pub(super) needs_format_6: AtomicBool,
+    pub(super) formats: SharedFormats,
     /// `BGREWRITEAOF` has asked for a snapshot that has not started yet.
     pub(super) wants_snapshot: AtomicBool,
-    pub(super) is_strong_mode: AtomicBool,
     pub(super) reason: Mutex<String>,
     /// Number of the latest snapshot requested from the shards, or 0.
     pub(super) snapshot: AtomicU64,
@@ -142,23 +140,10 @@ impl Disk {
         self.sync(Box::new(drop));
     }
 
-    /// Raises the directory to format 4 before any change that is queued later is written.
-    pub(crate) fn use_format_4(&self) {
-        if !self.state.needs_format_4.load(Ordering::Relaxed) {
-            self.state.needs_format_4.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Like [`Self::use_format_4`], for format 6.
-    pub(crate) fn use_format_6(&self) {
-        if !self.state.needs_format_6.load(Ordering::Relaxed) {
-            self.state.needs_format_6.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Sets whether the next node record is marked so that releases without strong mode refuse the directory.
-    pub(crate) fn set_strong_mode(&self, is_strong: bool) {
-        self.state.is_strong_mode.store(is_strong, Ordering::Relaxed);
+    /// The formats that the directory declares. One that is added is declared before any change that is queued later
+    /// is written, except for that of strong mode, which waits for the next node record.
+    pub(crate) fn formats(&self) -> &SharedFormats {
+        &self.state.formats
     }
 
     /// Persists the node record: identity and known members.

@@ -21,10 +21,11 @@ use super::set_aside_lww::{LwwSetAsideCause, SetAside};
 use super::space::{Counted, Room, Space};
 use super::state::{Disk, PersistCallback, PersistError, State, WriterMessage};
 use super::syncer::{Job, do_jobs};
+use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
 use crate::base::mutex::lock;
 use crate::config::Fsync;
-use crate::protocol::journal::{BLOCK_HEAD_BYTES, Contents, FileHead, Kind, NodeRecord, close_block, open_block};
+use crate::protocol::journal::{BLOCK_HEAD_BYTES, FileHead, Kind, NodeRecord, close_block, open_block};
 
 /// Soft size limit of a block, which takes a few milliseconds to write.
 const BLOCK_BYTES: usize = 4 * 1024 * 1024;
@@ -111,7 +112,7 @@ pub(super) struct Writer {
     node_record_dirty: bool,
     /// The node file has format 4.
     /// What the node file declares.
-    contents: Contents,
+    formats: Formats,
     /// The position that recovery must reach.
     needed: LogPosition,
     log_bytes_min: u64,
@@ -129,16 +130,13 @@ impl Directory {
 
     pub(super) fn begin_with(self, config: WriterConfig, node: Vec<u8>, log_bytes_min: u64) -> Result<Disk, OpenError> {
         let refused = |error| OpenError::Io { place: self.fs.place(), error };
-        let contents = Contents {
-            uses_format_4: self.uses_format_4,
-            is_strong_mode: self.is_strong_mode,
-            uses_format_6: self.uses_format_6,
-        };
-        write_node(&*self.fs, &node, (config.now)(), self.last_log, contents).map_err(refused)?;
+        let formats = self.formats;
+        write_node(&*self.fs, &node, (config.now)(), self.last_log, formats).map_err(refused)?;
         let LogPosition { log, offset } = self.last_log;
         let log = Log::begin(&*self.fs, self.next, log, offset, offset).map_err(refused)?;
         let memory_bytes = (0..config.stores).map(|_| AtomicU64::new(u64::MAX)).collect();
-        let state = Arc::new(State { memory_bytes, is_strong_mode: self.is_strong_mode.into(), ..State::default() });
+        let state = Arc::new(State { memory_bytes, ..State::default() });
+        state.formats.insert(formats);
         state.data_bytes.store(self.data_bytes(), Ordering::Relaxed);
         state.log_bytes.store(self.bytes() - self.data_bytes(), Ordering::Relaxed);
         let (to, from) = channel();
@@ -170,7 +168,7 @@ impl Directory {
             next_time_ms: 0,
             node,
             node_record_dirty: false,
-            contents,
+            formats,
             needed: self.last_log,
             log_bytes_min,
         };
@@ -195,12 +193,12 @@ pub(super) fn write_node(
     node: &[u8],
     now: UnixMs,
     synced: LogPosition,
-    contents: Contents,
+    formats: Formats,
 ) -> io::Result<()> {
     let (unfinished, nonce, mut block) = (format!("{NODE}{UNFINISHED}"), rand::random(), Vec::new());
     let sink = fs.create(&unfinished)?;
     let head = FileHead { follows: synced.log, before_synced: synced.offset, ..FileHead::of(Kind::Node, nonce) };
-    sink.append(&head.encode_for(contents))?;
+    sink.append(&head.encode_for(formats))?;
     for content in NodeRecord::blocks(node) {
         open_block(&mut block);
         block.extend_from_slice(content);
@@ -300,21 +298,12 @@ impl Writer {
         }
     }
 
-    /// What the next node file must declare.
-    fn needed_contents(&self) -> Contents {
-        Contents {
-            uses_format_4: self.contents.uses_format_4 || self.state.needs_format_4.load(Ordering::Relaxed),
-            is_strong_mode: self.state.is_strong_mode.load(Ordering::Relaxed),
-            uses_format_6: self.contents.uses_format_6 || self.state.needs_format_6.load(Ordering::Relaxed),
-        }
-    }
-
     /// Rewrites the node file in a later format before the log or a snapshot gets the first record that needs it.
     fn raise_format(&mut self) -> io::Result<()> {
-        let (old, new) = (self.contents, self.needed_contents());
-        if !self.broken && (old.uses_format_4, old.uses_format_6) != (new.uses_format_4, new.uses_format_6) {
+        let new = self.state.formats.get();
+        if !self.broken && !self.formats.contains(new.in_strong_mode(false)) {
             write_node(&*self.fs, &self.node, self.now(), self.needed, new)?;
-            self.contents = new;
+            self.formats = new;
         }
         Ok(())
     }
@@ -620,7 +609,7 @@ impl Writer {
             self.needed = LogPosition { log: self.log.number, offset: self.log.synced };
         }
         self.space.prepare_write(self.node.len() as u64);
-        let written = write_node(&*self.fs, &self.node, self.now(), self.needed, self.needed_contents());
+        let written = write_node(&*self.fs, &self.node, self.now(), self.needed, self.state.formats.get());
         self.node_record_dirty = written.is_err();
         if let Err(error) = &written {
             self.fail(error);

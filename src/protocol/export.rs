@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 use super::dump;
 use super::journal::Change;
 use crate::base::encoding::Encoding;
+use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::metadata::ItemMetadata;
@@ -45,7 +46,7 @@ pub fn metadata(payload: &[u8]) -> ItemMetadata {
 pub fn needs_format_6(mut entries: &[u8]) -> bool {
     while let Some(change) = Change::take(&mut entries) {
         if let Change::Entry { entry, .. } | Change::Part { entry, .. } = change
-            && entry.encoding().is_some_and(Encoding::needs_format_6)
+            && entry.encoding().is_some_and(|encoding| Formats::of(encoding) == Formats::V6)
         {
             return true;
         }

@@ -13,19 +13,15 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::base::entry::EntryRef;
+use crate::base::formats::Formats;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::metadata::ItemMetadata;
 use crate::base::slot::{PARTITIONS, Partition};
 
 /// The format version of new files.
 pub const FORMAT: u32 = 3;
-/// The version of the `node` file or backup manifest once there are records that release 0.1.0 would misread.
-const FORMAT_4: u32 = 4;
-/// The version of the `node` file in strong mode, which earlier releases do not have.
-const FORMAT_5: u32 = 5;
-/// The version of the `node` file or backup manifest once there are arrays, JSON documents or Bloom filters,
-/// which release 0.3.0 would misread.
-const FORMAT_6: u32 = 6;
+/// The highest version. Only the `node` file and a backup manifest declare one above [`FORMAT`]; see [`Formats`].
+const FORMAT_MAX: u32 = 6;
 /// The oldest readable version. Later versions only add change types.
 const FORMAT_MIN: u32 = 2;
 /// Bytes of a file's header.
@@ -66,14 +62,6 @@ pub struct FileHead {
     pub nonce: u64,
 }
 
-/// The contents of a data directory that older releases must refuse.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Contents {
-    pub(crate) uses_format_4: bool,
-    pub(crate) is_strong_mode: bool,
-    pub(crate) uses_format_6: bool,
-}
-
 /// An invalid file header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFile {
@@ -84,7 +72,7 @@ pub enum BadFile {
     #[error("not a Trellis data file")]
     Foreign,
     /// Unsupported format version.
-    #[error("another version of Trellis wrote it (format {0}, this version reads up to {FORMAT_6})")]
+    #[error("another version of Trellis wrote it (format {0}, this version reads up to {FORMAT_MAX})")]
     Other(u32),
 }
 
@@ -118,46 +106,22 @@ impl FileHead {
         read_u32(bytes, 8)
     }
 
-    /// Returns true if an encoded header has format 4 or a later one.
-    pub(crate) fn is_format_4(bytes: &[u8]) -> bool {
-        bytes.len() >= 12 && read_u32(bytes, 8) >= FORMAT_4
-    }
-
-    /// Returns true if an encoded header is that of a node in strong mode.
-    pub(crate) fn is_strong_mode(bytes: &[u8]) -> bool {
-        bytes.len() >= 12 && read_u32(bytes, 8) == FORMAT_5
-    }
-
-    /// Returns true if an encoded header has format 6.
-    pub(crate) fn uses_format_6(bytes: &[u8]) -> bool {
-        bytes.len() >= 12 && read_u32(bytes, 8) >= FORMAT_6
-    }
-
     /// Encodes the header of a backup that has an array.
     #[doc(hidden)]
     pub fn encode_with_format_6(self) -> [u8; FILE_HEAD_BYTES] {
-        self.encode_format(FORMAT_6)
+        self.encode_for(Formats::V6)
     }
 
     /// Encodes the header, with a version that older releases refuse if `uses_format_4` is set.
     #[doc(hidden)]
     pub fn encode_with(self, uses_format_4: bool) -> [u8; FILE_HEAD_BYTES] {
-        self.encode_format(if uses_format_4 { FORMAT_4 } else { FORMAT })
+        self.encode_for(if uses_format_4 { Formats::V4 } else { Formats::NONE })
     }
 
-    /// Like [`Self::encode_with`], for the `node` file.
-    pub(crate) fn encode_for(self, contents: Contents) -> [u8; FILE_HEAD_BYTES] {
-        match contents {
-            Contents { uses_format_6: true, .. } => self.encode_with_format_6(),
-            Contents { is_strong_mode: true, .. } => self.encode_format(FORMAT_5),
-            Contents { uses_format_4, .. } => self.encode_with(uses_format_4),
-        }
-    }
-
-    fn encode_format(self, format: u32) -> [u8; FILE_HEAD_BYTES] {
+    pub(crate) fn encode_for(self, formats: Formats) -> [u8; FILE_HEAD_BYTES] {
         let mut head = [0; FILE_HEAD_BYTES];
         head[..8].copy_from_slice(FILE_MAGIC);
-        head[8..12].copy_from_slice(&format.to_le_bytes());
+        head[8..12].copy_from_slice(&formats.number().to_le_bytes());
         head[12..16].copy_from_slice(&(self.kind as u32).to_le_bytes());
         for (at, number) in [(16, self.follows), (24, self.before), (32, self.before_synced), (40, self.nonce)] {
             head[at..at + 8].copy_from_slice(&number.to_le_bytes());
@@ -180,7 +144,7 @@ impl FileHead {
         }
         let format = if bytes.len() < 12 { 0 } else { read_u32(bytes, 8) };
         // Format 0 indicates a torn write.
-        if format != 0 && !(FORMAT_MIN..=FORMAT_6).contains(&format) {
+        if format != 0 && !(FORMAT_MIN..=FORMAT_MAX).contains(&format) {
             return Err(BadFile::Other(format));
         }
         if bytes.len() < FILE_HEAD_BYTES || number(bytes, 48) != xxh3_64(&bytes[..48]) {

@@ -1,16 +1,11 @@
-//! Partition-wide operations and background work: flushing, dropping, tombstone collection, active expiry and lazy
-//! freeing. Each tick does a bounded amount of work.
+//! Background work: tombstone collection, active expiry and lazy freeing. Each tick does a bounded amount.
 
-use super::pages::WalkCursor;
-use super::store::{Applied, Store};
-use super::table::entries::Key;
-use super::table::segment::{Segment, Usage};
-use super::values::siblings::ExpiringSets;
+use super::observers::Cause;
+use super::store::Store;
+use super::table::segment::Segment;
 use crate::base::counters::Counter;
-use crate::base::hlc::{UnixMs, Version};
+use crate::base::hlc::UnixMs;
 use crate::base::limits::EXPIRY_KEYS_PER_TICK;
-use crate::base::notify::Classes;
-use crate::base::slot::Partition;
 
 /// Entries of dropped segments freed per tick, in about 100 microseconds.
 const FREE_ENTRIES_PER_TICK: usize = 1_000;
@@ -34,120 +29,21 @@ pub struct TickResult {
     pub late_ms_max: u64,
 }
 
-/// Where each kind of background work continues.
-#[derive(Default)]
-pub(super) struct Background {
-    /// The table at which the next expiry sweep starts.
-    expiry_cursor: usize,
-    /// The table whose tombstones were trimmed last.
-    pub(super) trim_cursor: usize,
-    /// The search for the copies of converted keys.
-    pub(super) stale_copies: Option<WalkCursor>,
-    pub(super) expiring_sets: ExpiringSets,
-}
-
 impl Store {
     /// Sets whether other nodes may hold replicas; false initially. Only a replicated store creates tombstones and
     /// maintains digests. Digests are built on first use or in the background.
     pub fn set_replicated(&mut self, replicated: bool) {
         self.policy.set_replicated(replicated);
         if !replicated {
-            self.tables.iter_mut().for_each(super::table::Table::drop_digest);
+            self.data.digests.pause();
         }
-    }
-
-    /// Deletes all entries of a partition and returns the flush version. Late writes up to that version are ignored.
-    pub fn flush(&mut self, partition: Partition, now: UnixMs) -> Version {
-        let floor = self.hlc.stamp(now, self.flush_version(partition));
-        if self.has_immutable_entries(partition) {
-            self.flush_up_to(partition, floor);
-            return floor;
-        }
-        self.table_mut(partition).flush_version = floor;
-        self.changes.floor(partition, floor);
-        self.detach_segments(partition);
-        floor
-    }
-
-    /// The partition's flush version. All entries at or below it are deleted.
-    pub fn flush_version(&self, partition: Partition) -> Version {
-        self.tables[self.index(partition)].flush_version
-    }
-
-    /// Applies another replica's flush. If newer entries exist, scans the partition to delete only the older ones and
-    /// returns [`Applied::Stale`], because the flushing node may not have seen the newer entries.
-    pub fn apply_flush(&mut self, partition: Partition, floor: Version, now: UnixMs) -> Applied {
-        if self.hlc.observe(now, floor).is_err() {
-            self.counters.inc(Counter::EntriesFarFuture);
-            return Applied::FarFuture;
-        }
-        let index = self.index(partition);
-        let present = self.tables[index].flush_version;
-        if floor <= present {
-            return if floor == present { Applied::Same } else { Applied::Stale(present) };
-        }
-        self.flush_up_to(partition, floor)
-    }
-
-    fn flush_up_to(&mut self, partition: Partition, floor: Version) -> Applied {
-        let (index, has_immutable) = (self.index(partition), self.has_immutable_entries(partition));
-        self.changes.floor(partition, floor);
-        let table = &mut self.tables[index];
-        table.flush_version = floor;
-        if table.gc.newest <= floor && !has_immutable {
-            // No write is newer than the flush, so no scan is needed.
-            self.detach_segments(partition);
-            return Applied::Newer;
-        }
-        let dead: Vec<Vec<u8>> = table
-            .segments()
-            .iter()
-            .flat_map(|segment| segment.iter().chain(segment.iter_tombstones()))
-            .filter(|packed| packed.version() <= self.policy.keyspaces().flushed_up_to(packed.key(), floor))
-            .map(|packed| packed.key().to_vec())
-            .collect();
-        let held: usize = table.segments().iter().map(|s| s.len() + s.tombstone_count()).sum();
-        if dead.len() == held {
-            self.detach_segments(partition);
-            return Applied::Newer;
-        }
-        let newest = table.gc.newest;
-        for key in dead {
-            table.remove_key(self.hash.of(&key), &mut self.usage);
-        }
-        if newest > floor { Applied::Stale(newest) } else { Applied::Newer }
-    }
-
-    /// Drops a partition that moved to other nodes, including its flush version.
-    pub fn drop_partition(&mut self, partition: Partition) {
-        self.table_mut(partition).flush_version = Version::ZERO;
-        self.reset_watermark(partition);
-        let index = self.index(partition);
-        for segment in self.tables[index].take_system_keys(&mut self.usage) {
-            self.memory.free_later(segment);
-        }
-        self.detach_segments(partition);
-        self.changes.dropped(partition);
-    }
-
-    pub(super) fn detach_segments(&mut self, partition: Partition) {
-        let index = self.index(partition);
-        self.changes.prevent_undo();
-        for segment in self.tables[index].take_segments() {
-            let taken = segment.usage();
-            self.usage.update(taken, Usage::default());
-            if taken.live + taken.tombstones > 0 {
-                self.memory.free_later(segment);
-            }
-        }
-        self.memory.protect(&mut self.tables[index], &mut self.usage);
     }
 
     /// Does a bounded amount of background work.
     pub fn tick(&mut self, now: UnixMs) -> TickResult {
         self.memory.free(FREE_ENTRIES_PER_TICK);
         self.cold.search_paused = false;
-        self.watched.tick(now);
+        self.data.watched.tick(now);
         self.collect_sibling_sets(now);
         let unbuilt = self.build_digests();
         let shrinks =
@@ -166,30 +62,22 @@ impl Store {
         if !self.policy.is_replicated() {
             return false;
         }
-        let mut missing = self.tables.iter_mut().filter(|table| !table.has_digest());
-        for table in missing.by_ref().take(DIGESTS_PER_TICK) {
-            table.digest();
+        for _ in 0..DIGESTS_PER_TICK {
+            let Some(table) = (0..self.data.tables.len()).find(|table| !self.data.digests.is_built(*table)) else {
+                return false;
+            };
+            self.data.digests.of_users(&self.data.tables, table);
         }
-        missing.next().is_some()
-    }
-
-    /// Removes an expired value, leaving a tombstone if needed.
-    pub(super) fn expire(&mut self, table: usize, key: Key<'_>) {
-        self.counters.inc(Counter::Expired);
-        self.events.record(Classes::EXPIRED, "expired", key.bytes);
-        self.changes.invalidated().key(key.bytes);
-        if let Some(entry) = self.tables[table].peek(key) {
-            self.observers.expired(entry);
-        }
-        let version = self.tables[table].version(key).unwrap_or(Version::ZERO);
-        self.end(table, key, version);
+        true
     }
 
     /// Removes the values that had expired when they were replayed. Until then, a later change may have extended them.
     pub(super) fn expire_replayed(&mut self, now: UnixMs) {
-        for table in &mut self.tables {
-            for segment in 0..table.segments().len() {
-                table.sweep(segment, now, usize::MAX, true, &mut self.usage, |entry, _| self.observers.expired(entry));
+        for table in 0..self.data.tables.len() {
+            for segment in 0..self.data.tables[table].segments().len() {
+                for expired in self.data.sweep(Cause::Replay, (table, segment), now, usize::MAX, true) {
+                    self.data.hooks.expired(expired.get());
+                }
             }
         }
     }
@@ -199,15 +87,15 @@ impl Store {
         let mut tick = TickResult::default();
         let mut scanned = 0;
         let mut next = UnixMs::MAX;
-        let tables = self.tables.len();
+        let tables = self.data.tables.len();
         for step in 0..tables {
             let index = (self.background.expiry_cursor + step) % tables;
-            if self.tables[index].is_empty() {
+            if self.data.tables[index].is_empty() {
                 // Avoid a cache miss on the segments: a thousand tables are checked ten times a second.
                 continue;
             }
-            for segment in 0..self.tables[index].segments().len() {
-                if let Some(at) = self.tables[index].segment(segment).and_then(sweep_due) {
+            for segment in 0..self.data.tables[index].segments().len() {
+                if let Some(at) = self.data.tables[index].segment(segment).and_then(sweep_due) {
                     if at > now {
                         next = next.min(at);
                         continue;
@@ -217,9 +105,9 @@ impl Store {
                         tick.next = Some(now + TICK_PAUSE_MS);
                         return tick;
                     }
-                    scanned += self.tables[index].segments()[segment].len();
+                    scanned += self.data.tables[index].segments()[segment].len();
                     self.sweep_segment(index, segment, now, &mut tick);
-                    next = next.min(self.tables[index].segment(segment).and_then(sweep_due).unwrap_or(next));
+                    next = next.min(self.data.tables[index].segment(segment).and_then(sweep_due).unwrap_or(next));
                 }
             }
         }
@@ -229,17 +117,11 @@ impl Store {
 
     fn sweep_segment(&mut self, table: usize, segment: usize, now: UnixMs, tick: &mut TickResult) {
         let (limit, keep) = (EXPIRED_PER_TICK - tick.expired, self.policy.is_replicated());
-        let mut late_ms_max = tick.late_ms_max;
-        let expired = self.tables[table].sweep(segment, now, limit, keep, &mut self.usage, |entry, late_ms| {
-            self.events.record(Classes::EXPIRED, "expired", entry.key());
-            self.changes.invalidated().key(entry.key());
-            self.observers.expired(entry);
-            self.changes.save(entry);
-            late_ms_max = late_ms_max.max(late_ms);
-        });
-        self.counters.add(Counter::Expired, expired as u64);
-        tick.expired += expired;
-        tick.late_ms_max = late_ms_max;
+        let expired = self.data.sweep(Cause::Expiry, (table, segment), now, limit, keep);
+        self.counters.add(Counter::Expired, expired.len() as u64);
+        tick.expired += expired.len();
+        let delays = expired.iter().filter_map(|entry| Some(now - entry.get().deadline()?));
+        tick.late_ms_max = delays.fold(tick.late_ms_max, u64::max);
     }
 }
 

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
+use super::observers::digest::PartitionDigest;
 use super::store::Store;
-use super::table::digest::{PartitionDigest, stable_hash};
 use super::table::packed::PackedRef;
 use super::table::segment::Segment;
-use super::table::{Table, first_hash_at, position_of};
+use super::table::{Table, WalkCursor, first_hash_at, position_of, stable_hash};
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
 use crate::base::{database, glob};
@@ -31,9 +31,6 @@ const WALK_KEYS: usize = 16 * 1024;
 /// A key adds one unit of work per this many bytes of its name.
 const BYTES_PER_KEY: usize = 64;
 
-/// A partition and a key hash in it.
-pub(crate) type WalkCursor = (Partition, u64);
-
 fn selects(query: KeyQuery<'_>, entry: PackedRef<'_>) -> bool {
     let (database, key) = database::split(entry.key());
     let has_type = match query.action {
@@ -44,8 +41,6 @@ fn selects(query: KeyQuery<'_>, entry: PackedRef<'_>) -> bool {
 }
 
 impl Store {
-    // ---- pages of keys ----
-
     /// Examines about `count` keys from `position` (initially 0) and returns those matching `pattern`. A full scan
     /// returns every key that exists throughout it.
     pub fn scan(
@@ -154,12 +149,9 @@ impl Store {
         keys.next().map(|live| Bytes::copy_from_slice(live.key()))
     }
 
-    // ---- synchronisation ----
-
     /// Returns a partition's digest. It is built on first use and then maintained incrementally.
     pub fn partition_digest(&mut self, partition: Partition) -> PartitionDigest {
-        let table = self.table_mut(partition);
-        let floor = table.flush_version;
-        table.digest().root(floor)
+        let table = self.index(partition);
+        self.data.digests.of_all(&self.data.tables, table).root(self.data.tables[table].flush_version)
     }
 }

@@ -5,7 +5,11 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 use proptest::prelude::*;
 
+use super::observers::digest::Digests;
+use super::observers::job_index::JobIndexes;
+use super::observers::{Cause, Index};
 use super::table::segment::Usage;
+use super::write::Data;
 use super::*;
 use crate::base::counters::Counter;
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
@@ -111,22 +115,26 @@ fn get(store: &mut Store, key: &str, now: UnixMs) -> String {
     run(store, &op(key, OpKind::Get, ""), now).0
 }
 
-/// Checks incremental usage counts and digests against a full recount.
+/// Checks usage counts, digests and job indexes against those rebuilt from the entries.
 fn check_accounts(store: &mut Store) {
-    let mut total = Usage::default();
-    for table in &store.tables {
+    let (Data { tables, digests, jobs, .. }, mut total) = (&mut store.data, Usage::default());
+    let (mut new_digests, mut new_jobs) = (Digests::new(tables.len()), JobIndexes::new(tables.len()));
+    for (n, table) in tables.iter().enumerate() {
         for segment in table.segments() {
             assert_eq!(segment.usage(), segment.recount());
             total.update(Usage::default(), segment.recount());
             total.system_bytes += segment.system.as_ref().map_or(0, |part| part.recount().bytes());
+            for (entry, is_value) in segment.system.iter().flat_map(|part| part.iter_own()) {
+                new_digests.change(n, entry.key(), None, Some(entry.version()));
+                if is_value {
+                    new_jobs.insert(Cause::Replay, n, entry);
+                }
+            }
         }
-        total.system_bytes += table.job_index().map_or(0, |index| index.bytes());
+        total.system_bytes += new_jobs.bytes(n);
+        let empty = Default::default();
+        assert_eq!(jobs.get(n).unwrap_or(&empty), new_jobs.get(n).unwrap_or(&empty));
+        assert!(!digests.is_built(n) || digests.of_all(tables, n) == new_digests.of_all(tables, n));
     }
-    assert_eq!(store.usage, total);
-    for table in &mut store.tables {
-        if table.has_digest() {
-            let scratch = table.digest_from_scratch();
-            assert_eq!(*table.digest(), scratch);
-        }
-    }
+    assert_eq!(*tables.usage(), total);
 }

@@ -8,6 +8,7 @@ use super::time::LastRun;
 use crate::actors::ring;
 use crate::actors::runtime::clock::Clock;
 use crate::base::eviction::Eviction;
+use crate::base::formats::Formats;
 use crate::base::id::NodeId;
 use crate::cluster::membership::{Held, Member, Membership};
 use crate::cluster::view::{View, ViewBuilder};
@@ -92,11 +93,9 @@ impl Recovered {
     pub(super) fn initial_view(&self, me: &Member) -> (Membership, ViewBuilder, View) {
         let (membership, view_builder, mut view) = ring::initial_view(me, self.membership.clone());
         let (features, rules) = ring::decode_tables(&self.directory.node_extension).expect("checked when opened");
-        if self.directory.uses_format_4 || !rules.is_empty() {
-            view.use_format_4();
-        }
-        if self.directory.uses_format_6 {
-            view.use_format_6();
+        view.formats().insert(self.directory.formats);
+        if !rules.is_empty() {
+            view.formats().insert(Formats::V4);
         }
         view.set_features(ring::learn_features(&view, me, &membership, &features.unwrap_or_default()));
         view.set_rules(rules.into());

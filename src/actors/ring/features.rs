@@ -26,20 +26,13 @@ pub(crate) fn learn_features(
     membership: &Membership,
     learned: &FeatureTable,
 ) -> Arc<FeatureTable> {
-    if learned.uses_format_4() {
-        view.use_format_4();
-    }
-    if learned.uses_format_6() {
-        view.use_format_6();
-    }
-    let own = FeatureTable::of(me.id.clone(), me.incarnation, Features::supported().union(formats_in_use(view)));
+    view.formats().insert(learned.formats_in_use());
+    let own = FeatureTable::of(
+        me.id.clone(),
+        me.incarnation,
+        Features::supported().union(Features::reporting(view.formats().get())),
+    );
     Arc::new(view.features.merged(learned, membership).merged(&own, membership))
-}
-
-/// The bits by which a node tells the others what the cluster has stored.
-fn formats_in_use(view: &View) -> Features {
-    let bit = |is_set, bit| if is_set { bit } else { Features::default() };
-    bit(view.uses_format_4(), Features::FORMAT_4_IN_USE).union(bit(view.uses_format_6(), Features::FORMAT_6_IN_USE))
 }
 
 impl RingActor {
@@ -53,7 +46,7 @@ impl RingActor {
     /// waits for a seed. Members take turns, so that an unreachable one does not block the others.
     pub(super) fn negotiate_features(&mut self, round: usize, ctx: &mut Context<Self>) {
         let view = self.view.load_full();
-        let formats = formats_in_use(&view);
+        let formats = Features::reporting(view.formats().get());
         let is_outdated = |known: Option<Features>| known.is_none_or(|known| known.intersection(formats) != formats);
         if is_outdated(self.features.get(&self.config.me)) && self.merge_features(&FeatureTable::default()) {
             self.publish(false);

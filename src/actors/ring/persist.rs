@@ -4,6 +4,7 @@ use actix::prelude::*;
 
 use super::RingActor;
 use crate::actors::runtime::identity::Identity;
+use crate::base::formats::Formats;
 use crate::cluster::membership::Membership;
 use crate::cluster::view::View;
 use crate::disk::Disk;
@@ -42,12 +43,12 @@ impl RingActor {
     pub(super) fn persist(&self) {
         if let Some(disk) = &self.disk {
             if !self.rules.is_empty() {
-                disk.use_format_4();
+                disk.formats().insert(Formats::V4);
             }
-            if self.view.load().uses_format_6() {
-                disk.use_format_6();
+            if self.view.load().formats().get().contains(Formats::V6) {
+                disk.formats().insert(Formats::V6);
             }
-            disk.set_strong_mode(self.rules.has_built_in());
+            disk.formats().set_strong_mode(self.rules.has_built_in());
             disk.save_node_record(extended_record(&self.config.identity, &self.membership, &self.view.load()));
         }
     }

@@ -7,6 +7,7 @@ use actix::prelude::*;
 
 use super::RingActor;
 use crate::base::feature::Feature;
+use crate::base::formats::Formats;
 use crate::cluster::features::{FeatureTable, Unsupported};
 use crate::cluster::membership::{Member, Membership};
 use crate::cluster::rules::RuleTable;
@@ -50,7 +51,9 @@ impl RingActor {
                 return Err(format!("a cluster in strong mode needs release 0.4.0 or later, but {error}"));
             }
         }
-        for member in theirs.iter().filter(is_new).take_while(|_| self.view.load().uses_format_6()) {
+        for member in
+            theirs.iter().filter(is_new).take_while(|_| self.view.load().formats().get().contains(Formats::V6))
+        {
             if let Err(error @ Unsupported::OlderRelease(_)) = features.check(member, Feature::ExtendedCommands) {
                 return Err(format!(
                     "a cluster that has stored an array, a JSON document or a Bloom filter needs release 0.4.0 or later, but {error}"
@@ -81,7 +84,7 @@ impl RingActor {
         if merged == *self.rules {
             return false;
         }
-        self.view.load().use_format_4();
+        self.view.load().formats().insert(Formats::V4);
         self.rules = Arc::new(merged);
         true
     }

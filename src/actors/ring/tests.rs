@@ -50,7 +50,7 @@ fn arrays_wait_for_older_members_and_then_exclude_them() {
             ring.send(Exchange(encode_payload(&(&theirs, features)))).await.expect("it runs");
             let view = view.load();
             assert_eq!(view.others().any(|(_, peer)| peer.member.incarnation == incarnation), is_accepted);
-            assert_eq!(view.allows_format_6(), allows_format_6);
+            assert_eq!(view.allowed_formats().contains(crate::base::formats::Formats::V6), allows_format_6);
         }
     });
 }

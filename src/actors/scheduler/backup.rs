@@ -9,6 +9,7 @@ use serde_json::{Value as Json, json};
 use super::records::{RecordError, Records};
 use crate::actors::connection::handles::Handles;
 use crate::actors::router::CallGroup;
+use crate::base::formats::Formats;
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, STOPPING, Wire};
 use crate::base::slot::Slot;
@@ -43,7 +44,9 @@ impl Handles {
         let result = match request {
             Request::Read(section, cursor) => match read(Records(self), section, cursor).await {
                 // A cluster without records can be saved without a quorum.
-                Err(BackupError::Record(_)) if !self.view.load().uses_format_4() => Ok(Page::default().to_json()),
+                Err(BackupError::Record(_)) if !self.view.load().formats().get().contains(Formats::V4) => {
+                    Ok(Page::default().to_json())
+                }
                 page => page.map(|page| page.to_json()),
             },
             Request::Shard(shard, task) => call_shard(self, &shard, task).await,

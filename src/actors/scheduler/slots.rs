@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::base::slot::Partition;
 use crate::jobs::route::Route;
-use crate::storage::events::observers::Role;
+use crate::storage::Role;
 use crate::storage::jobs::DuePolicy;
 
 /// How overdue a job must be before a replica other than its coordinator claims it. This covers a coordinator that has

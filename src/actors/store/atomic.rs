@@ -11,7 +11,7 @@ use crate::base::reply::{ReplyRef, ReplySink};
 use crate::commands::locking::estimate_growth;
 use crate::protocol::locks::Growth;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{DISK_FULL, KeyLocation, OUT_OF_MEMORY, PREFETCH_BATCH, adds_data};
+use crate::storage::{DISK_FULL, OUT_OF_MEMORY, Sequence, adds_data};
 
 const REPLY_NOT_CACHED: &str =
     "NOQUORUM the link broke, and this part of the transaction was not kept for a second attempt, applied: unknown";
@@ -30,26 +30,13 @@ impl StoreActor {
             self.counters.inc(Counter::OutOfMemory);
             return batch.ops.iter().for_each(|_| replies.reply(ReplyRef::Error(OUT_OF_MEMORY.into())));
         }
-        // Clear the state left by earlier operations outside this batch.
-        self.core.take_skip();
-        self.core.clear_register();
         if self.postpone_transaction(batch, now, replies) {
             return;
         }
-        let (mut skip, mut buffer) = (0, [KeyLocation::default(); PREFETCH_BATCH]);
-        for (n, ops) in batch.ops.chunks(PREFETCH_BATCH).enumerate() {
-            let locations = self.core.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer);
-            for (index, location) in (n * PREFETCH_BATCH..).zip(locations) {
-                if skip > 0 {
-                    skip -= 1;
-                    replies.reply(ReplyRef::Null);
-                } else {
-                    self.execute_one(index, *location, batch, now, replies, out);
-                    skip = self.core.take_skip();
-                }
-            }
+        let mut sequence = Sequence::new(true);
+        while let Some(n) = sequence.next(&mut self.core, &batch.ops, replies) {
+            self.execute_one(n, sequence.locate(&self.core, &batch.ops), batch, now, replies, out);
         }
-        self.core.clear_register();
     }
 
     /// Returns false if memory could run out between two of the batch's writes.

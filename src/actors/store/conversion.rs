@@ -4,7 +4,7 @@ use actix::prelude::*;
 
 use super::StoreActor;
 use crate::protocol::key_range::KeyRange;
-use crate::storage::keyspaces::conversion::KeysToCopy;
+use crate::storage::KeysToCopy;
 
 /// Returns false if changes were missed.
 #[derive(Message)]

@@ -9,6 +9,7 @@ use super::outbound::Outbound;
 use super::persistence::{FallibleReply, Persistence};
 use super::{DeferredReply, Executed, Flush, Keys, StoreActor};
 use crate::base::database::KeyCount;
+use crate::base::formats::Formats;
 use crate::cluster::partition_set::PartitionSet;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::WalkCursor;
@@ -90,7 +91,9 @@ impl StoreActor {
         }
         // Flushing whole partitions needs no records of format 4. That is safe only on a single node, because
         // another replica may already have keys in other databases.
-        let has_databases = self.replicated || self.core.uses_format_4() || self.view.load().uses_format_4();
+        let has_databases = self.replicated
+            || self.core.formats().contains(Formats::V4)
+            || self.view.load().formats().get().contains(Formats::V4);
         let database = database.filter(|database| has_databases || *database != 0);
         let mut out = Outbound::default();
         for partition in self.core.partitions().filter(|p| flush.partitions.contains(*p)) {

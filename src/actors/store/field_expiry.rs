@@ -4,7 +4,7 @@ use actix::prelude::*;
 
 use super::StoreActor;
 use super::jobs::role;
-use crate::storage::events::observers::Role;
+use crate::storage::Role;
 use crate::storage::values::field_expiry::{Cursor, ExpiredFields};
 
 /// Continues a search of the partitions that this node coordinates.

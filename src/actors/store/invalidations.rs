@@ -10,7 +10,7 @@ use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::cluster::view::View;
 use crate::commands::generic;
-use crate::storage::events::watch_log::WatchLog;
+use crate::storage::WatchLog;
 
 #[derive(Default)]
 pub(super) struct Invalidations {

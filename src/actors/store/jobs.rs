@@ -14,7 +14,7 @@ use crate::base::slot::Partition;
 use crate::cluster::view::View;
 use crate::jobs::list::{Position, Query};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::events::observers::Role;
+use crate::storage::Role;
 use crate::storage::jobs::finished::Policies;
 use crate::storage::jobs::{DueJob, DuePolicy, JobStats};
 

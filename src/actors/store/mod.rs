@@ -480,7 +480,7 @@ impl StoreActor {
     fn apply_view(&mut self, view: &View) {
         self.core.set_keyspaces(self.view.load().keyspaces.clone(), self.clock.unix_ms());
         self.supports_transactions = view.supports(Feature::Transactions);
-        self.core.policy.set_refuses_format_6(!view.allows_format_6());
+        self.core.policy.allowed_formats = view.allowed_formats();
         self.core.policy.set_string_deltas(true);
         if self.replicated != view.is_replicated() {
             self.replicated = view.is_replicated();

@@ -20,6 +20,7 @@ use self::stall::OnStall;
 use super::cold::{Fetch, NeedsValues, Queue};
 use super::{Executed, Held, Merged, QuorumReadReply, StoreActor, Unread};
 use crate::actors::runtime::task::spawn;
+use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
 use crate::base::op::Op;
 use crate::base::reply::{ReplyRef, ReplySink};
@@ -98,12 +99,7 @@ impl Persistence {
 
     fn gather(&mut self, core: &mut Store) {
         core.drain_journal(&mut self.pending_changes);
-        if core.uses_format_4() {
-            self.disk.use_format_4();
-            if core.uses_format_6() {
-                self.disk.use_format_6();
-            }
-        }
+        self.disk.formats().insert(core.formats());
     }
 
     /// Returns the commit batch that a reply produced now must wait for, if any.
@@ -324,12 +320,8 @@ impl StoreActor {
 
     /// Defers `answer` until all changes so far are persisted.
     pub(super) fn after_persist<M: NeedsValues>(&mut self, answer: M::Result) -> DeferredReply<M> {
-        if self.core.uses_format_4() {
-            let view = self.view.load();
-            view.use_format_4();
-            if self.core.uses_format_6() {
-                view.use_format_6();
-            }
+        if self.core.formats() != Formats::NONE {
+            self.view.load().formats().insert(self.core.formats());
         }
         let gate = self.persistence.as_mut().and_then(|persistence| persistence.gate(&mut self.core));
         self.offload();

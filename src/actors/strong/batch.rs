@@ -69,7 +69,7 @@ impl Group {
         let now = clock.unix_ms();
         self.refresh_keyspaces();
         self.machine.store.wall = clock.wall_offset();
-        self.machine.store.policy.set_refuses_format_6(!self.groups.view.load().allows_format_6());
+        self.machine.store.policy.allowed_formats = self.groups.view.load().allowed_formats();
         self.machine.reset_simulated_time();
         self.machine.begin_batch();
         self.machine.begin_events(&self.listeners.load(), now);

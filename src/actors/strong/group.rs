@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep_until;
 
 use super::state::{Calls, Exit, Group, Groups, Input, Machine, Sending, Snapshots, Writing};
+use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
 use crate::base::memory::Account;
 use crate::cluster::raft::placement::Placement;
@@ -205,8 +206,8 @@ impl Group {
     }
 
     fn maintain_data(&mut self) -> Result<(), Exit> {
-        if self.machine.store.uses_format_6() {
-            self.groups.view.load().use_format_6();
+        if self.machine.store.formats().contains(Formats::V6) {
+            self.groups.view.load().formats().insert(Formats::V6);
         }
         if let Some(start) = self.replica.begin_epoch(|effects| self.machine.apply(effects))? {
             tracing::warn!(group = %self.id, index = start.index, "recovering the Raft group from this replica");

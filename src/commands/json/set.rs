@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::{apply, check_growth, check_room, document};
 use crate::base::notify::Classes;
-use crate::base::op::{Op, When};
+use crate::base::op::When;
 use crate::commands::store::{Access, Transaction};
-use crate::commands::{Command, ErrorText, SYNTAX, generic, is, wrong_arity};
+use crate::commands::{Command, ErrorText, SYNTAX, is, wrong_arity};
 use crate::protocol::resp::writer::ReplyWriter;
 use crate::types::collection::{Collection, Editor};
 use crate::types::json::document::{Document, Kind};
@@ -31,11 +31,6 @@ const MERGE_WORK: usize = 64;
 
 /// A key, a path and a value.
 type Triple<'a> = [&'a [u8]; 3];
-
-#[inline]
-pub(crate) fn is_mset(op: &Op) -> bool {
-    generic::name(op).is_some_and(|name| is(name, MSET))
-}
 
 /// `JSON.SET key path value [NX|XX] [FORMAT JSON] [FPHA type]`
 pub(super) fn set(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {

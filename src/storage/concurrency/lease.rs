@@ -22,7 +22,7 @@ use super::fifo_map::FifoMap;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::{ACTIVE_LEASES_MAX, LEASE_MAX, LEASE_STAMPS_MAX, LEASES_MAX};
 use crate::base::round_trip::RoundTrip;
-use crate::storage::execute::prefetch::PREFETCH_BATCH;
+use crate::storage::table::PREFETCH_BATCH;
 
 #[cfg(test)]
 mod tests;

@@ -1,8 +1,7 @@
-//! Orders concurrent requests: leases, transaction locks, `WATCH`, blocked clients and the retry cache.
+//! Orders concurrent requests: leases, transaction locks, blocked clients and the retry cache.
 
 mod fifo_map;
 pub(super) mod lease;
 pub(crate) mod locks;
 pub(super) mod recent;
 pub(crate) mod waiters;
-pub(super) mod watched;

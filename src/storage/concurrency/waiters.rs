@@ -16,7 +16,7 @@ use crate::commands::blocking::find_in_popped_keys;
 use crate::protocol::waiters::{Ticket, Wait, WaitEvent, Wanted};
 use crate::storage::Store;
 use crate::storage::table::packed::PackedRef;
-use crate::storage::values::collections::collection_of;
+use crate::storage::table::value::collection_of;
 use crate::types::collection::{CollectionType, SECTIONS_MAX};
 
 /// A wait that its node has not renewed for this long is dropped.
@@ -122,7 +122,7 @@ impl<N: Copy + Ord> WaitQueues<N> {
     /// Returns whether blocked clients are entitled to all elements of a key, or `None` if it is absent.
     pub(crate) fn is_reserved(&self, store: &Store, key: &[u8]) -> Option<bool> {
         let (table, key) = store.find(key);
-        store.tables[table].peek(key).map(|entry| self.reserves(entry))
+        store.data.tables[table].peek(key).map(|entry| self.reserves(entry))
     }
 
     /// Returns true for a list or sorted set with no more elements than blocked clients.

@@ -3,8 +3,7 @@
 use bytes::Bytes;
 
 use super::Mutated;
-use super::script::UndoLog;
-use super::{OUT_OF_MEMORY, Target, error};
+use super::{OUT_OF_MEMORY, error};
 use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{Body, Entry, EntryRef};
@@ -21,6 +20,7 @@ use crate::protocol::causal::set::{Context, Item, SiblingSet};
 use crate::protocol::causal::{Reply, Request, SET_BYTES_MAX, SIBLINGS_MAX, Sibling};
 use crate::protocol::record::encode;
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::observers::Cause;
 use crate::storage::{KeyLocation, Store};
 
 const _: () = assert!(5 * SET_BYTES_MAX < FRAME_BYTES_MAX);
@@ -82,9 +82,9 @@ impl Store {
         if let Some(item) = &item {
             self.check_sibling_limits(key, &set, item.value.len())?;
             self.counters.add(Counter::SiblingsAdded, u64::from(!unread.is_empty()));
-            self.events.record(Classes::STRING, "set", key);
+            self.data.events.record(Classes::STRING, "set", key);
         } else if replaced > 0 && unread.is_empty() {
-            self.events.record(Classes::GENERIC, "del", key);
+            self.data.events.record(Classes::GENERIC, "del", key);
         }
         if item.is_some() || replaced > 0 {
             let dot = self.hlc.stamp(now, self.version(key));
@@ -124,9 +124,7 @@ impl Store {
         set.seen.add(dot);
         set.siblings.extend(item.map(|item| (dot, item)));
         let entry = set.to_entry(dot);
-        self.changes.entry(key, entry.as_ref());
-        self.watched.written(self.hash.of(key).hash, dot);
-        self.replace_entry(key, &entry);
+        self.replace_entry(Cause::Command, key, &entry);
         mutated(key, entry.as_ref());
     }
 
@@ -146,12 +144,10 @@ impl Store {
         // `MEMORY USAGE` counts the whole set, but a set without live siblings must read as missing.
         let keeps_set = matches!(op.act, OpKind::Describe { aspect: Aspect::MemoryBytes })
             && !self.sibling_set(&op.key, now).siblings.is_empty();
-        let was_undoable = self.execution.set_undoable(true);
-        let mut undo = UndoLog::new(self);
+        let mut savepoint = self.savepoint();
         for stored in generic::stored_keys(op) {
-            undo.save(self, Target { table, key, now }, stored.clone());
             if !keeps_set && self.peek(&stored).is_some_and(|entry| entry.encoding() == Some(Encoding::Siblings)) {
-                self.replace_entry(&stored, &self.newest_sibling(&stored, now));
+                self.replace_entry(Cause::Representation, &stored, &self.newest_sibling(&stored, now));
             }
         }
         let mut written = std::collections::BTreeMap::new();
@@ -169,10 +165,9 @@ impl Store {
                 |(entry, _)| if would_drop_siblings { Err(UNRESOLVED) } else { check_string(entry.as_ref()) },
             );
         if checked.is_ok() {
-            undo.events = self.events.position();
+            savepoint.events = self.data.events.position();
         }
-        undo.roll_back(self);
-        self.execution.set_undoable(was_undoable);
+        self.roll_back(savepoint);
         checked?;
         for (entry, key) in results {
             self.apply_result(&key, entry, now, mutated);
@@ -182,9 +177,7 @@ impl Store {
 
     fn apply_result(&mut self, key: &[u8], entry: Entry, now: UnixMs, mutated: Mutated<'_>) {
         if !self.policy.keyspaces().is_causal(key) {
-            self.changes.entry(key, entry.as_ref());
-            self.watched.written(self.hash.of(key).hash, entry.version);
-            self.replace_entry(key, &entry);
+            self.replace_entry(Cause::Command, key, &entry);
             return mutated(key, entry.as_ref());
         }
         let item = match entry.body {

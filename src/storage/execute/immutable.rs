@@ -6,8 +6,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Mutated;
-use super::prefetch::KeyLocation;
-use super::script::UndoLog;
 use super::transaction::ON_DISK;
 use super::{Target, error};
 use crate::base::counters::Counter;
@@ -22,6 +20,7 @@ use crate::jobs::op::SystemOp;
 use crate::protocol::keyspace::IMMUTABLE;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::store::Store;
+use crate::storage::table::KeyLocation;
 
 impl Store {
     /// Returns true if `op` may change an immutable key. The commands of a script are guarded one by one.
@@ -40,7 +39,6 @@ impl Store {
             Ok(()) => super::forward(&reply, sink),
             Err(text) => {
                 self.execution.refuse_either_key(op);
-                self.counters.add(Counter::ImmutableRefused, u64::from(text == IMMUTABLE));
                 sink.reply(error(text));
             }
         }
@@ -63,7 +61,7 @@ impl Store {
                 self.run_unguarded(&SystemOp::VersionOf(Bytes::new()).on(op.key.clone()), now, reply, mutated)
             }
             _ if existing.is_empty() => self.run_unguarded(op, now, reply, mutated),
-            OpKind::Renaming(RenameStep::Load { .. }) => return Err(IMMUTABLE),
+            OpKind::Renaming(RenameStep::Load { .. }) => return self.refuse_immutable(),
             _ if existing.keys().any(|key| self.is_cold(key).is_some()) => return Err(ON_DISK),
             _ => return self.run_preserving(&existing, op, now, reply, mutated),
         }
@@ -80,9 +78,7 @@ impl Store {
         mutated: Mutated<'_>,
     ) -> Result<(), &'static str> {
         let (table, key) = self.find(&op.key);
-        let (target, mut undo, mut writes) = (Target { table, key, now }, UndoLog::new(self), Vec::new());
-        generic::stored_keys(op).for_each(|key| undo.save(self, target, key));
-        let was_undoable = self.execution.set_undoable(true);
+        let (target, savepoint, mut writes) = (Target { table, key, now }, self.savepoint(), Vec::new());
         self.run_unguarded(op, now, reply, &mut |key, entry| {
             writes.push((Bytes::copy_from_slice(key), entry.to_entry()))
         });
@@ -91,19 +87,26 @@ impl Store {
             let is_unchanged = |key: &Bytes| {
                 existing.get(key).zip(self.whole_entry(key)).is_some_and(|(old, new)| is_repeat(op, old, &new))
             };
-            result = writes.iter().all(|(key, _)| is_unchanged(key)).then_some(()).ok_or(IMMUTABLE);
-            undo.roll_back(self);
+            if !writes.iter().all(|(key, _)| is_unchanged(key)) {
+                result = self.refuse_immutable();
+            }
+            self.roll_back(savepoint);
             if result.is_ok() && matches!(op.act, OpKind::Item(_)) {
                 // The reply must have the version and expiry time that remain.
                 *reply = ReplyBuf::new(reply.wire());
                 self.item_read(target, false, true, reply);
             }
         } else {
+            self.data.release(savepoint);
             writes.iter().for_each(|(key, entry)| mutated(key, entry.as_ref()));
         }
-        self.execution.set_undoable(was_undoable);
         self.stay_within_budget(table, key);
         result
+    }
+
+    fn refuse_immutable(&mut self) -> Result<(), &'static str> {
+        self.counters.inc(Counter::ImmutableRefused);
+        Err(IMMUTABLE)
     }
 
     fn run_unguarded(&mut self, op: &Op, now: UnixMs, reply: &mut ReplyBuf, mut mutated: Mutated<'_>) {

@@ -24,7 +24,7 @@ use crate::protocol::dump;
 use crate::protocol::patch::Splice;
 use crate::storage::store::{OutOfMemory, Store};
 use crate::storage::table::packed::{PackedRef, Value};
-use crate::storage::values::collections::collection_of;
+use crate::storage::table::value::collection_of;
 
 const MALFORMED: &str = "ERR malformed item options";
 
@@ -171,10 +171,10 @@ impl Store {
     pub(super) fn item_read(&mut self, target: Target<'_>, is_use: bool, bare: bool, sink: &mut impl ReplySink) {
         let at = self.locate(target.table, target.key, target.now, is_use);
         self.count_lookup(at.is_some());
-        let table = &mut self.tables[target.table];
+        let (tables, table) = (&mut self.data.tables, target.table);
         let Some((was_hit, live)) = at.and_then(|at| {
-            let was_hit = if is_use { table.mark_hit(at) } else { table.at(at)?.was_hit() };
-            Some((was_hit, table.at(at)?))
+            let was_hit = if is_use { tables.mark_hit(table, at) } else { tables[table].at(at)?.was_hit() };
+            Some((was_hit, tables[table].at(at)?))
         }) else {
             return sink.reply(ReplyRef::Null);
         };
@@ -223,7 +223,7 @@ impl Store {
         let marks = state.with_explicit_cas();
         let after = ItemMetadata { is_promised: marks.is_promised || won, ..marks };
         let version = self.write_patch(target, &[], deadline, after, mutated)?;
-        self.keep_hit(target, was_hit || is_use);
+        self.keep_hit(target.table, target.key, was_hit || is_use);
         let reply = ItemReply { version, marks, won, was_hit, ..state.reply(ItemOutcome::Done, target.now) };
         let (len, value) = (length(value.len()), (!options.bare).then_some(ItemValue::Shared(&value)));
         sink.reply(ReplyRef::Item(&ItemReply { len, value, ..reply }));
@@ -244,7 +244,7 @@ impl Store {
             (self.resolve(expiry, None, target.now), ItemMetadata { cas: options.cas, ..ItemMetadata::default() });
         let promised = ItemMetadata { is_promised: true, ..marks };
         let version = self.store(target, Value::Copied(b""), deadline, promised, mutated)?;
-        self.keep_hit(target, !options.unseen);
+        self.keep_hit(target.table, target.key, !options.unseen);
         let reply = State { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
         let value = (!options.bare).then_some(ItemValue::Copied(b""));
         sink.reply(ReplyRef::Item(&ItemReply { won: true, value, ..reply }));
@@ -371,7 +371,7 @@ impl Store {
         } else {
             self.write_patch(target, &[], deadline, marks, mutated)?
         };
-        self.keep_hit(target, present.was_hit && !options.strip);
+        self.keep_hit(target.table, target.key, present.was_hit && !options.strip);
         let reply = State { version, deadline, marks }.reply(ItemOutcome::Done, target.now);
         sink.reply(ReplyRef::Item(&ItemReply { len: length(value.len()), ..reply }));
         Ok(())
@@ -415,7 +415,7 @@ impl Store {
         let marks = ItemMetadata { cas: options.cas, ..kept };
         let deadline = self.resolve(options.expiry, state.deadline, target.now);
         let version = self.store(target, Value::Owned(&padded.into()), deadline, marks, mutated)?;
-        self.keep_hit(target, present.was_hit && in_place);
+        self.keep_hit(target.table, target.key, present.was_hit && in_place);
         let reply = State { version, deadline: state.deadline, marks }.reply(ItemOutcome::Done, target.now);
         let value = (!options.bare).then_some(ItemValue::Copied(text));
         sink.reply(ReplyRef::Item(&ItemReply { len: length(text.len()), value, ..reply }));
@@ -429,14 +429,6 @@ impl Store {
             was_hit: live.was_hit(),
             state: State::of(live),
         })
-    }
-
-    /// Preserves the hit flag for changes that memcached makes in place.
-    fn keep_hit(&mut self, target: Target<'_>, was_hit: bool) {
-        let table = &mut self.tables[target.table];
-        if let Some(at) = table.locate(target.key).filter(|_| was_hit) {
-            table.mark_hit(at);
-        }
     }
 }
 

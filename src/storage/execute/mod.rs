@@ -2,20 +2,26 @@
 
 mod all_or_nothing;
 mod causal;
+pub(super) mod databases;
+mod events;
 mod immutable;
 mod item;
-pub(super) mod prefetch;
+mod listing;
+mod prefetch;
 mod replay;
 mod script;
+pub(super) mod sequence;
+pub(super) mod slow;
 mod steps;
 mod transaction;
 
 use std::borrow::Cow;
 
-use self::prefetch::KeyLocation;
-use super::store::{OutOfMemory, Store};
+use super::store::{OUT_OF_MEMORY, OutOfMemory, Store, Target};
+use super::table::KeyLocation;
 use super::table::entries::Key;
 use super::table::packed::{ContentBody, PackedRef, Value};
+use super::write::Mutated;
 use crate::base::counters::Counter;
 use crate::base::database::RESERVED_KEY;
 use crate::base::entry::{BodyRef, EntryRef};
@@ -25,31 +31,16 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::op::{Expiry, Op, OpKind, RenameStep, SetReply, When};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink, Wire};
 use crate::base::system_key::is_system;
+use crate::commands::dispatch;
+use crate::commands::properties::Span;
 use crate::commands::replay::NAME as REPLAY;
 use crate::commands::store::{WRONG_TYPE, send};
 use crate::commands::strings::{self, Set};
-use crate::commands::{self, bits, conditions, expiry, generic, keys, msetex, numbers, objects, untouched};
+use crate::commands::{self, bits, conditions, expiry, generic, keys, numbers, objects, untouched};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::writer::ReplyWriter;
 
-pub(super) use script::Scripts;
 use transaction::KeyTransaction;
-
-pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-/// The reply to a write that would add data to a full disk.
-pub(crate) const DISK_FULL: &str = "MISCONF the disk of this node is full: only writes that remove data are accepted";
-
-/// A callback that receives the key and its new entry after every change. Only the path of a plain `SET` is generic
-/// over it, so that the other operations are compiled once.
-pub(super) type Mutated<'a> = &'a mut dyn FnMut(&[u8], EntryRef<'_>);
-
-/// The table, key and time of the running operation.
-#[derive(Clone, Copy)]
-pub(super) struct Target<'a> {
-    pub(super) table: usize,
-    pub(super) key: Key<'a>,
-    pub(super) now: UnixMs,
-}
 
 impl Store {
     /// Executes `op` at `now` and sends one reply to `sink`. If the key changes, `mutated` receives the new value or
@@ -108,7 +99,7 @@ impl Store {
         sink: &mut impl ReplySink,
         mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
     ) {
-        if self.events.is_enabled() && !matches!(op.act, OpKind::System { .. } | OpKind::Command { .. }) {
+        if self.data.events.is_enabled() && !matches!(op.act, OpKind::System { .. } | OpKind::Command { .. }) {
             self.execute_with_events(location, op, now, sink, mutated);
         } else {
             self.execute_without_events(location, op, now, sink, mutated);
@@ -131,7 +122,7 @@ impl Store {
             OpKind::Get => self.get(target, sink),
             _ if is_system(&op.key) && !matches!(op.act, OpKind::System { .. }) => sink.reply(error(RESERVED_KEY)),
             OpKind::Set { expiry, when: When::Always, answer: SetReply::Done, flags }
-                if !matches!(expiry, Expiry::Keep) && !self.events.is_enabled() =>
+                if !matches!(expiry, Expiry::Keep) && !self.data.events.is_enabled() =>
             {
                 let expires_at =
                     if let Expiry::Until(at) = expiry { Some(self.wall.deadline(at, target.now)) } else { None };
@@ -146,9 +137,6 @@ impl Store {
                 Some(commands::eval::NAME) => self.run_script(target, op, sink, mutated),
                 Some(untouched::NAME) => forward(&self.run_untouched(op, now, sink.encoding(), mutated), sink),
                 Some(REPLAY) => self.run_replay(target, op, sink, mutated),
-                _ if self.memory.limit() > 0 && (msetex::is_op(op) || commands::json::set::is_mset(op)) => {
-                    forward(&self.run_all_or_nothing(target, op, sink.encoding(), mutated), sink)
-                }
                 _ => self.run_generic(target, op, sink, mutated),
             },
             _ => self.run_command(target, op, sink, mutated),
@@ -175,10 +163,10 @@ impl Store {
         // Another replica may still have a key that this cache has evicted. Its copy must not survive the invalidation.
         let is_cached = self.policy.is_replicated() && self.policy.may_evict(&op.key);
         let may_be_evicted = is_cached && invalidates(op) && self.peek_value(target).is_none();
-        let before = may_be_evicted.then(|| self.tables[target.table].version(target.key));
+        let before = may_be_evicted.then(|| self.data.tables[target.table].version(target.key));
         let mut failed = false;
         self.dispatch(target, op, sink, mutated, &mut failed);
-        if !failed && before.is_some_and(|version| version == self.tables[target.table].version(target.key)) {
+        if !failed && before.is_some_and(|version| version == self.data.tables[target.table].version(target.key)) {
             self.remove(target, mutated);
         }
     }
@@ -187,10 +175,13 @@ impl Store {
     fn run_generic(&mut self, target: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: Mutated<'_>) {
         let (mut buffer, mut args) = (self.execution.take_buffer(), generic::ArgRefs::new());
         let mut out = ReplyWriter::new(&mut buffer, sink.encoding());
-        let result = generic::resolve(op, &mut args).and_then(|(command, run)| {
+        let result = dispatch::resolve(op, &mut args).and_then(|(command, run)| {
             if command.needs_memory && !self.may_grow(target.table, target.key, op.value.len()) {
                 self.counters.inc(Counter::OutOfMemory);
                 return Err(OUT_OF_MEMORY.into());
+            }
+            if self.memory.limit() > 0 && matches!(command.span, Span::SetStrings | Span::SetDocuments) {
+                return self.run_all_or_nothing(target, mutated, &mut |tx| run(tx, &args, &mut out));
             }
             run(&mut KeyTransaction { store: self, target, mutated, is_generic: true }, &args, &mut out)
         });
@@ -283,7 +274,7 @@ impl Store {
     }
 
     fn holds_collection(&self, target: Target<'_>) -> bool {
-        let entry = self.tables[target.table].peek(target.key);
+        let entry = self.data.tables[target.table].peek(target.key);
         entry.is_some_and(|entry| entry.collection_type().is_some() && entry.is_visible(target.now))
     }
 
@@ -303,16 +294,9 @@ impl Store {
         if deadline.is_some_and(|deadline| deadline <= target.now) {
             return Ok(self.remove(target, &mut mutated));
         }
-        let version = self.write(target.table, target.key, ContentBody::Live { value, deadline, marks }, target.now)?;
+        let version = self.write(target, ContentBody::Live { value, deadline, marks })?;
         mutated(target.key.bytes, EntryRef { version, body: BodyRef::Live { value: value.bytes(), deadline, marks } });
         Ok(version)
-    }
-
-    /// Deletes the key and reports the change.
-    pub(super) fn remove(&mut self, target: Target<'_>, mutated: Mutated<'_>) -> Version {
-        let version = self.delete(target.table, target.key, target.now);
-        mutated(target.key.bytes, EntryRef { version, body: BodyRef::Tombstone });
-        version
     }
 }
 

@@ -5,37 +5,21 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::base::arena::Arena;
-use crate::base::entry::{Entry, EntryRef};
+use crate::base::entry::Entry;
 use crate::base::hlc::Version;
 use crate::base::op::Op;
 use crate::base::slot::Partition;
 use crate::commands::generic;
+use crate::storage::merge::Incoming;
 use crate::storage::store::Store;
 use crate::storage::table::entries::Key;
 use crate::storage::table::packed::PackedRef;
+use crate::storage::table::{KeyLocation, PREFETCH_BATCH};
 use crate::types::collection::{Collection, CollectionType, Search, dict};
 use crate::types::sorted_set;
 
-/// Prefetch batch size: more than a core's outstanding cache misses, but small enough to fit in L1.
-pub const PREFETCH_BATCH: usize = 16;
 /// Collections up to this size mostly stay in the CPU cache, so they are not prefetched.
 const CACHED_BYTES_MAX: usize = 4 << 20;
-
-/// A key's precomputed table index and hash. Valid for the lifetime of the store.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct KeyLocation {
-    pub(in crate::storage) table: u32,
-    pub(in crate::storage) hash: u64,
-}
-
-/// A replicated entry whose key has been located.
-pub(crate) struct Incoming<'a> {
-    pub(crate) key: &'a [u8],
-    pub(crate) location: KeyLocation,
-    pub(crate) entry: EntryRef<'a>,
-    /// The entry's value, if the store may share it instead of copying it.
-    pub(crate) owner: Option<&'a Bytes>,
-}
 
 impl Store {
     /// Locates a key of `partition`.
@@ -46,11 +30,11 @@ impl Store {
     /// Prefetches the entries that `incoming` would replace.
     pub(crate) fn prefetch_incoming(&self, incoming: &[Incoming<'_>]) {
         let keys = incoming.iter().map(|Incoming { key, location, .. }| {
-            (&self.tables[location.table as usize], Key { bytes: key, hash: location.hash })
+            (&self.data.tables[location.table as usize], Key { bytes: key, hash: location.hash })
         });
         keys.clone().for_each(|(table, _)| table.prefetch());
         keys.clone().for_each(|(table, key)| table.prefetch_line(key));
-        keys.clone().for_each(|(table, key)| table.prefetch_for_write(key.bytes));
+        incoming.iter().for_each(|it| self.data.digests.prefetch(it.location.table as usize, it.key));
         keys.for_each(|(table, key)| table.prefetch_entry(key));
     }
 
@@ -62,7 +46,7 @@ impl Store {
 
     /// Like [`Store::version`], for a located key.
     pub(crate) fn version_located(&self, at: KeyLocation, bytes: &[u8]) -> Version {
-        self.tables[at.table as usize].version(Key { bytes, hash: at.hash }).unwrap_or(Version::ZERO)
+        self.data.tables[at.table as usize].version(Key { bytes, hash: at.hash }).unwrap_or(Version::ZERO)
     }
 
     /// Prefetches what `ops` need besides their entries: the digest leaves of writes, and the members of large
@@ -70,9 +54,9 @@ impl Store {
     pub(crate) fn prefetch_for(&self, ops: &[Op], locations: &[KeyLocation]) {
         let (mut searches, mut looked_up, mut collection) = (SmallVec::<[_; PREFETCH_BATCH]>::new(), None, None);
         for (op, at) in ops.iter().zip(locations) {
-            let table = &self.tables[at.table as usize];
+            let table = &self.data.tables[at.table as usize];
             if self.policy.is_replicated() && op.act.writes() {
-                table.prefetch_for_write(&op.key);
+                self.data.digests.prefetch(at.table as usize, &op.key);
             }
             if ops.len() > 1 && matches!(generic::name(op), Some([b'h' | b'H' | b's' | b'S' | b'z' | b'Z', ..])) {
                 if looked_up.replace(at.hash) != Some(at.hash) {
@@ -114,14 +98,14 @@ impl Store {
         for key in keys.map(|bytes| self.hash.of(bytes)) {
             if !distinct[..len].last().is_some_and(|(_, last)| last.hash == key.hash && last.bytes == key.bytes) {
                 distinct[len] = (self.index(Partition::of(key.bytes)), key);
-                self.tables[distinct[len].0].prefetch();
+                self.data.tables[distinct[len].0].prefetch();
                 len += 1;
             }
             buffer[count] = KeyLocation { table: distinct[len - 1].0 as u32, hash: key.hash };
             count += 1;
         }
-        distinct[..len].iter().for_each(|(table, key)| self.tables[*table].prefetch_line(*key));
-        distinct[..len].iter().for_each(|(table, key)| self.tables[*table].prefetch_entry(*key));
+        distinct[..len].iter().for_each(|(table, key)| self.data.tables[*table].prefetch_line(*key));
+        distinct[..len].iter().for_each(|(table, key)| self.data.tables[*table].prefetch_entry(*key));
         &buffer[..count]
     }
 }

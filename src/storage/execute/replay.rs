@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use super::script::UndoLog;
 use super::{Mutated, Target, error};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::Op;
@@ -46,11 +45,8 @@ impl Store {
         if self.execution.lacks_copy(target.key.bytes) {
             self.keep_for_commit(&Bytes::copy_from_slice(target.key.bytes), target.now);
         }
-        let mut undo = UndoLog::new(self);
-        if !writes.is_empty() || matches!(ending, Ending::Try(step) if step.op.act.writes()) {
-            // Each step has its own time, by which a value may not have expired yet.
-            bases.keys().for_each(|key| undo.save(self, Target { now: 0, ..target }, key.clone()));
-        }
+        let may_write = !writes.is_empty() || matches!(ending, Ending::Try(step) if step.op.act.writes());
+        let savepoint = may_write.then(|| self.savepoint());
         writes.iter().for_each(|step| self.execute_step(step, &mut ignored, &mut |_, _| {}));
         match ending {
             Ending::Try(step) => self.execute_step(step, replies, &mut |_, _| {}),
@@ -59,8 +55,8 @@ impl Store {
             }
             Ending::Commit => unreachable!("handled above"),
         }
-        if undo.is_used() {
-            undo.roll_back(self);
+        if let Some(savepoint) = savepoint {
+            self.roll_back(savepoint);
         }
     }
 
@@ -74,7 +70,6 @@ impl Store {
             return false;
         };
         self.insert_copy(&copy);
-        self.log_value(key);
         self.execution.keep(key.clone(), Some(copy));
         true
     }

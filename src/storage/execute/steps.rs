@@ -18,8 +18,8 @@ use crate::protocol::dump;
 use crate::storage::state::execution::Register;
 use crate::storage::store::{OutOfMemory, Store};
 use crate::storage::table::packed::Value;
+use crate::storage::table::value::collection_of;
 use crate::storage::values::bitop::combine;
-use crate::storage::values::collections::collection_of;
 
 /// The skip count that aborts the rest of a transaction.
 const SKIP_ALL: usize = usize::MAX;
@@ -38,7 +38,7 @@ impl Store {
     pub(super) fn watch_key(&mut self, target: Target<'_>, sink: &mut impl ReplySink) {
         let mut seen = self.seen(target);
         if !seen.live {
-            let version = self.watched.watch(target.key.hash, seen.version(), target.now);
+            let version = self.data.watched.watch(target.key.hash, seen.version(), target.now);
             seen = WatchedVersion::new(version, false);
         }
         sink.reply(ReplyRef::Bulk(seen.to_text().as_bytes()));
@@ -151,8 +151,8 @@ impl Store {
 
     fn seen(&mut self, target: Target<'_>) -> WatchedVersion {
         // Read the version first, because the lookup may remove an expired entry.
-        let version = self.tables[target.table].version(target.key).unwrap_or(Version::ZERO);
+        let version = self.data.tables[target.table].version(target.key).unwrap_or(Version::ZERO);
         let live = self.peek_value(target).is_some();
-        WatchedVersion::new(if live { version } else { self.watched.newest(target.key.hash, version) }, live)
+        WatchedVersion::new(if live { version } else { self.data.watched.newest(target.key.hash, version) }, live)
     }
 }

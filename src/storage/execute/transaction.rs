@@ -6,6 +6,7 @@ use rand::rngs::SmallRng;
 use super::{Mutated, OUT_OF_MEMORY, RESERVED_KEY, Target};
 use crate::base::database;
 use crate::base::encoding::Encoding;
+use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::metadata::ItemMetadata;
@@ -20,7 +21,8 @@ use crate::protocol::delta::{Delta, DeltaChange};
 use crate::protocol::patch::{self, Splice};
 use crate::storage::store::{OutOfMemory, Store};
 use crate::storage::table::packed::{PackedRef, Slot, Value};
-use crate::storage::values::collections::collection_of;
+use crate::storage::table::value::collection_of;
+use crate::storage::write::{Edited, Write};
 use crate::types::collection::{Collection, CollectionRef, CollectionType, Editor};
 
 /// A transaction that applies each write immediately and reports the new entry to `mutated`.
@@ -45,13 +47,13 @@ impl KeyTransaction<'_> {
                 self.notify(Classes::MISS, "keymiss");
             }
         }
-        self.store.tables[table].at(position?)
+        self.store.data.tables[table].at(position?)
     }
 
     /// The patch from the current string to `new`, if it should be recorded as a delta.
     fn diff<'v>(&self, new: &'v [u8]) -> Option<Vec<Splice<'v>>> {
         let Target { table, key, now } = self.target;
-        let old = self.store.tables[table]
+        let old = self.store.data.tables[table]
             .peek(key)
             .filter(|old| !old.expired(now) && self.store.uses_delta(*old, new.len()))?;
         patch::diff(old.value(), new)
@@ -64,13 +66,13 @@ impl KeyTransaction<'_> {
     }
 
     fn notify_if_new(&mut self) {
-        if self.is_generic && self.store.events.is_enabled() && self.lookup(Access::Update).is_none() {
+        if self.is_generic && self.store.data.events.is_enabled() && self.lookup(Access::Update).is_none() {
             self.notify(Classes::NEW, "new");
         }
     }
 
     fn check_type(&self, kind: CollectionType) -> Result<(), ErrorText> {
-        if kind.needs_format_6() && self.store.policy.refuses_format_6() {
+        if !self.store.policy.allowed_formats.contains(Formats::of_type(kind)) {
             return Err("ERR this type needs every member to be upgraded, nothing was done".into());
         }
         Ok(())
@@ -78,7 +80,7 @@ impl KeyTransaction<'_> {
 
     fn create(&mut self, kind: CollectionType, edit: &mut dyn FnMut(&mut Editor<'_>)) {
         let Target { table, key, now } = self.target;
-        if self.store.tables[table].peek(key).is_some_and(|old| old.all_fields_expired(now)) {
+        if self.store.data.tables[table].peek(key).is_some_and(|old| old.all_fields_expired(now)) {
             self.delete();
             self.notify(Classes::HASH, "hexpired");
             self.notify(Classes::GENERIC, "del");
@@ -103,7 +105,7 @@ impl KeyTransaction<'_> {
     ) -> Result<(), ErrorText> {
         let Target { table, key, now } = self.target;
         let found = self.store.locate(table, key, now, true);
-        let Some((at, entry)) = found.and_then(|at| Some((at, self.store.tables[table].at(at)?))) else {
+        let Some((at, entry)) = found.and_then(|at| Some((at, self.store.data.tables[table].at(at)?))) else {
             self.check_type(kind)?;
             self.create(kind, edit);
             return Ok(());
@@ -114,20 +116,22 @@ impl KeyTransaction<'_> {
         let (base, deadline) = (entry.version(), entry.deadline());
         let version = self.store.hlc.stamp(now, base);
         let mut log = self.store.records_changes().then(|| Vec::with_capacity(128));
-        let (mut changed, mut is_empty, mut events, mut checksum) = (false, false, Vec::new(), 0);
-        let has_listeners = self.store.events.is_enabled();
-        self.store.edit_collection(table, key, at, |collection| {
+        let (mut is_empty, mut events, has_listeners) = (false, Vec::new(), self.store.data.events.is_enabled());
+        self.store.edit_collection(Write::command(table, key, self.mutated), at, |collection| {
             let mut editor = collection.edit(log.as_mut());
             edit(&mut editor);
-            changed = editor.changed;
+            let is_changed = editor.changed;
             if has_listeners {
                 events = editor.events.into_vec();
             }
             is_empty = collection.view().is_empty();
-            if changed && log.is_some() {
-                checksum = collection.view().checksum();
+            if is_empty || !is_changed {
+                return None;
             }
-            (changed && !is_empty).then_some(version)
+            let delta = log.as_ref().map_or_else(Vec::new, |edits| {
+                Delta { base, change: DeltaChange::Edits { edits, checksum: collection.view().checksum() } }.encode()
+            });
+            Some(Edited { version, deadline, delta: delta.into() })
         });
         if has_listeners {
             events.into_iter().for_each(|(class, event)| self.notify(class, event));
@@ -135,11 +139,6 @@ impl KeyTransaction<'_> {
         if is_empty {
             self.delete();
             self.notify(Classes::GENERIC, "del");
-        } else if changed {
-            let delta = log.map_or_else(Vec::new, |edits| {
-                Delta { base, change: DeltaChange::Edits { edits: &edits, checksum } }.encode()
-            });
-            self.store.record_change(key.bytes, version, deadline, Encoding::Delta, &delta, self.mutated);
         }
         Ok(())
     }
@@ -213,21 +212,17 @@ impl Transaction for KeyTransaction<'_> {
     }
 
     fn set_expiry(&mut self, expires_at: Option<UnixMs>) {
-        let Target { table, key, now } = self.target;
-        if expires_at.is_some_and(|at| at <= now) {
+        if expires_at.is_some_and(|at| at <= self.target.now) {
             return self.delete();
         }
-        let Some(previous) = self.store.tables[table].peek(key).map(PackedRef::version) else { return };
-        self.store.save_before_patch(table, key, &[]);
-        self.store.tables[table].restamp(key, self.store.hlc.stamp(now, previous), expires_at, &mut self.store.usage);
-        self.store.record_expiry(table, key, previous, self.mutated);
+        self.store.write_expiry(self.target, expires_at, self.mutated);
     }
 
     fn notify(&mut self, class: Classes, event: &'static str) {
         if self.is_generic {
-            self.store.events.record(class, event, self.target.key.bytes);
+            self.store.data.events.record(class, event, self.target.key.bytes);
         } else {
-            self.store.events.emit(class, event);
+            self.store.data.events.emit(class, event);
         }
     }
 

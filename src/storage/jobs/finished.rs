@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::eviction::Eviction;
 use crate::base::hlc::UnixMs;
 use crate::jobs::job::State;
 use crate::jobs::route::Policy;
+use crate::storage::observers::Cause;
 use crate::storage::store::Store;
 
 /// Jobs removed per step, in about a millisecond.
@@ -32,16 +32,15 @@ impl Store {
     fn drop_oldest(&mut self, n: usize) -> bool {
         let ((state, system_max, unevictable_max), part) = (FINISHED[n], self.policy.budget() / 32);
         let (mut dropped, mut empty) = (0, 0);
-        while dropped < DROPPED_MAX && empty < self.tables.len() {
+        while dropped < DROPPED_MAX && empty < self.data.tables.len() {
             self.sync_memory_if_changed();
             let unevictable =
                 if self.policy.mode() == Eviction::Refuse { self.node_bytes() } else { self.unevictable_bytes() };
             if self.node_system_bytes() <= system_max * part && unevictable <= unevictable_max * part {
                 return false;
             }
-            self.system.finished_cursor = (self.system.finished_cursor + 1) % self.tables.len();
-            let queues =
-                self.tables[self.system.finished_cursor].job_index().into_iter().flat_map(|index| index.finished());
+            self.system.finished_cursor = (self.system.finished_cursor + 1) % self.data.tables.len();
+            let queues = self.data.jobs.get(self.system.finished_cursor).into_iter().flat_map(|index| index.finished());
             match queues.filter(|(of, ..)| *of == state).filter_map(|(.., jobs)| jobs.first()).min().cloned() {
                 Some((_, key)) => {
                     self.drop_job(&key);
@@ -76,8 +75,8 @@ impl Store {
     fn drop_job(&mut self, key: &[u8]) {
         // A tombstone at the direct successor would mean an eviction, which repair does not spread.
         let version = self.version(key).successor().successor();
-        self.changes.entry(key, EntryRef { version, body: BodyRef::Tombstone });
-        let (table, key) = self.find(key);
-        self.end(table, key, version);
+        let write = self.write_of(Cause::Eviction, key);
+        let keeps_tombstone = self.policy.is_replicated() && version > self.data.tables[write.table].gc.up_to;
+        self.data.delete(write, version, keeps_tombstone);
     }
 }

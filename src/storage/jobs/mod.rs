@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use bytes::Bytes;
 
+use super::observers::job_index::JobIndex;
 use super::store::Store;
-use super::table::job_index::JobIndex;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
 use crate::jobs::job;
 use crate::jobs::list::{Filter, Position, Query, Subject};
-use crate::protocol::history::Hash;
 
 /// Overdue jobs counted per partition, which bounds the cost of a scrape.
 const OVERDUE_COUNTED_MAX: usize = 1_000;
@@ -57,33 +56,9 @@ impl JobStats {
     }
 }
 
-/// The work that stored system keys have caused.
-#[derive(Default)]
-pub(crate) struct SystemChanges {
-    /// Whether there may be done jobs, and dead ones.
-    has_finished: [bool; 2],
-    /// The table that dropped a finished job last.
-    finished_cursor: usize,
-    new_chunks: Vec<(Hash, UnixMs)>,
-    new_due: Option<UnixMs>,
-}
-
-impl SystemChanges {
-    /// Returns the blob chunks whose records were stored since the last call, with the times of those writes.
-    #[inline]
-    pub(crate) fn take_new_chunks(&mut self) -> Vec<(Hash, UnixMs)> {
-        std::mem::take(&mut self.new_chunks)
-    }
-
-    /// Returns a lower bound of the due times that were stored since the last call.
-    pub(crate) fn take_new_due(&mut self) -> UnixMs {
-        self.new_due.take().unwrap_or(UnixMs::MAX)
-    }
-}
-
 impl Store {
     pub(super) fn job_indexes(&self) -> impl Iterator<Item = (Partition, &JobIndex)> {
-        self.partitions().zip(&self.tables).filter_map(|(partition, table)| Some((partition, table.job_index()?)))
+        self.partitions().enumerate().filter_map(|(table, partition)| Some((partition, self.data.jobs.get(table)?)))
     }
 
     /// Selects due jobs by route, up to each route's capacity. Also returns the earliest time at which any job can be

@@ -13,10 +13,12 @@ use crate::jobs::job::shift_record;
 use crate::jobs::op::{Effect, SystemOp};
 use crate::protocol::blob::Name;
 use crate::protocol::record::{decode, encode};
-use crate::storage::execute::{Mutated, OUT_OF_MEMORY};
-use crate::storage::store::Store;
+use crate::storage::merge::Applied;
+use crate::storage::observers::Cause;
+use crate::storage::store::{DISK_FULL, OUT_OF_MEMORY, Store, Target};
 use crate::storage::table::entries::Key;
 use crate::storage::table::packed::{ContentBody, Value};
+use crate::storage::write::Mutated;
 
 impl Store {
     pub(in crate::storage) fn execute_system(&mut self, op: &Op, now: UnixMs, mutated: Mutated<'_>) -> CommandResult {
@@ -29,7 +31,7 @@ impl Store {
             self.delete_in_advance(&op.key, delivered, now, mutated);
         }
         let (table, key) = self.find(&op.key);
-        let stored = self.tables[table].peek(key).filter(|entry| !entry.expired(now));
+        let stored = self.data.tables[table].peek(key).filter(|entry| !entry.expired(now));
         let stored = stored.map(|entry| (entry.value(), entry.version()));
         let (wall, next_version) = (self.wall, self.hlc.next(now));
         let shifted = stored.and_then(|(record, _)| shift_record(&op.key, record, wall.0));
@@ -37,16 +39,16 @@ impl Store {
         let (effect, reply) = system_op.evaluate(record, next_version, wall.to_wall(now));
         match effect {
             Some(Effect::Put(record, _)) if lacks_room && stored.is_none_or(|(old, _)| record.len() > old.len()) => {
-                return Err(if self.is_disk_full { crate::storage::DISK_FULL } else { OUT_OF_MEMORY }.into());
+                return Err(if self.is_disk_full { DISK_FULL } else { OUT_OF_MEMORY }.into());
             }
             Some(Effect::Put(record, expires_at)) => {
                 let record = shift_record(&op.key, &record, -wall.0).unwrap_or(record);
                 mutated(&op.key, self.put_system(&op.key, &record, expires_at.map(|at| wall.to_cluster(at)), now))
             }
             Some(Effect::Delete) => {
-                mutated(&op.key, EntryRef { version: self.delete(table, key, now), body: BodyRef::Tombstone });
+                self.remove(Target { table, key, now }, mutated);
                 if !is_system(&op.key) {
-                    self.events.record(Classes::GENERIC, "del", &op.key);
+                    self.data.events.record(Classes::GENERIC, "del", &op.key);
                 }
             }
             None => {}
@@ -60,7 +62,7 @@ impl Store {
         let tombstone = Entry { version: version.successor().successor(), body: Body::Tombstone };
         if self.policy.is_replicated()
             && self.version(key) < version
-            && self.restore(key, &tombstone, now) == crate::storage::Applied::Newer
+            && self.restore(key, &tombstone, now) == Applied::Newer
         {
             mutated(key, tombstone.as_ref());
         }
@@ -75,11 +77,9 @@ impl Store {
         now: UnixMs,
     ) -> EntryRef<'a> {
         let (version, marks) = (self.hlc.stamp(now, self.version(key)), ItemMetadata::default());
-        let entry = EntryRef { version, body: BodyRef::Live { value: record, deadline, marks } };
-        self.changes.entry(key, entry);
-        let (table, key) = self.find(key);
-        self.insert_versioned(table, key, ContentBody::Live { value: Value::Copied(record), deadline, marks }, version);
-        entry
+        let body = ContentBody::Live { value: Value::Copied(record), deadline, marks };
+        self.insert_versioned(self.write_of(Cause::Command, key), body, version);
+        EntryRef { version, body: BodyRef::Live { value: record, deadline, marks } }
     }
 
     /// Returns true if a new record fits. Records displace cached keys up to three quarters of the memory limit. The
@@ -94,22 +94,21 @@ impl Store {
     }
 
     pub(super) fn node_system_bytes(&self) -> usize {
-        self.usage.system_bytes + self.memory.others().system
+        self.usage().system_bytes + self.memory.others().system
     }
 
-    /// Updates the state that depends on a record, after a write, a merge or a replay.
+    /// Starts the work that a record causes, after a write, a merge or a replay.
     pub(in crate::storage) fn system_key_stored(&mut self, table: usize, key: Key<'_>) {
-        self.changes.require_format_4(true);
         self.apply_database_flush(key.bytes);
-        let table = &self.tables[table];
+        let (jobs, table) = (self.data.jobs.get(table), &self.data.tables[table]);
         if system_key::name(Kind::Hooks, key.bytes).is_some()
             && let Some(entry) = table.peek(key)
         {
-            self.observers.adopt_hooks(entry.value());
+            self.data.hooks.adopt_hooks(entry.value());
         } else if let Some(name) = system_key::name(Kind::Blob, key.bytes) {
             let chunk = str::from_utf8(name).ok().and_then(Name::parse).and_then(Name::chunk);
             self.system.new_chunks.extend(chunk.zip(table.version(key).map(Version::unix_ms)));
-        } else if let Some(index) = table.job_index() {
+        } else if let Some(index) = jobs {
             self.system.new_due = self.system.new_due.into_iter().chain(index.next_due(self.wall)).min();
             for (has_jobs, (state, ..)) in self.system.has_finished.iter_mut().zip(FINISHED) {
                 *has_jobs |= index.counts[state as usize] > 0;
@@ -120,9 +119,9 @@ impl Store {
     /// Removes records whose retention has ended. Returns true if it reached `limit` examined records.
     pub(in crate::storage) fn sweep_system(&mut self, limit: usize, now: UnixMs) -> bool {
         let mut examined = 0;
-        self.usage.system_bytes > 0
-            && self.tables.iter_mut().any(|table| {
-                examined += table.sweep_system(now, self.policy.is_replicated(), &mut self.usage);
+        self.usage().system_bytes > 0
+            && (0..self.data.tables.len()).any(|table| {
+                examined += self.data.sweep_system(table, now, self.policy.is_replicated());
                 examined >= limit
             })
     }

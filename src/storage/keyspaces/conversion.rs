@@ -1,79 +1,27 @@
 //! A leaderless store's part in converting a range: it lists the keys, then those that have changed since, and finally
 //! drops its copies.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use crate::base::slot::Partition;
-use crate::base::vec_map::VecMap;
 use crate::protocol::key_range::KeyRange;
 use crate::protocol::keyspace::Keyspaces;
-use crate::storage::databases::flushed_by;
-use crate::storage::pages::WalkCursor;
+use crate::storage::observers::Cause;
+use crate::storage::observers::trackers::{KeysToCopy, Tracker, Trackers};
 use crate::storage::store::Store;
+use crate::storage::table::WalkCursor;
 
 /// A page ends once it has this many keys, or their values have this size.
 const PAGE_KEYS: usize = 4_096;
 const PAGE_BYTES: usize = 4 << 20;
 const START: WalkCursor = (Partition(0), 0);
 
-/// The keys that must be copied next.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct KeysToCopy {
-    pub(crate) keys: Vec<Bytes>,
-    /// The round has no further page.
-    pub(crate) is_last: bool,
-}
-
-/// Lists the keys of a range in rounds. Round 0 has all keys, and a later one those that changed during the previous.
-#[derive(Debug)]
-struct Tracker {
-    range: KeyRange,
-    round: u32,
-    walk: Option<WalkCursor>,
-    queue: Vec<Bytes>,
-    changed: BTreeSet<Bytes>,
-    /// The number and content of the last page, in case its reply was lost.
-    last_page: Option<(u64, KeysToCopy)>,
-}
-
-/// The conversions in progress, by the ID of their rule.
-#[derive(Debug, Default)]
-pub(in crate::storage) struct Trackers(VecMap<u64, Tracker>);
-
-impl Trackers {
-    #[inline]
-    pub(in crate::storage) fn note_change(&mut self, key: &[u8]) {
-        if !self.0.is_empty() {
-            self.record(key);
-        }
-    }
-
-    #[cold]
-    fn record(&mut self, key: &[u8]) {
-        if let Some((database, _)) = flushed_by(key) {
-            return self.0.retain(|_, tracker| !tracker.range.has_database(database));
-        }
-        for tracker in
-            self.0.values_mut().filter(|tracker| tracker.range.contains(key) && !tracker.changed.contains(key))
-        {
-            tracker.changed.insert(Bytes::copy_from_slice(key));
-        }
-    }
-
-    /// Makes all conversions fail, because keys were removed without being named.
-    pub(in crate::storage) fn note_flush(&mut self) {
-        self.0.clear();
-    }
-}
-
 impl Store {
     /// Starts a round, unless it has started already. Returns false if changes were missed.
     pub(crate) fn begin_round(&mut self, rule: u64, range: KeyRange, round: u32) -> bool {
-        let trackers = &mut self.changes.trackers_mut().0;
+        let trackers = &mut self.data.trackers.0;
         if round == 0 {
             let (queue, changed) = Default::default();
             trackers.entry(rule).or_insert(Tracker {
@@ -96,13 +44,13 @@ impl Store {
     /// Returns the next page of the round. `number` must differ from that of the previous page. Returns `None` if
     /// changes were missed.
     pub(crate) fn keys_to_copy(&mut self, rule: u64, number: u64) -> Option<KeysToCopy> {
-        let mut tracker = self.changes.trackers_mut().0.remove(&rule)?;
+        let mut tracker = self.data.trackers.0.remove(&rule)?;
         let page = match tracker.last_page.take() {
             Some((last, page)) if last == number => page,
             _ => self.next_page(&mut tracker),
         };
         tracker.last_page = Some((number, page.clone()));
-        self.changes.trackers_mut().0.insert(rule, tracker);
+        self.data.trackers.0.insert(rule, tracker);
         Some(page)
     }
 
@@ -125,7 +73,7 @@ impl Store {
     }
 
     pub(crate) fn is_converting(&self) -> bool {
-        !self.changes.trackers().0.is_empty()
+        !self.data.trackers.0.is_empty()
     }
 
     /// Sets the rules before the data is loaded. The log may have lost the removal of converted keys.
@@ -136,7 +84,7 @@ impl Store {
 
     /// Call this before the rules change. A strong rule that is new to this store may cover keys that were converted.
     pub(super) fn follow_conversions(&mut self, new: &Keyspaces) {
-        let Trackers(trackers) = self.changes.trackers_mut();
+        let Trackers(trackers) = &mut self.data.trackers;
         trackers.retain(|id, _| !new.is_dropped(*id) && new.get(*id).is_none_or(|rule| !rule.is_active));
         let was_active = |id| self.policy.keyspaces().get(id).is_some_and(|rule| rule.is_active);
         if new.active().any(|rule| rule.shards > 0 && !was_active(rule.id)) {
@@ -158,14 +106,10 @@ impl Store {
             |_| true,
             from,
             |entry, _| {
-                stale.extend(keyspaces.is_strong(entry.key()).then(|| (entry.key().to_vec(), entry.version())));
+                stale.extend(keyspaces.is_strong(entry.key()).then(|| entry.key().to_vec()));
             },
         );
-        for (key, version) in stale {
-            let (table, key) = self.find(&key);
-            self.tables[table].remove_key(key, &mut self.usage);
-            self.changes.purged(key.bytes, version);
-        }
+        stale.iter().for_each(|key| self.data.remove(self.write_of(Cause::Replica, key)));
         self.background.stale_copies.is_some()
     }
 }

@@ -8,7 +8,7 @@ use crate::base::slot::Partition;
 use crate::protocol::keyspace::Keyspaces;
 use crate::storage::store::Store;
 use crate::storage::table::segment::Segment;
-use crate::storage::values::collections::collection_of;
+use crate::storage::table::value::collection_of;
 
 impl Store {
     pub(crate) fn has_immutable_value(&self, key: &[u8], now: UnixMs) -> bool {
@@ -61,8 +61,7 @@ impl Store {
                     // A tombstone at the direct successor would mean an eviction, which repair does not spread.
                     self.restore(&key, &Entry { version: version.successor().successor(), body: Body::Tombstone }, now);
                 } else {
-                    let (table, key) = self.find(&key);
-                    self.delete(table, key, now);
+                    self.delete(&key, now);
                 }
             }
         }

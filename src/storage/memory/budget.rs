@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use super::eviction::EntryLocation;
 use crate::base::eviction::{Eviction, Policy};
 use crate::base::memory::{MemoryUse, NodeMemory, unevictable_bytes_max};
+use crate::storage::state::eviction::EntryLocation;
 use crate::storage::store::Store;
 use crate::storage::table::entries::Key;
 
 /// Entries evicted per step in the background, in a few hundred microseconds.
 const EVICTED_PER_STEP: usize = 200;
+/// Entries counted per tick, rounded up to whole partitions.
+const COUNTED_PER_TICK: usize = 8_000;
 
 impl Store {
     /// Makes the memory limit apply to all accounts of `node` together.
@@ -30,10 +32,10 @@ impl Store {
         let can_free = eviction.evicts() || eviction == Eviction::Disk && !self.cold.is_full;
         let own = MemoryUse {
             bytes,
-            unevictable: if can_free { self.usage.unevictable_bytes() } else { bytes },
-            system: self.usage.system_bytes,
-            tombstones: self.usage.tombstone_bytes,
-            evictable_keys: self.usage.evictable_keys(),
+            unevictable: if can_free { self.usage().unevictable_bytes() } else { bytes },
+            system: self.usage().system_bytes,
+            tombstones: self.usage().tombstone_bytes,
+            evictable_keys: self.usage().evictable_keys(),
             ..MemoryUse::default()
         };
         self.memory.report(own);
@@ -42,7 +44,7 @@ impl Store {
     /// Reports in the middle of a batch, so that stores neither take the same free memory nor free the same excess.
     #[inline]
     pub(in crate::storage) fn sync_memory_if_changed(&mut self) {
-        if self.policy.budget() > 0 && self.memory.needs_report(&self.usage, self.policy.budget()) {
+        if self.policy.budget() > 0 && self.memory.needs_report(self.usage(), self.policy.budget()) {
             self.report_memory();
         }
     }
@@ -54,7 +56,7 @@ impl Store {
 
     /// The node's memory that eviction cannot free.
     pub(in crate::storage) fn unevictable_bytes(&self) -> usize {
-        self.usage.unevictable_bytes() + self.memory.others().unevictable
+        self.usage().unevictable_bytes() + self.memory.others().unevictable
     }
 
     /// The bytes by which unevictable data may still grow in a cache.
@@ -74,12 +76,19 @@ impl Store {
 
     /// Returns true if `key` has a value that may be evicted.
     pub(in crate::storage) fn is_evictable(&self, table: usize, key: Key<'_>) -> bool {
-        self.tables[table].peek(key).is_some_and(|entry| self.policy.may_evict_value(key.bytes, entry.deadline()))
+        self.data.tables[table].peek(key).is_some_and(|entry| self.policy.may_evict_value(key.bytes, entry.deadline()))
     }
 
     /// Counts the protected keys of a few partitions if the rules have changed. Returns true if work remains.
     pub(in crate::storage) fn count_protected(&mut self) -> bool {
-        self.memory.count_protected(&self.policy, &mut self.tables, &mut self.usage)
+        self.memory.follow(&self.policy, self.data.tables.len());
+        let mut counted = 0;
+        while self.memory.uncounted_tables > 0 && counted < COUNTED_PER_TICK {
+            self.memory.uncounted_tables -= 1;
+            self.data.tables.protect(self.memory.uncounted_tables, &self.memory.protection);
+            counted += self.data.tables[self.memory.uncounted_tables].len();
+        }
+        self.memory.uncounted_tables > 0
     }
 
     /// Sets the memory limit (0 for none) and eviction policy. Eviction down to a lower limit runs in the background,
@@ -127,8 +136,8 @@ impl Store {
         let has_more = (0..EVICTED_PER_STEP).all(|_| {
             self.sync_memory_if_changed();
             self.is_above_budget()
-                && self.memory.should_evict(&self.usage, self.policy.budget())
-                && (!keeps_last_key || self.usage.evictable_keys() > 1)
+                && self.memory.should_evict(self.usage(), self.policy.budget())
+                && (!keeps_last_key || self.usage().evictable_keys() > 1)
                 && self.evict_one(EntryLocation::NOWHERE)
         });
         self.report_memory();

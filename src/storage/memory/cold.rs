@@ -6,15 +6,17 @@
 
 use bytes::Bytes;
 
-use super::eviction::EntryLocation;
 use crate::base::counters::Counter;
 use crate::base::eviction::Eviction;
 use crate::base::hlc::Version;
 use crate::base::item::{ItemOpKind, ItemOptions};
 use crate::base::op::{Op, OpKind, SetReply};
+use crate::storage::observers::Cause;
+use crate::storage::state::eviction::EntryLocation;
 use crate::storage::store::Store;
-use crate::storage::table::packed::{ContentBody, PackedRef, Value};
-use crate::storage::values::field_expiry::stub_with;
+use crate::storage::table::packed::{Content, ContentBody, PackedRef, Value};
+use crate::storage::table::value::stub_with;
+use crate::storage::write::Write;
 use crate::types::collection::{Collection, CollectionRef, CollectionType, PACKED_BYTES_MAX};
 
 /// Smallest value worth offloading.
@@ -67,28 +69,6 @@ fn loaded_bytes(live: PackedRef<'_>) -> usize {
     live.large_collection().map_or(live.value().len(), Collection::memory)
 }
 
-/// The offloading state of a store.
-#[derive(Debug, Default)]
-pub(in crate::storage) struct Cold {
-    /// Cold values may exist.
-    pub(in crate::storage) any: bool,
-    /// Memory is well above the limit and no value can be offloaded.
-    pub(in crate::storage) is_full: bool,
-    /// The last search failed, so searching is paused until the next tick.
-    pub(in crate::storage) search_paused: bool,
-    rng: u64,
-}
-
-/// Encodes a value's length as its stub.
-pub(in crate::storage) fn stub(bytes: usize) -> [u8; 4] {
-    u32::try_from(bytes).expect("values are bounded").to_le_bytes()
-}
-
-/// Decodes the value length from a stub.
-pub(in crate::storage) fn stub_value_len(stub: &[u8]) -> u32 {
-    stub.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes))
-}
-
 /// Returns true if the operation does not need the key's current value.
 pub fn is_blind(op: &Op) -> bool {
     match op.act {
@@ -135,7 +115,7 @@ impl Store {
     /// Offloads one batch of least recently used values, stopping at the memory limit. The caller must store them on
     /// disk. If offloading is disallowed or finds no candidate while well above the limit, later writes are refused.
     pub fn offload(&mut self, can_offload: bool) -> Vec<OffloadedValue> {
-        if self.changes.has_deferred() {
+        if self.data.journal.has_deferred() {
             // The journal still needs the values in memory.
             return Vec::new();
         }
@@ -173,7 +153,7 @@ impl Store {
     /// Replaces one value with a stub. An ineligible entry returns `None` and is touched, so that other entries are
     /// sampled first.
     fn offload_one(&mut self, EntryLocation { table, segment, slot }: EntryLocation) -> Option<OffloadedValue> {
-        let live = self.tables[table].at((segment, slot))?;
+        let live = self.data.tables[table].at((segment, slot))?;
         if live.is_cold()
             || !(COLD_BYTES_MIN..=COLD_BYTES_MAX).contains(&loaded_bytes(live))
             || live.key().len() > COLD_KEY_BYTES_MAX
@@ -224,7 +204,7 @@ impl Store {
         {
             return;
         }
-        let same = self.tables[table].peek(found).filter(|live| live.version() == version && !live.is_cold());
+        let same = self.data.tables[table].peek(found).filter(|live| live.version() == version && !live.is_cold());
         // Loading a large collection costs far more than the command that needed it, so it is always admitted.
         let same = same.filter(|live| !stays || live.large_collection().is_none());
         if let Some(stub) = same.map(|live| stub_with(loaded_bytes(live).min(COLD_BYTES_MAX), live.field_expiry())) {
@@ -234,28 +214,23 @@ impl Store {
 
     /// Evicts a key whose value is missing from disk. Other replicas may restore it.
     pub fn evict_missing(&mut self, key: &[u8], version: Version) {
-        let (table, found) = self.find(key);
-        if self.is_cold(key) == Some(version)
-            && let Some(at) = self.tables[table].locate(found)
-        {
-            self.changes.evicted(key, version);
-            self.tables[table].evict(at, &mut self.usage, |_| {});
+        if self.is_cold(key) == Some(version) {
+            self.data.remove(self.write_of(Cause::Eviction, key));
         }
     }
 
     /// Swaps a value and its stub, preserving the entry's metadata.
     pub(in crate::storage) fn replace_value(&mut self, key: &[u8], version: Version, value: Value<'_>) -> bool {
         let (table, key) = self.find(key);
-        let Some(live) = self.tables[table].peek(key) else { return false };
+        let Some(live) = self.data.tables[table].peek(key) else { return false };
         let ContentBody::Live { deadline, marks, .. } = live.content().body else { return false };
         let was_hit = live.was_hit();
         self.cold.any |= matches!(value, Value::Cold(_));
         let body = ContentBody::Live { value, deadline, marks };
-        let put = self.tables[table].put(key, self.uses.repeat_access(), body, |_| version, &mut self.usage);
-        self.count_use(put.stamp_changed);
-        if let Some(at) = self.tables[table].locate(key).filter(|_| was_hit) {
-            self.tables[table].mark_hit(at);
-        }
+        let write = Write::new(Cause::Representation, table, key);
+        let stamp_changed = self.data.insert(write, Content { version, body }, self.uses.repeat_access());
+        self.count_use(stamp_changed);
+        self.keep_hit(table, key, was_hit);
         true
     }
 }

@@ -1,35 +1,16 @@
 //! Tells an evicted key from one that does not exist. A write that recreated an evicted collection would replace the
 //! complete copies on the other replicas.
 
-use std::collections::BTreeSet;
-
-use foldhash::fast::FixedState;
-use lru::LruCache;
-
-use super::eviction::{EntryLocation, Victims};
 use crate::base::counters::Counter;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
+use crate::storage::state::eviction::{EntryLocation, Victims};
 use crate::storage::store::Store;
 
 /// Evictions that are remembered. They matter only between a quorum read and its write.
 const RECENT_MAX: usize = 4_096;
 /// Pinned entries that one eviction skips. The memory limit takes precedence after that.
 const SKIPPED_MAX: usize = 64;
-
-/// Keys are identified by their hashes.
-pub(in crate::storage) struct EvictionGuard {
-    /// The keys that the current batch modifies.
-    pinned: BTreeSet<u64>,
-    /// Evicted collections, with the clock at their eviction.
-    recent: LruCache<u64, Version, FixedState>,
-}
-
-impl Default for EvictionGuard {
-    fn default() -> Self {
-        Self { pinned: BTreeSet::new(), recent: LruCache::unbounded_with_hasher(FixedState::default()) }
-    }
-}
 
 impl Store {
     /// Returns true if `key` has no value here, unless this store deleted it.
@@ -65,12 +46,12 @@ impl Store {
         let rules = Some(&**self.policy.keyspaces()).filter(|rules| !rules.is_empty());
         let victims = Victims { rules, is_volatile: self.policy.is_volatile(), order: self.policy.eviction().order };
         for skipped in 0..=SKIPPED_MAX {
-            let victim = self.evictor.next(&self.tables, self.uses.youngest(), spared, victims)?;
+            let victim = self.evictor.next(&self.data.tables, self.uses.youngest(), spared, victims)?;
             let at = (victim.segment, victim.slot);
-            let entry = self.tables[victim.table].at(at)?;
+            let entry = self.data.tables[victim.table].at(at)?;
             let hash = || self.hash.of(entry.key()).hash;
             if skipped < SKIPPED_MAX && !self.guard.pinned.is_empty() && self.guard.pinned.contains(&hash()) {
-                self.tables[victim.table].touch(at, self.uses.repeat_access());
+                self.data.tables.touch(victim.table, at, self.uses.repeat_access());
                 continue;
             }
             if self.policy.is_replicated() && entry.collection_type().is_some() {

@@ -2,6 +2,7 @@
 
 use crate::base::item::ItemOpKind;
 use crate::base::op::{Op, OpKind};
+use crate::commands::dispatch;
 use crate::commands::eval::is_script;
 use crate::commands::generic;
 
@@ -13,7 +14,7 @@ pub(crate) fn adds_data(op: &Op) -> bool {
         _ if !op.act.writes() => false,
         Command { .. } => {
             let needs_memory = |(command, _): (&crate::commands::Command, _)| command.needs_memory;
-            !is_script(op) && generic::resolve(op, &mut generic::ArgRefs::new()).is_ok_and(needs_memory)
+            !is_script(op) && dispatch::resolve(op, &mut generic::ArgRefs::new()).is_ok_and(needs_memory)
         }
         Set { .. }
         | SetIf { .. }

@@ -1,15 +1,13 @@
 //! Shares the eviction order between replicas: a log of the keys read here, and the ages of entries for a replica that
 //! joins or restarts. Tested in `tests/integration/eviction.rs`.
 
-use bytes::Bytes;
-
-use super::eviction::AGE_MAX;
-use super::uses::Access;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
+use crate::storage::state::eviction::AGE_MAX;
 use crate::storage::store::Store;
-use crate::storage::table::digest::stable_hash;
 use crate::storage::table::packed::Stamp;
+use crate::storage::table::stable_hash;
+use crate::storage::table::uses::Access;
 
 /// A read is logged only if it moves the entry's stamp into another period of this many ticks, so a hot key is logged
 /// about 16 times per cache turnover with `lru` and twice with `lfu`, however often it is read.
@@ -20,38 +18,6 @@ const LOGGED_BYTES_MAX: usize = 256 * 1024;
 /// An age is sent in these bits of the key's hash.
 const AGE_MASK: u64 = Stamp::COUNT as u64 - 1;
 
-/// Keys that were read and have not been reported to the other replicas.
-#[derive(Debug, Default)]
-pub(crate) struct ReadLog {
-    pub(in crate::storage) is_open: bool,
-    /// The running operation is that of a client with `CLIENT NO-TOUCH`.
-    pub(in crate::storage) is_untouched: bool,
-    bytes: Vec<u8>,
-    ends: Vec<usize>,
-    /// The use clock when the first key was logged.
-    since: Stamp,
-    keys_left: usize,
-    bytes_left: usize,
-}
-
-impl ReadLog {
-    /// Empties the log.
-    pub(crate) fn take(&mut self) -> Vec<Bytes> {
-        let (bytes, mut start) = (Bytes::from(std::mem::take(&mut self.bytes)), 0);
-        self.ends.drain(..).map(|end| bytes.slice(std::mem::replace(&mut start, end)..end)).collect()
-    }
-
-    fn push(&mut self, key: &[u8], clock: Stamp) {
-        if self.ends.is_empty() {
-            self.since = clock;
-        }
-        self.bytes.extend_from_slice(key);
-        self.ends.push(self.bytes.len());
-        (self.keys_left, self.bytes_left) = (self.keys_left - 1, self.bytes_left.saturating_sub(key.len()));
-        self.is_open = self.keys_left > 0 && self.bytes_left > 0;
-    }
-}
-
 impl Store {
     /// Renews the allowance of the read log, or stops logging.
     pub(crate) fn open_read_log(&mut self, enabled: bool) {
@@ -61,7 +27,7 @@ impl Store {
 
     /// Logs a read of an entry whose stamp has not been updated yet.
     pub(in crate::storage) fn log_read(&mut self, table: usize, (segment, slot): (usize, usize), key: &[u8]) {
-        let Some(slot) = self.tables[table].segments()[segment].live().slot(slot) else { return };
+        let Some(slot) = self.data.tables[table].segments()[segment].live().slot(slot) else { return };
         let period = |stamp| Stamp::default().age(stamp) / PERIOD_TICKS;
         if period(slot.stamp()) != period(self.uses.repeat_access().repeat_access(slot.stamp())) {
             self.reads.push(key, self.uses.youngest());
@@ -78,7 +44,7 @@ impl Store {
     /// Counts a read on another replica as a use. Returns true if the value is missing here and may be fetched.
     pub(crate) fn apply_read(&mut self, key: &[u8]) -> bool {
         let (table, found) = self.find(key);
-        let Some(at) = self.tables[table].locate(found) else {
+        let Some(at) = self.data.tables[table].locate(found) else {
             return self.policy.is_cache() && !self.supersedes(key, Version::ZERO);
         };
         self.touch(table, at);
@@ -105,14 +71,14 @@ impl Store {
         ages.sort_unstable();
         let (Some(first), Some(last)) = (ages.first(), ages.last()) else { return };
         let (index, now) = (self.index(partition), self.uses.youngest());
-        let table = &mut self.tables[index];
+        let table = &self.data.tables[index];
         let segments = table.segments_from(*first).take_while(|(_, start, _)| start <= last);
         let found = segments.flat_map(|(segment, ..)| segment.iter()).filter_map(|entry| {
             let at = ages.binary_search_by_key(&(stable_hash(entry.key()) & !AGE_MASK), |age| age & !AGE_MASK).ok()?;
             Some((table.locate(self.hash.of(entry.key()))?, (ages[at] & AGE_MASK) as u16))
         });
         for (at, age) in found.collect::<Vec<_>>() {
-            table.touch(at, Access::at(now.after(Stamp::COUNT - age.min(AGE_MAX))));
+            self.data.tables.touch(index, at, Access::at(now.after(Stamp::COUNT - age.min(AGE_MAX))));
         }
     }
 }

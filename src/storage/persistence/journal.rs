@@ -1,38 +1,33 @@
-//! Drains a store's changes into the log, replays them, and encodes snapshot pages.
+//! Drains a store's changes into the log, and replays them.
 //!
 //! A partition's changes apply in log order, regardless of version. Replaying any suffix again is harmless.
 
-use super::snapshot::{SnapshotCursor, encode_entry};
+use super::snapshot::{PAGE_BYTES, encode_entry};
 use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
-use crate::base::hlc::{UnixMs, Version};
-use crate::base::slot::{PARTITIONS, Partition};
+use crate::base::formats::Formats;
+use crate::base::hlc::UnixMs;
 use crate::base::system_key::is_system;
 use crate::protocol::change_batch::ChangeBatch;
 use crate::protocol::journal::Change;
-use crate::storage::execute::prefetch::{KeyLocation, PREFETCH_BATCH};
-use crate::storage::memory::cold::stub;
-use crate::storage::state::changes::{Mode, gc_state};
+use crate::storage::observers::Cause;
+use crate::storage::observers::journal::Mode;
 use crate::storage::store::Store;
-use crate::storage::table::GcState;
-use crate::storage::table::packed::{ContentBody, Value};
-use crate::storage::values::field_expiry::FieldExpiry;
-
-/// Keys per page of [`Store::snapshot_page`], encoded in a few hundred microseconds.
-const PAGE_KEYS: usize = 1_024;
-/// Soft size limit of a snapshot page.
-pub(in crate::storage) const PAGE_BYTES: usize = 128 * 1024;
+use crate::storage::table::packed::{ContentBody, Value, stub};
+use crate::storage::table::value::FieldExpiry;
+use crate::storage::table::{GcState, KeyLocation, PREFETCH_BATCH};
+use crate::storage::write::Write;
 
 impl Store {
     /// Prepares the store for [`Store::replay`].
     pub fn begin_replay(&mut self) {
-        self.changes.set_mode(Mode::Replaying);
+        self.data.journal.set_mode(Mode::Replaying);
     }
 
     /// Starts recording changes for [`Store::take_journal`]. Replayed data above the memory limit is evicted in the
     /// background.
     pub fn enable_journal(&mut self) {
-        self.changes.set_mode(Mode::On);
+        self.data.journal.set_mode(Mode::On);
         self.finish_recovery();
         self.expire_replayed(self.recovery.replayed_at);
         while self.collect() {}
@@ -49,16 +44,16 @@ impl Store {
 
     /// Like [`Store::take_journal`], but reuses both buffers.
     pub(in crate::storage) fn append_journal(&mut self, out: &mut Vec<u8>) {
-        if self.changes.has_deferred() || self.changes.encoded().len() > PAGE_BYTES {
+        if self.data.journal.has_deferred() || self.data.journal.encoded().len() > PAGE_BYTES {
             out.extend(self.take_journal());
         } else {
-            out.append(self.changes.encoded());
+            out.append(self.data.journal.encoded());
         }
     }
 
     /// Applies changes from a Raft log or snapshot. Nothing expires, and no tombstones are kept.
     pub(crate) fn replay_committed(&mut self, mut changes: &[u8]) -> Option<()> {
-        self.changes.set_mode(Mode::Replaying);
+        self.data.journal.set_mode(Mode::Replaying);
         let (mut chunk, mut buffer) = (Vec::new(), [KeyLocation::default(); PREFETCH_BATCH]);
         loop {
             chunk.extend(std::iter::from_fn(|| Change::take(&mut changes)).take(PREFETCH_BATCH));
@@ -76,45 +71,36 @@ impl Store {
                 }
             }
         }
-        self.changes.set_mode(Mode::On);
+        self.data.journal.set_mode(Mode::On);
         changes.is_empty().then_some(())
     }
 
     /// Moves the recorded changes to the end of `batch`.
     pub(crate) fn drain_journal(&mut self, batch: &mut ChangeBatch) {
-        let bytes = std::mem::take(self.changes.encoded());
+        let bytes = std::mem::take(self.data.journal.encoded());
         if batch.bytes.is_empty() {
             batch.bytes = bytes;
         } else {
             batch.bytes.extend_from_slice(&bytes);
         }
-        for (key, version) in self.changes.take_deferred() {
+        for (key, version) in self.data.journal.take_deferred() {
             let (table, found) = self.find(&key);
-            if let Some(stored) = self.tables[table].peek(found) {
+            if let Some(stored) = self.data.tables[table].peek(found) {
                 let collection = encode_entry(stored, &mut batch.bytes);
                 batch.collections.extend(collection.map(|collection| (batch.bytes.len(), collection)));
             } else {
                 // The key has since expired or been dropped. Record its removal, because the log may hold an older value.
                 let gone = Change::Gone { key: &key, version, evicted: false };
-                let change = self.tables[table].entry(found).map_or(gone, |entry| Change::Entry { key: &key, entry });
+                let change =
+                    self.data.tables[table].entry(found).map_or(gone, |entry| Change::Entry { key: &key, entry });
                 change.encode(&mut batch.bytes);
             }
         }
     }
 
-    /// Logs the whole current value of `key`. This takes constant time for a collection of any size.
-    pub(crate) fn log_value(&mut self, key: &[u8]) {
-        self.changes.whole_value(key, self.version(key));
-    }
-
-    /// Returns true once the shard has held a record that needs format 4.
-    pub(crate) fn uses_format_4(&self) -> bool {
-        self.changes.uses_format_4()
-    }
-
-    /// Returns true once the shard has held an array.
-    pub(crate) fn uses_format_6(&self) -> bool {
-        self.changes.uses_format_6()
+    /// The formats of everything that the shard has held.
+    pub(crate) fn formats(&self) -> Formats {
+        self.data.formats
     }
 
     /// Applies a logged change if its partition belongs to this shard. The log may have been written with a different
@@ -129,19 +115,17 @@ impl Store {
                 let (stub, value) = (stub(bytes as usize), b"".as_slice());
                 let entry = EntryRef { version, body: BodyRef::Live { value, deadline, marks } };
                 self.cold.any = true;
-                self.changes.cold_bases_mut().referenced(version);
+                self.data.journal.cold_bases.referenced(version);
                 self.replay_entry(key, entry, Some(&stub), now);
             }
             Change::Gone { key, version, evicted } => {
                 self.recovery.lost.remove(key);
                 let (table, key) = self.find(key);
-                let settled = &mut self.tables[table].gc;
                 if evicted {
-                    settled.evicted = settled.evicted.max(version);
-                    settled.write_fence = settled.write_fence.max(version);
+                    self.data.tables.gc_mut(table).note_evicted(version);
                 }
-                if self.tables[table].version(key).is_some_and(|present| present <= version) {
-                    self.tables[table].remove_key(key, &mut self.usage);
+                if self.data.tables[table].version(key).is_some_and(|present| present <= version) {
+                    self.data.remove(Write::new(Cause::Replay, table, key));
                 }
             }
             Change::Floor { version, .. } => {
@@ -149,7 +133,7 @@ impl Store {
             }
             Change::Past { up_to, guard, evicted, .. } => {
                 self.stamps_above(up_to, now);
-                let settled = &mut self.table_mut(partition).gc;
+                let settled = self.gc_mut(partition);
                 *settled = GcState { up_to, write_fence: guard, evicted, newest: settled.newest, collects: true };
             }
             Change::FieldExpiry { key, version, first, last } => {
@@ -163,7 +147,7 @@ impl Store {
         // An entry with a far-future version is restored, but does not advance the clock.
         let _ = self.hlc.observe(now, entry.version);
         let (table, key) = self.find(key);
-        if entry.version <= self.tables[table].flush_version_for(key.bytes, self.policy.keyspaces()) {
+        if entry.version <= self.data.tables[table].flush_version_for(key.bytes, self.policy.keyspaces()) {
             return;
         }
 
@@ -172,79 +156,16 @@ impl Store {
             return self.replay_delta(table, key, entry);
         }
         self.recovery.lost.remove(key.bytes);
+        let write = Write::new(Cause::Replay, table, key);
         match entry.body {
             // An expired value stays until `expire_replayed`, because a later delta may extend it.
             BodyRef::Live { value, deadline, marks } => {
                 let body = ContentBody::Live { value: stub.map_or(Value::Copied(value), Value::Cold), deadline, marks };
-                self.insert_versioned(table, key, body, entry.version);
+                self.insert_versioned(write, body, entry.version);
             }
-            BodyRef::Tombstone if entry.version > self.tables[table].gc.up_to => {
-                self.tables[table].insert_tombstone(key, entry.version, &mut self.usage);
-            }
-            BodyRef::Tombstone => self.tables[table].remove_key(key, &mut self.usage),
-        }
-    }
-
-    /// Appends one snapshot page, encoded as changes. Start at [`Store::snapshot_start`]. Returns the next cursor, or
-    /// `None` at the end.
-    pub fn snapshot_page(&self, from: (Partition, u64), out: &mut Vec<u8>) -> Option<(Partition, u64)> {
-        let mut cursor = SnapshotCursor::at(from);
-        self.snapshot_entries(&mut cursor, out);
-        cursor.collections.iter().for_each(|collection| collection.encode(out));
-        cursor.next
-    }
-
-    /// Appends entries until the page is full or the cursor has a collection that is larger than a page.
-    pub(super) fn snapshot_entries(&self, cursor: &mut SnapshotCursor, out: &mut Vec<u8>) {
-        while let Some((partition, from)) =
-            cursor.next.filter(|_| out.len() < PAGE_BYTES && cursor.collections.is_empty())
-        {
-            cursor.next = match self.snapshot_partition(partition, from, cursor, out) {
-                Some(place) => Some((partition, place)),
-                None => {
-                    Some(partition.0 + self.shards).filter(|next| *next < PARTITIONS).map(|next| (Partition(next), 0))
-                }
-            };
-        }
-    }
-
-    /// The index of this shard.
-    pub(crate) fn shard(&self) -> usize {
-        usize::from(self.shard)
-    }
-
-    /// The initial snapshot cursor.
-    pub fn snapshot_start(&self) -> (Partition, u64) {
-        (Partition(self.shard), 0)
-    }
-
-    fn snapshot_partition(
-        &self,
-        partition: Partition,
-        from: u64,
-        cursor: &mut SnapshotCursor,
-        out: &mut Vec<u8>,
-    ) -> Option<u64> {
-        let table = self.table(partition);
-        if from == 0 {
-            if table.flush_version > Version::ZERO {
-                Change::Floor { partition: partition.0, version: table.flush_version }.encode(out);
-            }
-            if table.gc != (GcState { newest: table.gc.newest, ..GcState::default() }) {
-                gc_state(partition, table.gc).encode(out);
+            BodyRef::Tombstone => {
+                self.data.delete(write, entry.version, entry.version > self.data.tables[table].gc.up_to)
             }
         }
-        let page = table.page(from, u64::MAX, PAGE_KEYS);
-        for held in &page.held {
-            // Keys with equal hashes stay on one page.
-            if (out.len() >= PAGE_BYTES || !cursor.collections.is_empty()) && held.place > from {
-                return Some(held.place);
-            }
-            if held.packed.is_cold() {
-                cursor.newest_cold = cursor.newest_cold.max(held.packed.version());
-            }
-            cursor.add(held.packed, out);
-        }
-        page.next
     }
 }

@@ -1,81 +1,32 @@
 //! Replays deltas and the parts of large collections, and tracks the offloaded values that a replay would need.
 
-use std::collections::BTreeMap;
-
 use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
-use crate::protocol::delta::Delta;
+use crate::base::slot::Partition;
 use crate::protocol::journal::Change;
+use crate::storage::observers::Cause;
+use crate::storage::observers::journal::base_of;
 use crate::storage::store::Store;
 use crate::storage::table::entries::Key;
-use crate::storage::values::collections::body_of;
+use crate::storage::table::value::body_of;
+use crate::storage::write::Write;
 use crate::types::collection::Collection;
-
-/// The version that an entry applies to, if it is a delta.
-fn base_of(entry: EntryRef<'_>) -> Option<Version> {
-    match entry.body {
-        BodyRef::Live { value, marks, .. } if marks.encoding() == Encoding::Delta => Some(Delta::decode(value)?.base),
-        _ => None,
-    }
-}
-
-/// Versions that the cold store must keep although they are superseded: a snapshot may refer to them, and the log has
-/// only deltas for them. Their number is bounded by the size of the log.
-#[derive(Debug, Default)]
-pub(in crate::storage) struct ColdBases {
-    /// The newest offloaded version that a snapshot refers to. Later versions can be rebuilt from the log.
-    newest: Version,
-    /// The latest snapshot that this shard has started.
-    pub(in crate::storage) snapshot: u64,
-    /// Each version, with the latest snapshot that may refer to it.
-    needed: BTreeMap<Version, u64>,
-    installed: u64,
-}
-
-impl ColdBases {
-    pub(super) fn referenced(&mut self, version: Version) {
-        self.newest = self.newest.max(version);
-    }
-
-    /// Keeps the base of a logged entry, if it has one that a snapshot may refer to.
-    #[inline]
-    pub(in crate::storage) fn keep_base_of(&mut self, entry: EntryRef<'_>) {
-        if self.newest > Version::ZERO
-            && let Some(base) = base_of(entry).filter(|base| *base > Version::ZERO && *base <= self.newest)
-        {
-            self.needed.insert(base, self.snapshot);
-        }
-    }
-}
-
-/// State that lasts until the end of a replay.
-#[derive(Debug, Default)]
-pub(in crate::storage) struct Recovery {
-    /// When the log was replayed.
-    pub(super) replayed_at: UnixMs,
-    /// Collections whose last part has not been read. They are kept out of the tables, where they could be offloaded.
-    incomplete: BTreeMap<Box<[u8]>, Collection>,
-    /// Keys that could not be rebuilt, with their latest versions. A later change may still replace them.
-    pub(in crate::storage) lost: BTreeMap<Box<[u8]>, Version>,
-    /// A delta with the wrong base leaves its key as it is. A comparison of the replicas decides which one is right.
-    pub(in crate::storage) keeps_unmatched_keys: bool,
-}
 
 impl Store {
     /// Returns true if the cold store must keep this version of `key`.
     pub(crate) fn needs_cold_value(&self, key: &[u8], version: Version) -> bool {
-        self.holds_value(key, version) || self.changes.cold_bases().needed.contains_key(&version)
+        self.holds_value(key, version) || self.data.journal.cold_bases.needed.contains_key(&version)
     }
 
     /// The number of superseded versions that the cold store must keep.
     pub(crate) fn cold_bases(&self) -> usize {
-        self.changes.cold_bases().needed.len()
+        self.data.journal.cold_bases.needed.len()
     }
 
     /// Releases the bases that only snapshots before the installed one needed.
     pub(crate) fn release_cold_bases(&mut self, installed: u64) {
-        let bases = self.changes.cold_bases_mut();
+        let bases = &mut self.data.journal.cold_bases;
         if std::mem::replace(&mut bases.installed, installed) != installed {
             bases.needed.retain(|_, snapshot| *snapshot >= installed);
         }
@@ -90,15 +41,16 @@ impl Store {
 
     /// Applies a logged delta, unless the snapshot has a later state of the key, which may be its absence.
     pub(super) fn replay_delta(&mut self, table: usize, key: Key<'_>, entry: EntryRef<'_>) {
-        if base_of(entry) == Some(Version::ZERO) && self.apply_delta(table, key, entry).is_some() {
+        let write = || Write::new(Cause::Replay, table, key);
+        if base_of(entry) == Some(Version::ZERO) && self.apply_delta(write(), entry).is_some() {
             self.recovery.lost.remove(key.bytes);
             return;
         }
-        self.changes.cold_bases_mut().keep_base_of(entry);
-        let is_behind = self.tables[table].peek(key).is_some_and(|stored| stored.version() < entry.version);
-        let is_unmatched = is_behind && self.apply_delta(table, key, entry).is_none();
+        self.data.journal.cold_bases.keep_base_of(entry);
+        let is_behind = self.data.tables[table].peek(key).is_some_and(|stored| stored.version() < entry.version);
+        let is_unmatched = is_behind && self.apply_delta(write(), entry).is_none();
         if (is_unmatched && !self.recovery.keeps_unmatched_keys) || self.recovery.lost.contains_key(key.bytes) {
-            self.tables[table].remove_key(key, &mut self.usage);
+            self.data.remove(write());
             self.recovery.lost.insert(key.bytes.into(), entry.version);
         }
     }
@@ -112,8 +64,7 @@ impl Store {
         if collection.apply_encoded(value).is_some() && checksum == Some(collection.view().checksum()) {
             recovery.lost.remove(key);
             let _ = self.hlc.observe(now, entry.version);
-            let (table, key) = self.find(key);
-            self.insert_versioned(table, key, body_of(&collection, deadline), entry.version);
+            self.insert_versioned(self.write_of(Cause::Replay, key), body_of(&collection, deadline), entry.version);
         } else {
             recovery.incomplete.insert(key.into(), collection);
             recovery.lost.insert(key.into(), entry.version);
@@ -124,10 +75,8 @@ impl Store {
     pub(super) fn finish_recovery(&mut self) {
         self.recovery.incomplete.clear();
         for (key, version) in std::mem::take(&mut self.recovery.lost) {
-            let (table, _) = self.find(&key);
-            let gc = &mut self.tables[table].gc;
-            (gc.evicted, gc.write_fence) = (gc.evicted.max(version), gc.write_fence.max(version));
-            self.changes.evicted(&key, version);
+            self.gc_mut(Partition::of(&key)).note_evicted(version);
+            self.data.journal.record(Change::Gone { key: &key, version, evicted: true });
         }
     }
 

@@ -1,16 +1,20 @@
 //! Writes a snapshot page by page while the store keeps changing. A large collection spans several pages.
 
-use super::journal::PAGE_BYTES;
 use crate::base::entry::BodyRef;
 use crate::base::hlc::Version;
-use crate::base::slot::Partition;
+use crate::base::slot::{PARTITIONS, Partition};
 use crate::protocol::change_batch::CollectionEntry;
 use crate::protocol::journal::Change;
-use crate::storage::memory::cold::stub_value_len;
-use crate::storage::memory::release;
+use crate::storage::observers::journal::gc_state;
 use crate::storage::store::Store;
-use crate::storage::table::packed::PackedRef;
-use crate::storage::values::field_expiry::FieldExpiry;
+use crate::storage::table::packed::{PackedRef, stub_value_len};
+use crate::storage::table::value::FieldExpiry;
+use crate::storage::table::{GcState, release};
+
+/// Keys per page of [`Store::snapshot_page`], encoded in a few hundred microseconds.
+const PAGE_KEYS: usize = 1_024;
+/// Soft size limit of a snapshot page.
+pub(in crate::storage) const PAGE_BYTES: usize = 128 * 1024;
 
 /// The progress of one shard's snapshot.
 #[derive(Default)]
@@ -86,9 +90,72 @@ pub(super) fn encode_entry(stored: PackedRef<'_>, out: &mut Vec<u8>) -> Option<C
 }
 
 impl Store {
+    /// Appends one snapshot page, encoded as changes. Start at [`Store::snapshot_start`]. Returns the next cursor, or
+    /// `None` at the end.
+    pub fn snapshot_page(&self, from: (Partition, u64), out: &mut Vec<u8>) -> Option<(Partition, u64)> {
+        let mut cursor = SnapshotCursor::at(from);
+        self.snapshot_entries(&mut cursor, out);
+        cursor.collections.iter().for_each(|collection| collection.encode(out));
+        cursor.next
+    }
+
+    /// Appends entries until the page is full or the cursor has a collection that is larger than a page.
+    fn snapshot_entries(&self, cursor: &mut SnapshotCursor, out: &mut Vec<u8>) {
+        while let Some((partition, from)) =
+            cursor.next.filter(|_| out.len() < PAGE_BYTES && cursor.collections.is_empty())
+        {
+            cursor.next = match self.snapshot_partition(partition, from, cursor, out) {
+                Some(place) => Some((partition, place)),
+                None => {
+                    Some(partition.0 + self.shards).filter(|next| *next < PARTITIONS).map(|next| (Partition(next), 0))
+                }
+            };
+        }
+    }
+
+    /// The index of this shard.
+    pub(crate) fn shard(&self) -> usize {
+        usize::from(self.shard)
+    }
+
+    /// The initial snapshot cursor.
+    pub fn snapshot_start(&self) -> (Partition, u64) {
+        (Partition(self.shard), 0)
+    }
+
+    fn snapshot_partition(
+        &self,
+        partition: Partition,
+        from: u64,
+        cursor: &mut SnapshotCursor,
+        out: &mut Vec<u8>,
+    ) -> Option<u64> {
+        let table = self.table(partition);
+        if from == 0 {
+            if table.flush_version > Version::ZERO {
+                Change::Floor { partition: partition.0, version: table.flush_version }.encode(out);
+            }
+            if table.gc != (GcState { newest: table.gc.newest, ..GcState::default() }) {
+                gc_state(partition, table.gc).encode(out);
+            }
+        }
+        let page = table.page(from, u64::MAX, PAGE_KEYS);
+        for held in &page.held {
+            // Keys with equal hashes stay on one page.
+            if (out.len() >= PAGE_BYTES || !cursor.collections.is_empty()) && held.place > from {
+                return Some(held.place);
+            }
+            if held.packed.is_cold() {
+                cursor.newest_cold = cursor.newest_cold.max(held.packed.version());
+            }
+            cursor.add(held.packed, out);
+        }
+        page.next
+    }
+
     /// Starts the snapshot with this number. The journal must be drained before this call and before each page.
     pub(crate) fn begin_snapshot(&mut self, number: u64) -> SnapshotCursor {
-        self.changes.cold_bases_mut().snapshot = number;
+        self.data.journal.cold_bases.snapshot = number;
         SnapshotCursor::at(self.snapshot_start())
     }
 
@@ -101,6 +168,6 @@ impl Store {
                 cursor.write_part(out);
             }
         }
-        self.changes.cold_bases_mut().referenced(cursor.newest_cold);
+        self.data.journal.cold_bases.referenced(cursor.newest_cold);
     }
 }

@@ -13,11 +13,11 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::{SLICE_BYTES_TARGET, SYNC_ENTRIES_PER_FRAME};
 use crate::base::slot::Partition;
 use crate::protocol::native::{SUM_BYTES, Scope};
+use crate::storage::observers::digest::{self, LEAF_BITS, LEAVES};
 use crate::storage::store::Store;
-use crate::storage::table::digest::{self, LEAF_BITS, LEAVES, stable_hash};
 use crate::storage::table::packed::PackedRef;
 use crate::storage::table::segment::Segment;
-use crate::storage::table::{first_hash_at, position_of};
+use crate::storage::table::{first_hash_at, position_of, stable_hash};
 
 /// Entries scanned per query, rounded up to whole segments. Takes 1 to 2 ms.
 const SCANNED_MAX: usize = 8_000;
@@ -99,10 +99,11 @@ impl Store {
     }
 
     fn leaf_digests(&mut self, partition: Partition, scope: Scope, ranges: &Ranges) -> RangeDigests {
-        let table = self.table_mut(partition);
-        let all: usize = table.segments().iter().map(|segment| segment.len_all()).sum();
+        let table = self.index(partition);
+        let all: usize = self.data.tables[table].segments().iter().map(|segment| segment.len_all()).sum();
         let width = LEAVES >> ranges.depth();
-        let leaves = table.digest().leaves();
+        let all_keys = self.data.digests.of_all(&self.data.tables, table);
+        let leaves = all_keys.leaves();
         let sum = |number: &u32| {
             let first = *number as usize * width;
             leaves[first..first + width].iter().fold(0u64, |sum, leaf| sum.wrapping_add(*leaf))

@@ -43,7 +43,7 @@ impl Store {
             // A time in 1970 that keeps demoted versions in order and is the same on every replica.
             entry.version.time = entry.version.unix_ms().max(1);
             if let (Some(_), Body::Live { value, .. }) = (system_key::name(Kind::Hooks, &key), &mut entry.body) {
-                self.observers.demote_hooks(value);
+                self.data.hooks.demote_hooks(value);
             }
             if let Some(mut set) = SiblingSet::of(entry.as_ref()) {
                 // The floor must not cover the winning cluster's writes.

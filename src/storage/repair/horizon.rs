@@ -9,17 +9,19 @@
 //! keys that always had one. The others wait for the GC watermark, as in a store that does not evict.
 
 use crate::base::counters::Counter;
-use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
+use crate::base::entry::{Body, BodyRef, Entry};
 use crate::base::hlc::Version;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::protocol::retention::Retention;
-use crate::storage::memory::eviction::EntryLocation;
-use crate::storage::state::policy::may_lack_ttl;
+use crate::storage::observers::Cause;
+use crate::storage::state::eviction::EntryLocation;
 use crate::storage::store::Store;
 use crate::storage::table::packed::PackedRef;
+use crate::storage::table::protection::may_lack_ttl;
 use crate::storage::table::segment::Segment;
+use crate::storage::write::Write;
 
 /// Tombstones are bounded by the memory limit divided by this.
 const TOMBSTONE_SHARE: usize = 8;
@@ -89,11 +91,11 @@ impl Store {
             self.purge_stale(key, version);
         } else if self.policy.may_evict(key) && self.version(key) == version {
             let (table, found) = self.find(key);
-            let Some(entry) = self.tables[table].packed(found) else { return };
+            let Some(entry) = self.data.tables[table].packed(found) else { return };
             if self.policy.is_volatile() && may_lack_ttl(entry) {
                 return;
             }
-            if self.policy.is_volatile() && !entry.is_volatile() && version > self.tables[table].gc.up_to {
+            if self.policy.is_volatile() && !entry.is_volatile() && version > self.data.tables[table].gc.up_to {
                 return self.replace_with_tombstone(table, key, version);
             }
             self.raise_horizon(Partition::of(key), version);
@@ -104,10 +106,9 @@ impl Store {
     /// Records that entries up to `version` may have been evicted.
     #[doc(hidden)]
     pub fn raise_horizon(&mut self, partition: Partition, version: Version) {
-        let settled = &mut self.table_mut(partition).gc;
-        if version > settled.evicted {
-            (settled.evicted, settled.write_fence) = (version, settled.write_fence.max(version));
-            self.changes.gc_state(partition, self.table(partition).gc);
+        if version > self.table(partition).gc.evicted {
+            self.gc_mut(partition).note_evicted(version);
+            self.data.journal.gc_state(partition, self.table(partition).gc);
         }
     }
 
@@ -117,7 +118,7 @@ impl Store {
         if !self.policy.has_eviction_tombstones() || injected_bug!(StaleAfterEviction) {
             return false;
         }
-        let table = &self.tables[place.table];
+        let table = &self.data.tables[place.table];
         let Some(entry) = table.at((place.segment, place.slot)) else { return false };
         let (version, has_horizon) = (entry.version(), !self.policy.is_volatile() || entry.is_volatile());
         if version <= table.gc.up_to || has_horizon && version <= table.gc.evicted {
@@ -125,15 +126,13 @@ impl Store {
         }
         let key = entry.key().to_vec();
         self.replace_with_tombstone(place.table, &key, version);
-        self.events.record(Classes::EVICTED, "evicted", &key);
+        self.data.events.record(Classes::EVICTED, "evicted", &key);
         self.counters.inc(Counter::Evicted);
         true
     }
 
     fn replace_with_tombstone(&mut self, table: usize, key: &[u8], evicted: Version) {
-        let version = evicted.predecessor();
-        self.tables[table].insert_tombstone(self.hash.of(key), version, &mut self.usage);
-        self.changes.entry(key, EntryRef { version, body: BodyRef::Tombstone });
+        self.data.delete(Write::new(Cause::Eviction, table, self.hash.of(key)), evicted.predecessor(), true);
     }
 
     pub(super) fn tombstone_bytes_max(&self) -> usize {
@@ -172,9 +171,9 @@ impl Store {
     /// One tick of bounding the tombstones of a cache. They may use twice their share while no value needs the room.
     /// Returns true if there may be more to drop.
     pub(in crate::storage) fn bound_tombstones(&mut self) -> bool {
-        let before = self.usage.tombstones;
+        let before = self.usage().tombstones;
         while self.policy.is_cache() && self.trim_tombstones(self.tombstone_bytes_max().saturating_mul(2)) {
-            if before - self.usage.tombstones >= TRIMMED_MAX {
+            if before - self.usage().tombstones >= TRIMMED_MAX {
                 return true;
             }
         }
@@ -183,23 +182,24 @@ impl Store {
 
     /// If tombstones use more than `bytes_max`, drops the older half of the next partition's and returns true.
     pub(in crate::storage) fn trim_tombstones(&mut self, bytes_max: usize) -> bool {
-        if self.usage.evictable_tombstone_bytes() <= bytes_max {
+        if self.usage().evictable_tombstone_bytes() <= bytes_max {
             return false;
         }
         let is_evictable = |tombstone: &PackedRef<'_>| {
-            !self.policy.keyspaces().protects(tombstone.key())
+            !is_system(tombstone.key())
+                && !self.policy.keyspaces().protects(tombstone.key())
                 && (!self.policy.is_volatile() || tombstone.is_volatile())
         };
-        for _ in 0..self.tables.len() {
-            self.background.trim_cursor = (self.background.trim_cursor + 1) % self.tables.len();
-            let table = &mut self.tables[self.background.trim_cursor];
+        for _ in 0..self.data.tables.len() {
+            self.background.trim_cursor = (self.background.trim_cursor + 1) % self.data.tables.len();
+            let table = &self.data.tables[self.background.trim_cursor];
             let sample = table.segments().iter().find(|segment| segment.usage().evictable_tombstone_bytes() > 0);
             let tombstones = sample.into_iter().flat_map(Segment::iter_tombstones).filter(is_evictable);
             let mut versions: Vec<Version> = tombstones.map(PackedRef::version).collect();
             let Some(last) = versions.len().checked_sub(1) else { continue };
             let median = *versions.select_nth_unstable(last / 2).1;
             let is_due = |tombstone: PackedRef<'_>| tombstone.version() <= median && is_evictable(&tombstone);
-            let dropped = table.drop_tombstones(is_due, TRIMMED_MAX, &mut self.usage);
+            let dropped = self.data.drop_tombstones(self.background.trim_cursor, &is_due, TRIMMED_MAX);
             self.counters.add(Counter::TombstonesCollected, dropped as u64);
             self.raise_horizon(Partition(self.background.trim_cursor as u16 * self.shards + self.shard), median);
             return true;

@@ -16,7 +16,7 @@ pub(crate) enum KeyState {
 impl Store {
     pub(crate) fn inspect(&self, key: &[u8], now: UnixMs) -> KeyState {
         let (table, key) = self.find(key);
-        let table = &self.tables[table];
+        let table = &self.data.tables[table];
         match table.peek(key).filter(|entry| entry.is_visible(now)) {
             Some(entry) => KeyState::Present(entry.version()),
             None => table.entry(key).map_or(KeyState::Absent, |entry| KeyState::Deleted(entry.version)),

@@ -9,9 +9,11 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::protocol::chunk::{Chunk, Cursor};
 use crate::protocol::native::encode_payload;
-use crate::storage::memory::release;
-use crate::storage::store::{Applied, Store};
-use crate::storage::values::collections::{body_of, collection_of};
+use crate::storage::merge::Applied;
+use crate::storage::observers::Cause;
+use crate::storage::store::Store;
+use crate::storage::table::release;
+use crate::storage::table::value::{body_of, collection_of};
 use crate::types::collection::{Collection, CollectionRef};
 
 /// The size of a chunk of a collection, and of the largest collection that repair and hints send whole.
@@ -109,14 +111,6 @@ impl Assembler {
     }
 }
 
-/// Returns false for an encoded collection that is empty or malformed.
-pub(in crate::storage) fn is_well_formed(entry: EntryRef<'_>) -> bool {
-    let (BodyRef::Live { value, .. }, Some(Encoding::Collection(kind))) = (entry.body, entry.encoding()) else {
-        return true;
-    };
-    CollectionRef::decode(kind, value).is_some_and(|collection| !collection.is_empty())
-}
-
 impl Store {
     /// Takes constant time. The value must not be on disk.
     pub(crate) fn snapshot_value(&self, key: &[u8]) -> Option<Snapshot> {
@@ -130,9 +124,8 @@ impl Store {
     pub(crate) fn install(&mut self, key: &[u8], snapshot: &Snapshot, now: UnixMs) -> bool {
         match (self.merge(key, &snapshot.entry, false, now), &snapshot.collection, &snapshot.entry.body) {
             (None, Some(collection), Body::Live { deadline, .. }) => {
-                let (table, found) = self.find(key);
-                self.insert_versioned(table, found, body_of(collection, *deadline), snapshot.entry.version);
-                self.log_value(key);
+                let write = self.write_of(Cause::Replica, key);
+                self.insert_versioned(write, body_of(collection, *deadline), snapshot.entry.version);
                 true
             }
             (applied, ..) => applied == Some(Applied::Newer),
@@ -167,6 +160,7 @@ mod tests {
     use super::*;
     use crate::base::encoding::CollectionType;
     use crate::protocol::native::decode_payload;
+    use crate::storage::table::value::is_well_formed;
 
     fn copy(snapshot: &Snapshot, checksum_error: u64) -> Option<Snapshot> {
         let (mut assembler, mut next) = (Assembler::default(), Some(Cursor::default()));

@@ -6,7 +6,7 @@
 use super::ranges::{DEPTH_MAX, Ranges};
 use crate::base::hlc::Version;
 use crate::protocol::native::Scope;
-use crate::storage::table::digest::LEAF_BITS;
+use crate::storage::observers::digest::LEAF_BITS;
 
 /// Ranges with at most this many entries are listed, since subdividing would cost as much as it saves.
 const LISTED_MAX: usize = 8;

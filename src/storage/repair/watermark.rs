@@ -4,8 +4,9 @@
 use crate::base::counters::Counter;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
+use crate::storage::observers::Cause;
 use crate::storage::store::Store;
-use crate::storage::table::{GcState, Table};
+use crate::storage::table::GcState;
 
 /// Maximum tombstones dropped per tick, in a few hundred microseconds.
 const COLLECTED_PER_TICK: usize = 1_000;
@@ -26,10 +27,10 @@ impl Store {
         if !self.stamps_above(up_to, now) {
             return;
         }
-        let settled = &mut self.table_mut(partition).gc;
+        let settled = self.gc_mut(partition);
         if up_to > settled.up_to {
             *settled = GcState { up_to, write_fence: settled.write_fence.max(up_to), collects: true, ..*settled };
-            self.changes.gc_state(partition, self.table(partition).gc);
+            self.data.journal.gc_state(partition, self.table(partition).gc);
         }
     }
 
@@ -44,10 +45,10 @@ impl Store {
     /// Raises the write fence to `up_to`, so that late writes are rejected while the partition is copied from a replica
     /// with that GC watermark.
     pub fn raise_write_fence(&mut self, partition: Partition, up_to: Version) {
-        self.observers.watermark_adopted(partition, up_to);
-        let settled = &mut self.table_mut(partition).gc;
+        self.data.hooks.watermark_adopted(partition, up_to);
+        let settled = self.gc_mut(partition);
         settled.write_fence = settled.write_fence.max(up_to);
-        self.changes.gc_state(partition, self.table(partition).gc);
+        self.data.journal.gc_state(partition, self.table(partition).gc);
     }
 
     /// Marks the partition stale: the other replicas continued without this node and have all of its entries that are
@@ -62,9 +63,9 @@ impl Store {
 
     /// Resets the GC watermark, because the local data shares no history with the other replicas.
     pub fn reset_watermark(&mut self, partition: Partition) {
-        let settled = &mut self.table_mut(partition).gc;
+        let settled = self.gc_mut(partition);
         *settled = GcState { newest: settled.newest, ..GcState::default() };
-        self.changes.gc_state(partition, self.table(partition).gc);
+        self.data.journal.gc_state(partition, self.table(partition).gc);
     }
 
     /// The partition's GC watermark.
@@ -91,10 +92,9 @@ impl Store {
 
     /// Purges `key` if it still has version `ours`. Used when this node missed a delete whose tombstone was collected.
     pub fn purge_stale(&mut self, key: &[u8], ours: Version) {
-        let (table, key) = self.find(key);
-        if self.tables[table].version(key) == Some(ours) {
-            self.tables[table].remove_key(key, &mut self.usage);
-            self.changes.purged(key.bytes, ours);
+        let write = self.write_of(Cause::Replica, key);
+        if self.data.tables[write.table].version(write.key) == Some(ours) {
+            self.data.remove(write);
             self.counters.inc(Counter::EntriesOutlived);
         }
     }
@@ -102,11 +102,14 @@ impl Store {
     /// Drops a batch of tombstones up to the GC watermark. Returns true if more may remain.
     pub(in crate::storage) fn collect(&mut self) -> bool {
         let mut remaining = COLLECTED_PER_TICK;
-        let due = |(partition, table): &(Partition, &mut Table)| {
-            (table.gc.collects || injected_bug!(EarlyTombstone)) && !self.observers.needs_tombstones(*partition)
-        };
-        for (_, table) in self.partitions().zip(&mut self.tables).filter(due) {
-            let collected = table.collect(remaining, &mut self.usage);
+        for (table, partition) in self.partitions().enumerate() {
+            let (GcState { up_to, collects, .. }, is_early) =
+                (self.data.tables[table].gc, injected_bug!(EarlyTombstone));
+            if !collects && !is_early || self.data.hooks.needs_tombstones(partition) {
+                continue;
+            }
+            let collected = self.data.drop_tombstones(table, &|it| it.version() <= up_to || is_early, remaining);
+            self.data.tables.gc_mut(table).collects &= collected == remaining;
             self.counters.add(Counter::TombstonesCollected, collected as u64);
             remaining -= collected;
             if remaining == 0 {

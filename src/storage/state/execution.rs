@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::op::{Op, OpKind, RenameStep};
-use crate::storage::values::copies::ValueCopy;
+use crate::storage::table::value::ValueCopy;
 use crate::types::collection::Collection;
 
 /// The register that holds a value between the steps of a multi-key command.
@@ -37,15 +37,18 @@ pub(in crate::storage) struct Execution {
     /// Reused for the replies of generic commands.
     reply_buffer: Vec<u8>,
     rng: SmallRng,
-    is_undoable: bool,
+    /// In a Raft group: the size of the current call's history records, and whether that has refused a write.
+    pub(crate) history_bytes: usize,
+    pub(crate) is_history_full: bool,
     /// Copies of locked values that may vanish before their transaction commits. `None` for an offloaded value.
     kept: BTreeMap<Bytes, Option<ValueCopy>>,
 }
 
 impl Execution {
     pub(crate) fn new(seed: u64) -> Self {
-        let (skip, reply_buffer, is_undoable, kept) = Default::default();
-        Self { skip, register: Register::Empty, reply_buffer, rng: SmallRng::seed_from_u64(seed), is_undoable, kept }
+        let (skip, reply_buffer, history_bytes, is_history_full, kept) = Default::default();
+        let (register, rng) = (Register::Empty, SmallRng::seed_from_u64(seed));
+        Self { skip, register, reply_buffer, rng, history_bytes, is_history_full, kept }
     }
 
     pub(crate) fn skip_next(&mut self, count: usize) {
@@ -97,18 +100,6 @@ impl Execution {
     #[inline]
     pub(crate) fn rng(&mut self) -> &mut SmallRng {
         &mut self.rng
-    }
-
-    /// Returns true while writes may be undone. Eviction then waits, because it cannot be undone.
-    #[inline]
-    pub(crate) fn is_undoable(&self) -> bool {
-        self.is_undoable
-    }
-
-    /// Returns the previous setting.
-    #[inline]
-    pub(crate) fn set_undoable(&mut self, is_undoable: bool) -> bool {
-        std::mem::replace(&mut self.is_undoable, is_undoable)
     }
 
     pub(crate) fn keep(&mut self, key: Bytes, copy: Option<ValueCopy>) {

@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use super::policy::{Protection, StorePolicy};
+use super::policy::StorePolicy;
 use crate::base::memory::{Account, MemoryUse, NodeMemory, step_bytes};
-use crate::storage::table::Table;
+use crate::storage::table::protection::Protection;
 use crate::storage::table::segment::{Segment, Usage};
 
 /// A store that is in use keeps its last key for this many ticks above the limit, so that idle stores evict first.
@@ -18,8 +18,6 @@ const LARGE_SHARE: usize = 8;
 /// Every store evicts if the excess is above the limit divided by this, or has lasted this many ticks.
 const URGENT_SHARE: usize = 32;
 const URGENT_TICKS: u8 = 2;
-/// Entries counted per tick, rounded up to whole partitions.
-const COUNTED_PER_TICK: usize = 8_000;
 
 #[derive(Default)]
 pub(in crate::storage) struct Memory {
@@ -35,9 +33,9 @@ pub(in crate::storage) struct Memory {
     /// The segments of dropped and flushed partitions. They are freed in steps, so that no request waits for it.
     detached: Vec<Segment>,
     detached_usage: Usage,
-    protection: Protection,
+    pub(crate) protection: Protection,
     /// The number of leading tables that still count by earlier rules than `protection`.
-    uncounted_tables: usize,
+    pub(crate) uncounted_tables: usize,
 }
 
 impl Memory {
@@ -151,22 +149,10 @@ impl Memory {
         freed
     }
 
-    /// Counts the protected entries of `table` by the current rules.
-    pub(crate) fn protect(&self, table: &mut Table, usage: &mut Usage) {
-        table.protect(&self.protection, usage);
-    }
-
-    /// Adopts the rules of `policy`, and applies them to a few tables. Returns true if work remains.
-    pub(crate) fn count_protected(&mut self, policy: &StorePolicy, tables: &mut [Table], usage: &mut Usage) -> bool {
+    /// Adopts the rules of `policy`. If they are new, all of the store's `tables` must be counted again.
+    pub(crate) fn follow(&mut self, policy: &StorePolicy, tables: usize) {
         if let Some(protection) = policy.changed_protection(&self.protection) {
-            (self.protection, self.uncounted_tables) = (protection, tables.len());
+            (self.protection, self.uncounted_tables) = (protection, tables);
         }
-        let mut counted = 0;
-        while self.uncounted_tables > 0 && counted < COUNTED_PER_TICK {
-            self.uncounted_tables -= 1;
-            self.protect(&mut tables[self.uncounted_tables], usage);
-            counted += tables[self.uncounted_tables].len();
-        }
-        self.uncounted_tables > 0
     }
 }

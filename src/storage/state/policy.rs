@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use crate::base::eviction::{Eviction, Policy};
+use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
 use crate::protocol::keyspace::{Keyspaces, Mode};
-use crate::storage::table::packed::PackedRef;
+use crate::storage::table::protection::Protection;
 
 pub(crate) struct StorePolicy {
     budget: usize,
@@ -13,7 +14,8 @@ pub(crate) struct StorePolicy {
     /// The store has no budget of its own, but its Raft leader evicts by `eviction`.
     is_evicted_by_leader: bool,
     has_volatile_horizons: bool,
-    refuses_format_6: bool,
+    /// Commands may not create a type of another format, because a member could not store it.
+    pub(crate) allowed_formats: Formats,
     is_replicated: bool,
     has_string_deltas: bool,
     has_eviction_tombstones: bool,
@@ -27,7 +29,7 @@ impl StorePolicy {
             eviction: eviction.into(),
             is_evicted_by_leader: false,
             has_volatile_horizons: false,
-            refuses_format_6: false,
+            allowed_formats: Formats::ALL,
             is_replicated: false,
             has_string_deltas: false,
             has_eviction_tombstones: false,
@@ -46,15 +48,6 @@ impl StorePolicy {
     /// Sets whether every member understands a horizon that applies only to values with a TTL.
     pub(crate) fn set_volatile_horizons(&mut self, enabled: bool) {
         self.has_volatile_horizons = enabled;
-    }
-
-    /// Sets whether commands may not create an array, because a member could not store it. False initially.
-    pub(crate) fn set_refuses_format_6(&mut self, refuses: bool) {
-        self.refuses_format_6 = refuses;
-    }
-
-    pub(in crate::storage) fn refuses_format_6(&self) -> bool {
-        self.refuses_format_6
     }
 
     pub(in crate::storage) fn set_replicated(&mut self, enabled: bool) {
@@ -160,32 +153,4 @@ impl StorePolicy {
             marks_volatile,
         })
     }
-}
-
-/// The rules by which a segment counts its *protected* entries: those of keyspaces with `evict: false` and, under a
-/// volatile policy, values without a TTL and the tombstones that may have replaced one. Each segment has its own copy,
-/// so that new rules can be counted in the background. Only [`StorePolicy`] decides whether an entry may be dropped.
-#[derive(Clone, Default)]
-pub(in crate::storage) struct Protection {
-    keyspaces: Option<Arc<Keyspaces>>,
-    is_volatile: bool,
-    /// New entries get the mark of [`PackedRef::is_volatile`].
-    pub(in crate::storage) marks_volatile: bool,
-}
-
-impl Protection {
-    #[inline]
-    pub(crate) fn covers(&self, entry: PackedRef<'_>) -> bool {
-        self.is_volatile && may_lack_ttl(entry) || self.keyspaces.as_ref().is_some_and(|it| it.protects(entry.key()))
-    }
-
-    #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.keyspaces.is_none() && !self.is_volatile
-    }
-}
-
-/// Returns true for a value without a TTL, and for a tombstone that may have replaced one.
-pub(in crate::storage) fn may_lack_ttl(entry: PackedRef<'_>) -> bool {
-    entry.deadline().is_none() && !entry.is_volatile()
 }

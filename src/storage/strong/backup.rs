@@ -15,9 +15,10 @@ use crate::protocol::dump;
 use crate::protocol::journal::Change;
 use crate::protocol::native::encode_payload;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::execute::OUT_OF_MEMORY;
-use crate::storage::repair::transfer::is_well_formed;
+use crate::storage::observers::Cause;
+use crate::storage::store::OUT_OF_MEMORY;
 use crate::storage::table::packed::{ContentBody, Value};
+use crate::storage::table::value::is_well_formed;
 
 const NOT_EMPTY: &str = "ERR a keyspace with history must be empty; drop it only if an interrupted restore filled it";
 const INVALID: &str = "ERR an entry is unreadable or belongs to another keyspace";
@@ -40,16 +41,16 @@ impl StateMachine {
 
     /// Executes operations without events, hooks or history, even if the group's rule is not active yet.
     pub(super) fn import(&mut self, ops: &[Op], now: UnixMs) -> ReplyBuf {
-        let (mut replies, events) = (ReplyBuf::new(Wire::Resp2), self.store.events.position());
+        let (mut replies, events) = (ReplyBuf::new(Wire::Resp2), self.store.data.events.position());
         if self.admit(ops, &mut replies) {
             ops.iter().for_each(|op| self.store.execute_nested(op, now, &mut replies, &mut |_, _| {}));
         }
-        self.store.events.roll_back(events);
+        self.store.data.events.roll_back(events);
         replies
     }
 
     pub(super) fn has_history(&self) -> bool {
-        let segments = self.store.tables.iter().flat_map(|table| table.segments());
+        let segments = self.store.data.tables.iter().flat_map(|table| table.segments());
         segments.flat_map(|segment| segment.iter_all()).any(|(entry, _)| is_history(entry.key()))
     }
 
@@ -80,18 +81,14 @@ impl StateMachine {
                 _ if !is_valid => return Err(INVALID),
                 Some(present) if present.as_ref().body != entry.body => return Err(NOT_EMPTY),
                 Some(_) => {}
-                None => {
-                    missing.push((key, entry.body, ContentBody::Live { value: Value::Copied(value), deadline, marks }))
-                }
+                None => missing.push((key, ContentBody::Live { value: Value::Copied(value), deadline, marks })),
             }
             keys += i64::from(!is_history(key));
         }
         // Expired values are stored too, so that their expiry is added to their history.
-        for (key, body, content) in missing {
-            let (version, (table, hashed)) = (self.store.hlc.stamp(now, Version::ZERO), self.store.find(key));
-            self.store.changes.entry(key, EntryRef { version, body });
-            self.store.insert_versioned(table, hashed, content, version);
-            self.store.watched.written(hashed.hash, version);
+        for (key, body) in missing {
+            let version = self.store.hlc.stamp(now, Version::ZERO);
+            self.store.insert_versioned(self.store.write_of(Cause::Command, key), body, version);
             self.blocked.note_write(key);
         }
         Ok(keys)

@@ -11,10 +11,11 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::base::vec_map::VecMap;
 use crate::protocol::backup::ShardPage;
-use crate::storage::pages::WalkCursor;
-use crate::storage::table::digest::stable_hash;
+use crate::storage::persistence::snapshot::SnapshotCursor;
+use crate::storage::store::Store;
+use crate::storage::table::WalkCursor;
 use crate::storage::table::packed::Packed;
-use crate::storage::{SnapshotCursor, Store};
+use crate::storage::table::stable_hash;
 
 const COPIES_MAX: usize = 4;
 /// A page ends at this size, or after about this many keys were examined, which takes a few milliseconds.
@@ -129,19 +130,19 @@ impl StateMachine {
         if !is_last {
             self.copies.0.insert(id, ShardCopy { next_page: page + 1, read_at: now, ..copy });
         }
-        self.store.changes.undo().into_iter().for_each(|undo| undo.copied_below = self.copies.below());
+        self.store.data.undo.copied_below = self.copies.below();
         Ok(ShardPage { snapshot, is_aligned, changes: Bytes::new(), is_last })
     }
 
     /// Gives the copies the entries that the batch has replaced or removed since the last call.
     pub(super) fn keep_overwritten(&mut self) {
-        let Some(mut undo) = self.store.changes.replace_undo(None) else { return };
+        let mut undo = std::mem::take(&mut self.store.data.undo);
         if std::mem::take(&mut undo.interrupts_copies) {
             self.copies.clear();
         }
         let (mut kept, is_needed) = (HashSet::default(), !self.copies.0.is_empty());
         for old in undo.newly_saved().take_while(|_| is_needed) {
-            // A script that was undone has put its entries back, and may have saved them again.
+            // A write that failed has left its entry, and a collection that was emptied is saved twice.
             if self.store.version(old.key()) == old.version() || !kept.insert((old.key(), old.version())) {
                 continue;
             }
@@ -149,13 +150,13 @@ impl StateMachine {
             for copy in self.copies.0.values_mut() {
                 if old.version() < copy.below && copy.walk.is_some_and(|next| next <= place) {
                     copy.overwritten_bytes += copy.overwritten.last().map_or(0, |last| last.get().memory());
-                    copy.overwritten.push(Packed::new(old.key(), &old.content()));
+                    copy.overwritten.push(old.to_packed());
                 }
             }
         }
         drop(kept);
         self.copies.0.retain(|_, copy| copy.overwritten_bytes <= UNREAD_BYTES_MAX);
-        self.store.changes.replace_undo(Some(undo));
+        self.store.data.undo = undo;
     }
 }
 

@@ -6,9 +6,9 @@ use super::StateMachine;
 use crate::base::eviction::Policy;
 use crate::base::hlc::Version;
 use crate::storage::Store;
-use crate::storage::memory::eviction::EntryLocation;
-use crate::storage::memory::uses::Access;
+use crate::storage::state::eviction::EntryLocation;
 use crate::storage::table::packed::Stamp;
+use crate::storage::table::uses::Access;
 
 /// The keys that one batch evicts in the background, in about a millisecond.
 const EVICTED_PER_BATCH: usize = 1_000;
@@ -29,7 +29,7 @@ impl StateMachine {
     /// The memory that eviction cannot free. Flushed keys do not count, because they are being freed.
     pub(crate) fn unevictable_bytes(&self) -> usize {
         let store = &self.store;
-        if store.policy.is_evicted_by_leader() { store.usage.unevictable_bytes() } else { store.live_bytes() }
+        if store.policy.is_evicted_by_leader() { store.usage().unevictable_bytes() } else { store.live_bytes() }
     }
 
     /// Returns true if the data is above its limit, and eviction can reduce it.
@@ -67,16 +67,20 @@ impl StateMachine {
 impl Store {
     /// Orders the keys for eviction by their last writes. A snapshot has them in no useful order.
     pub(crate) fn stamp_by_version(&mut self) {
-        let entries = self.tables.iter().flat_map(|table| table.segments()).flat_map(|segment| segment.iter());
+        let entries = self.data.tables.iter().flat_map(|table| table.segments()).flat_map(|segment| segment.iter());
         let mut sample: Vec<Version> = entries.step_by(1 + self.len() / 4_096).map(|entry| entry.version()).collect();
         sample.sort_unstable();
-        for table in &mut self.tables {
-            for segment in 0..table.segments().len() {
-                for slot in Vec::from_iter(table.segments()[segment].live().indices()) {
-                    let Some(version) = table.at((segment, slot)).map(|entry| entry.version()) else { continue };
-                    let newer = sample.len() - sample.partition_point(|other| *other <= version);
+        for table in 0..self.data.tables.len() {
+            for segment in 0..self.data.tables[table].segments().len() {
+                for slot in Vec::from_iter(self.data.tables[table].segments()[segment].live().indices()) {
+                    let Some(entry) = self.data.tables[table].at((segment, slot)) else { continue };
+                    let newer = sample.len() - sample.partition_point(|other| *other <= entry.version());
                     let age = (newer * LOADED_AGES / sample.len()) as u16;
-                    table.touch((segment, slot), Access::at(Stamp::default().after(Stamp::COUNT - age)));
+                    self.data.tables.touch(
+                        table,
+                        (segment, slot),
+                        Access::at(Stamp::default().after(Stamp::COUNT - age)),
+                    );
                 }
             }
         }

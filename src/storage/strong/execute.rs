@@ -3,7 +3,6 @@
 use bytes::Buf;
 
 use super::StateMachine;
-use super::slow::SCANNED_KEYS_MAX;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{BATCH_REPLY_BYTES_MAX, SCRIPT_TIME_MAX, VALUE_BYTES_MAX};
 use crate::base::op::Op;
@@ -16,7 +15,8 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::{Call, EncodedReplies, GroupResponse, Task};
 use crate::protocol::strong::listing::KeysTask;
 use crate::protocol::strong::log::FinishedCall;
-use crate::storage::keyspaces::history::{BATCH_FULL, BYTES_MAX as HISTORY_BYTES_MAX};
+use crate::storage::execute::sequence::Sequence;
+use crate::storage::execute::slow::SCANNED_KEYS_MAX;
 use crate::storage::values::field_expiry::Cursor;
 use crate::storage::{KeyLocation, PREFETCH_BATCH};
 
@@ -33,9 +33,7 @@ const ENTRY_TOO_LARGE: &str =
 #[derive(Default)]
 pub(super) struct Progress {
     replies: ReplyBuf,
-    next: usize,
-    /// The operations that a failed condition still skips.
-    skip: usize,
+    sequence: Sequence,
     /// The size of the data when the call started.
     live_bytes: usize,
 }
@@ -121,10 +119,11 @@ impl StateMachine {
                 return Some(GroupResponse::NeedsSources);
             }
             Task::Ops { ops, is_transaction, wire } => {
-                let live_bytes = self.store.live_bytes();
-                let start =
-                    || Progress { replies: ReplyBuf::with_room(*wire, ops.len()), next: 0, skip: 0, live_bytes };
-                let mut progress = self.progress.take().unwrap_or_else(start);
+                let mut progress = self.progress.take().unwrap_or_else(|| Progress {
+                    replies: ReplyBuf::with_room(*wire, ops.len()),
+                    sequence: Sequence::new(*is_transaction),
+                    live_bytes: self.store.live_bytes(),
+                });
                 match self.execute_ops(ops, *is_transaction, now, &mut progress) {
                     Ending::Done => {
                         self.evict_growth(progress.live_bytes);
@@ -194,31 +193,27 @@ impl StateMachine {
     }
 
     fn execute_ops(&mut self, ops: &[Op], is_transaction: bool, now: UnixMs, progress: &mut Progress) -> Ending {
-        if is_transaction && progress.next == 0 && !self.admit(ops, &mut progress.replies) {
+        let Progress { replies, sequence, .. } = progress;
+        if is_transaction && !sequence.has_started() && !self.admit(ops, replies) {
             return Ending::Done;
         }
-        let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
-        for chunk in ops[progress.next..].chunks(PREFETCH_BATCH) {
-            if progress.next > 0 && self.has_blocked_too_long() {
+        while let Some(n) = sequence.next(&mut self.store, ops, replies) {
+            let location = sequence.locate(&self.store, ops);
+            if n > 0 && n % PREFETCH_BATCH == 0 && self.has_blocked_too_long()
+                || !self.execute_op(&ops[n], location, is_transaction, now, replies)
+            {
+                sequence.repeat();
                 return Ending::NeedsThread;
             }
-            let locations = self.store.prefetch_keys(chunk.iter().map(|op| &op.key), &mut buffer);
-            self.store.prefetch_for(chunk, locations);
-            for (op, location) in chunk.iter().zip(locations) {
-                if !self.execute_op(op, *location, is_transaction, now, progress) {
-                    return Ending::NeedsThread;
-                }
-                let stopped = self.store.scripts.stopped.take().filter(|_| is_transaction && ops.len() > 1);
-                if let Some(error) = stopped.filter(|_| !injected_bug!(ExtraBug::PartialTransaction)) {
-                    return Ending::Aborted(String::from_utf8_lossy(&error.0).replace(['\r', '\n'], " "));
-                }
-                progress.next += 1;
+            if let Some(error) = self.store.scripts.stopped.take()
+                && is_transaction
+                && ops.len() > 1
+                && !injected_bug!(ExtraBug::PartialTransaction)
+            {
+                return Ending::Aborted(String::from_utf8_lossy(&error.0).replace(['\r', '\n'], " "));
             }
         }
-        self.store.clear_register();
-        let is_refused = |n| progress.replies.error(n).is_some_and(|error| error.to_string() == BATCH_FULL);
-        let is_history_full = self.store.observers.unlogged_history_bytes > HISTORY_BYTES_MAX;
-        if is_transaction && is_history_full && (0..ops.len()).any(is_refused) {
+        if std::mem::take(&mut self.store.execution.is_history_full) && is_transaction {
             return Ending::Aborted(ENTRY_TOO_LARGE.into());
         }
         Ending::Done
@@ -236,12 +231,9 @@ impl StateMachine {
         location: KeyLocation,
         is_transaction: bool,
         now: UnixMs,
-        Progress { replies, skip, .. }: &mut Progress,
+        replies: &mut ReplyBuf,
     ) -> bool {
-        if is_transaction && *skip > 0 {
-            *skip -= 1;
-            replies.reply(ReplyRef::Null);
-        } else if !is_transaction && replies.remaining() > BATCH_REPLY_BYTES_MAX {
+        if !is_transaction && replies.remaining() > BATCH_REPLY_BYTES_MAX {
             replies.reply(ReplyRef::Error(REPLIES_TOO_LARGE.into()));
         } else if !is_transaction && self.blocked.must_queue(&self.store, op) {
             replies.push_null_array();
@@ -255,7 +247,6 @@ impl StateMachine {
         } else if is_transaction || self.admit(std::slice::from_ref(op), replies) {
             let op = self.sources.complete(op);
             self.store.execute_with_history(location, &op, now, replies, &mut |key, _| self.blocked.note_write(key));
-            *skip = self.store.take_skip();
         }
         !std::mem::take(&mut self.store.scripts.needs_thread)
     }

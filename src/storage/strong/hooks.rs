@@ -40,12 +40,7 @@ impl StateMachine {
         match task {
             HookTask::SetTable(table) => self.store_hooks(table, now),
             HookTask::ReadOutbox => jobs = self.outbox_page(),
-            HookTask::RemoveJobs(keys) => {
-                for key in keys {
-                    let (table, key) = self.store.find(key);
-                    self.store.delete(table, key, now);
-                }
-            }
+            HookTask::RemoveJobs(keys) => keys.iter().for_each(|key| self.store.delete(key, now)),
         }
         replies.reply(ReplyRef::Bulk(&encode(&jobs)));
         replies
@@ -54,7 +49,7 @@ impl StateMachine {
     /// Logs a newer hook table, so that every later leader has it.
     pub(super) fn store_hooks(&mut self, table: &HookTable, now: UnixMs) {
         if table.revision > self.store.hooks().revision {
-            self.store.changes.prevent_undo();
+            self.store.data.undo.prevent();
             self.store.put_system(&hook::table_key(hook::PRIMARY), &encode(table), None, now);
         }
     }
@@ -70,7 +65,7 @@ impl StateMachine {
         let mut bytes = 0;
         let records = jobs.into_iter().map_while(|job| {
             let (table, key) = self.store.find(&job.key);
-            let record = self.store.tables[table].peek(key).filter(|_| bytes < PAGE_BYTES)?.value();
+            let record = self.store.data.tables[table].peek(key).filter(|_| bytes < PAGE_BYTES)?.value();
             bytes += record.len();
             Some((job.key, Bytes::copy_from_slice(record)))
         });

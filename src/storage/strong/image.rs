@@ -17,7 +17,7 @@ use crate::protocol::native::decode_payload;
 use crate::protocol::{base64, dump, export};
 use crate::storage::Store;
 use crate::storage::table::packed::PackedRef;
-use crate::storage::values::collections::collection_of;
+use crate::storage::table::value::collection_of;
 
 /// A block ends once it has this many bytes or entries.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -82,7 +82,7 @@ impl ShardImage {
     /// The selected users' keys, with their entries as a backup has them.
     #[doc(hidden)]
     pub fn values(&self, selects: &dyn Fn(&[u8]) -> bool) -> Vec<(Bytes, Result<Entry, &'static str>)> {
-        let segments = self.store.tables.iter().flat_map(|table| table.segments());
+        let segments = self.store.data.tables.iter().flat_map(|table| table.segments());
         let value = |stored: PackedRef<'_>| {
             let (mut entry, payload) = (self.entry(stored.key())?, self.payload(stored));
             let prepared = payload.map(|payload| prepare_for_restore(&mut entry, payload));
@@ -121,7 +121,7 @@ impl ShardImage {
         selects: fn(&[u8]) -> bool,
         is_verbatim: bool,
     ) -> impl Iterator<Item = Result<ImageBlock, &'static str>> {
-        let segments = self.store.tables.iter().flat_map(|table| table.segments());
+        let segments = self.store.data.tables.iter().flat_map(|table| table.segments());
         let entries = segments.flat_map(|segment| segment.iter_all()).map(|(entry, _)| entry);
         self.encode(Box::new(entries.filter(move |entry| selects(entry.key()))), is_verbatim)
     }

@@ -1,13 +1,8 @@
 //! Lists, counts and flushes the keys of a group.
 
-use std::ops::Range;
-
-use bytes::Bytes;
 use rand::RngExt;
 
 use super::StateMachine;
-use super::databases::selected;
-use crate::base::database::KeyCount;
 use crate::base::hlc::UnixMs;
 use crate::base::reply::ReplyKind;
 use crate::commands::database_op;
@@ -16,11 +11,8 @@ use crate::protocol::key_query::KeyQuery;
 use crate::protocol::native::encode_payload;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
-use crate::protocol::strong::listing::{KeysTask, Page};
-use crate::storage::Store;
-
-/// The approximate number of keys that one step of a scan examines.
-const EXAMINED_MAX: usize = 4_096;
+use crate::protocol::strong::listing::KeysTask;
+use crate::storage::execute::databases::selected;
 
 impl StateMachine {
     /// `database` is that of the group's rule unless it is given. Only a flush may cover all databases.
@@ -64,40 +56,5 @@ impl StateMachine {
         self.store.invalidate_all();
         self.blocked.note_all_written();
         Value::OK
-    }
-}
-
-impl Store {
-    pub(crate) fn count_all(&self, database: u8) -> KeyCount {
-        self.partitions().map(|partition| self.count_in(database, partition)).sum()
-    }
-
-    pub(in crate::storage) fn all_keys(&self, pattern: &[u8], now: UnixMs) -> Vec<Bytes> {
-        let mut keys = Vec::new();
-        self.partitions().for_each(|partition| self.keys(partition, pattern, now, &mut keys));
-        keys
-    }
-
-    /// Scans partitions in order until it has about `count` keys. An empty pattern matches all keys of database 0.
-    pub(in crate::storage) fn scan_range(
-        &self,
-        partitions: Range<u16>,
-        mut from: u64,
-        count: usize,
-        pattern: &[u8],
-        now: UnixMs,
-    ) -> Vec<Page> {
-        let pattern = (!pattern.is_empty()).then_some(pattern);
-        let (mut pages, mut found, mut examined) = (Vec::new(), 0, 0);
-        for partition in self.partitions().filter(|partition| partitions.contains(&partition.0)) {
-            let page = self.scan(partition, std::mem::take(&mut from), count.min(EXAMINED_MAX), pattern, now);
-            found += page.keys.len();
-            examined += page.looked;
-            pages.push((partition, page.keys, page.next));
-            if page.next.is_some() || found >= count || examined >= EXAMINED_MAX {
-                break;
-            }
-        }
-        pages
     }
 }

@@ -7,7 +7,8 @@ use crate::base::op::{Op, OpKind};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::commands::eval::is_script;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{DISK_FULL, OUT_OF_MEMORY, adds_data};
+use crate::storage::memory::growth::adds_data;
+use crate::storage::store::{DISK_FULL, OUT_OF_MEMORY};
 
 /// The keys evicted before a write. The rest follow after its call, or in later batches if the limit was lowered.
 const EVICTED_PER_WRITE: usize = 200;

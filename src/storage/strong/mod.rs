@@ -3,9 +3,7 @@
 //! The leader executes commands and logs their effects. Followers apply the effects and never read the clock.
 
 mod backup;
-pub(super) mod batch_undo;
 mod copies;
-pub(super) mod databases;
 pub(crate) mod events;
 mod eviction;
 mod execute;
@@ -15,7 +13,6 @@ mod image_keys;
 mod listing;
 mod memory;
 mod sessions;
-mod slow;
 mod undo;
 
 use std::collections::VecDeque;
@@ -23,8 +20,9 @@ use std::sync::Arc;
 
 use self::sessions::Sessions;
 use super::concurrency::waiters::WaitQueues;
-use super::table::Table;
-use super::{SnapshotCursor, Store, StoreConfig};
+use super::execute::slow;
+use super::persistence::snapshot::SnapshotCursor;
+use super::store::{Store, StoreConfig};
 use crate::base::hlc::{Hlc, UnixMs, Version};
 use crate::base::id::RequestId;
 use crate::base::system_key::{self, Kind};
@@ -67,10 +65,10 @@ impl StateMachine {
         let mut store = Store::new(StoreConfig::unlimited(value_bytes_max, hash_seed), Hlc::new(origin, u64::MAX));
         store.enable_journal();
         store.policy.set_string_deltas(true);
-        store.observers.unlogged_expiries = Some(Vec::new());
+        store.data.hooks.unlogged_expiries = Some(Vec::new());
         store.recovery.keeps_unmatched_keys = true;
         // An empty table's digest is built at no cost, and is then kept up to date.
-        store.tables.iter_mut().for_each(|table| _ = table.digest());
+        (0..store.data.tables.len()).for_each(|table| _ = store.data.digests.of_users(&store.data.tables, table));
         Self {
             store,
             group,
@@ -100,7 +98,10 @@ impl StateMachine {
 
     /// A hash of the users' keys and their versions. It omits system keys, which the leader sweeps without a log entry.
     pub(crate) fn digest(&mut self) -> u64 {
-        self.store.tables.iter_mut().map(Table::digest_without_system_keys).fold(0, u64::wrapping_add)
+        let data = &mut self.store.data;
+        let sums =
+            (0..data.tables.len()).map(|table| data.digests.of_users(&data.tables, table).root(Version::ZERO).sum);
+        sums.fold(0, u64::wrapping_add)
     }
 
     /// Returns true even if everything that was written has been deleted since.
@@ -117,7 +118,7 @@ impl StateMachine {
     pub(crate) fn sweep(&mut self, now: UnixMs) {
         self.sessions.sweep();
         self.copies.sweep(now);
-        self.store.watched.tick(now);
+        self.store.data.watched.tick(now);
     }
 
     /// Moves the store's changes to the batch. Returns true if there were any.
@@ -125,7 +126,7 @@ impl StateMachine {
         let before = self.changes.len();
         self.store.complete_history();
         self.store.append_journal(&mut self.changes);
-        for (key, version) in self.store.observers.unlogged_expiries.iter_mut().flat_map(|keys| keys.drain(..)) {
+        for (key, version) in self.store.data.hooks.unlogged_expiries.iter_mut().flat_map(|keys| keys.drain(..)) {
             Change::Gone { key: &key, version, evicted: false }.encode(&mut self.changes);
         }
         self.changes.len() > before

@@ -1,35 +1,37 @@
 //! Begins and ends a leader's batches, and undoes those that will not commit.
 
 use super::StateMachine;
-use super::batch_undo::BatchUndo;
 use crate::base::hlc::UnixMs;
 use crate::base::id::RequestId;
+use crate::storage::write::undo::UndoLog;
 
 /// A batch whose effects are in the data, but not yet committed.
 pub(super) struct Uncommitted {
     /// Its log entry.
     index: u64,
-    changes: Box<BatchUndo>,
+    changes: UndoLog,
     calls: Vec<RequestId>,
 }
 
 impl StateMachine {
     pub(crate) fn begin_batch(&mut self) {
-        self.store.begin_undo(self.copies.below());
+        self.store.data.undo = UndoLog::for_batch(self.store.next_stamp(0), self.copies.below());
     }
 
-    fn take_batch(&mut self, index: u64) -> Option<Uncommitted> {
+    fn take_batch(&mut self, index: u64) -> Uncommitted {
         self.changes = Vec::new();
         let calls = self.calls.drain(..).map(|call| call.id).collect();
-        Some(Uncommitted { index, calls, changes: self.store.changes.replace_undo(None)? })
+        Uncommitted { index, calls, changes: std::mem::take(&mut self.store.data.undo) }
     }
 
     /// Ends the batch. Its effects, if any, are the log entry at `index`.
     pub(crate) fn end_batch(&mut self, index: u64) {
         self.keep_overwritten();
         let has_effects = !self.calls.is_empty() || !self.changes.is_empty();
-        let batch = self.take_batch(index).filter(|_| has_effects);
-        self.uncommitted.extend(batch);
+        let batch = self.take_batch(index);
+        if has_effects {
+            self.uncommitted.push_back(batch);
+        }
     }
 
     /// Undoes the batch and drops its events. Returns `None` if the data must be reloaded instead.
@@ -37,7 +39,8 @@ impl StateMachine {
         self.take_events(now);
         self.collect_changes();
         self.store.clear_register();
-        self.take_batch(0).and_then(|batch| self.undo(batch))
+        let batch = self.take_batch(0);
+        self.undo(batch)
     }
 
     /// Frees the undo records of the entries up to `index`.
@@ -56,6 +59,6 @@ impl StateMachine {
     fn undo(&mut self, batch: Uncommitted) -> Option<()> {
         self.copies.clear();
         batch.calls.into_iter().for_each(|id| self.sessions.forget(id));
-        self.store.roll_back(*batch.changes)
+        self.store.data.undo_batch(batch.changes, self.store.uses.repeat_access())
     }
 }

@@ -13,7 +13,7 @@ use foldhash::fast::FixedState;
 use super::packed::{Packed, PackedRef, Slot, Stamp};
 use crate::base::prefetch::prefetch;
 use crate::base::size;
-use crate::storage::memory::defrag::PageUsage;
+use crate::storage::table::page_usage::PageUsage;
 
 /// Slots in a line.
 const LINE_SLOTS: usize = 8;

@@ -6,32 +6,48 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
 
-use self::digest::{Digest, stable_hash};
 use self::entries::{Key, KeyHash};
-use self::packed::{ContentBody, PackedRef};
+use self::packed::{ContentBody, Packed, PackedRef};
+use self::protection::Protection;
 use self::segment::{Put, Segment, Usage};
-use super::memory::uses::Access;
-use super::state::policy::Protection;
+use self::uses::Access;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::prefetch::prefetch_all;
+use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::types::collection::Collection;
 
-pub(super) mod digest;
 pub(super) mod entries;
-pub(super) mod job_index;
 pub(super) mod packed;
+pub(super) mod page_usage;
+pub(super) mod protection;
+pub(super) mod release;
 pub(super) mod segment;
-mod system;
+pub(super) mod system;
+pub(super) mod uses;
+pub(super) mod value;
 
+/// Prefetch batch size: more than a core's outstanding cache misses, but small enough to fit in L1.
+pub const PREFETCH_BATCH: usize = 16;
 /// A segment with more keys than this splits, which takes well under a millisecond.
 const SEGMENT_KEYS_MAX: usize = 3_584;
 /// Maximum directory depth in bits. Beyond it, as with crafted collisions, segments grow instead of splitting.
 const DEPTH_MAX: u8 = 16;
 
-/// One partition's segments, digest, flush version and GC state.
+/// A key's precomputed table index and hash. Valid for the lifetime of the store.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyLocation {
+    pub(super) table: u32,
+    pub(super) hash: u64,
+}
+
+/// A partition and a key hash in it.
+pub(crate) type WalkCursor = (Partition, u64);
+
+/// One partition's segments, flush version and GC state.
 pub(super) struct Table {
     /// Maps the first `depth` bits of a key hash to a segment index.
     directory: Vec<u16>,
@@ -41,8 +57,6 @@ pub(super) struct Table {
     /// Live entries in all segments.
     live: usize,
     hash: KeyHash,
-    /// Built on demand, and maintained only while the store is replicated.
-    digest: Option<Box<Digest>>,
     /// The flush version. Entries at or below it are deleted, and ignored if they arrive late.
     pub(super) flush_version: Version,
     pub(super) gc: GcState,
@@ -67,6 +81,11 @@ pub(super) struct GcState {
 }
 
 impl GcState {
+    /// Records that entries up to `version` may have been evicted.
+    pub(super) fn note_evicted(&mut self, version: Version) {
+        (self.evicted, self.write_fence) = (self.evicted.max(version), self.write_fence.max(version));
+    }
+
     /// The write fence for a key. Evictions do not raise that of a key that is never evicted.
     pub(super) fn write_fence_for(&self, is_protected: bool) -> Version {
         if self.write_fence == self.evicted && is_protected { self.up_to } else { self.write_fence }
@@ -85,6 +104,11 @@ pub(super) struct PageEntry<'t> {
 pub(super) struct Page<'t> {
     pub(super) held: Vec<PageEntry<'t>>,
     pub(super) next: Option<u64>,
+}
+
+/// A key's stable hash, identical on every node. Segments, scan pages and digest leaves are ranges of this hash.
+pub(super) fn stable_hash(key: &[u8]) -> u64 {
+    xxh3_64(key)
 }
 
 /// Converts a key hash to a cursor position, its upper 48 bits.
@@ -110,7 +134,6 @@ impl Table {
             segments: [Segment::new(hash, 0)].into(),
             live: 0,
             hash: hash.clone(),
-            digest: None,
             flush_version: Version::ZERO,
             gc: GcState::default(),
             system: None,
@@ -121,17 +144,13 @@ impl Table {
         if self.depth == 0 { 0 } else { (place >> (u64::BITS - u32::from(self.depth))) as usize }
     }
 
-    /// The segment of `key`, and its stable hash if the directory or digest needs it.
-    fn find(&self, key: Key<'_>) -> (usize, Option<u64>) {
-        if self.depth == 0 && self.digest.is_none() {
-            return (0, None);
-        }
-        let place = stable_hash(key.bytes);
-        (usize::from(self.directory[self.slot_of(place)]), Some(place))
+    /// Adds the hash to a key.
+    pub(super) fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        self.hash.of(bytes)
     }
 
     fn segment_of(&self, key: Key<'_>) -> usize {
-        if self.depth == 0 { 0 } else { self.find(key).0 }
+        if self.depth == 0 { 0 } else { usize::from(self.directory[self.slot_of(stable_hash(key.bytes))]) }
     }
 
     pub(super) fn segment(&self, index: usize) -> Option<&Segment> {
@@ -164,14 +183,6 @@ impl Table {
     #[inline]
     pub(super) fn prefetch(&self) {
         prefetch_all(self);
-    }
-
-    /// Prefetches the digest leaf that a write of the key changes.
-    #[inline]
-    pub(super) fn prefetch_for_write(&self, key: &[u8]) {
-        if let Some(digest) = &self.digest {
-            digest.prefetch(stable_hash(key));
-        }
     }
 
     /// Prefetches the key's entry if it is in the first line probed.
@@ -234,67 +245,54 @@ impl Table {
         mut stamp: impl FnMut(Version) -> Version,
         usage: &mut Usage,
     ) -> Put {
-        if is_system(key.bytes) {
-            return self.change_system(key, usage, |s| s.put(key, used, body, stamp));
-        }
-        let (segment, place) = self.find(key);
-        let put = self.segments[segment].put_same_size(key, used, body, &mut stamp).unwrap_or_else(|| {
-            let put = self.change(segment, usage, |s| s.put(key, used, body, stamp));
-            self.split_if_large(segment, key, usage);
-            put
-        });
-        self.update_digest(place, put.old, Some(put.version));
+        let segment = self.segment_of(key);
+        let same_size = self.segments[segment].put_same_size(key, used, body, &mut stamp);
+        let put = same_size.unwrap_or_else(|| self.change_key(key, usage, |s| s.put(key, used, body, stamp)));
         self.written(put.version);
         put
     }
 
-    /// Sets the version and expiry time of a live entry.
-    pub(super) fn restamp(&mut self, key: Key<'_>, version: Version, deadline: Option<UnixMs>, usage: &mut Usage) {
-        if is_system(key.bytes) {
-            return self.change_system(key, usage, |s| s.restamp(key, version, deadline));
-        }
-        let (segment, place) = self.find(key);
-        let Some(old) = self.segments[segment].peek(key).map(PackedRef::version) else { return };
-        self.change(segment, usage, |s| s.restamp(key, version, deadline));
-        self.update_digest(place, Some(old), Some(version));
+    /// Sets the version and expiry time of a value, and returns its previous version.
+    pub(super) fn restamp(
+        &mut self,
+        key: Key<'_>,
+        version: Version,
+        deadline: Option<UnixMs>,
+        usage: &mut Usage,
+    ) -> Option<Version> {
         self.written(version);
+        self.change_key(key, usage, |s| s.restamp(key, version, deadline))
     }
 
-    /// Changes the large collection of `key` at a location. `edit` returns its new version, if it gets one.
+    /// Changes the large collection at a location. `edit` returns its new version, if it gets one.
     #[inline]
     pub(super) fn edit_collection(
         &mut self,
-        key: Key<'_>,
         at: (usize, usize),
         usage: &mut Usage,
         edit: impl FnOnce(&mut Collection) -> Option<Version>,
     ) {
-        let (old, mut new) = (self.at(at).map(PackedRef::version), None);
-        self.segments[at.0].edit_collection(at.1, usage, |collection| {
-            new = edit(collection);
-            new
-        });
-        if let Some(version) = new {
-            self.update_digest(self.find(key).1, old, new);
-            self.written(version);
-        }
+        let newest = &mut self.gc.newest;
+        self.segments[at.0].edit_collection(at.1, usage, |it| edit(it).inspect(|new| *newest = *new.max(newest)));
     }
 
-    /// Takes the buffer of the large string at a location, and leaves an empty string.
-    pub(super) fn take_shared(&mut self, at: (usize, usize), usage: &mut Usage) -> Option<Bytes> {
-        self.change(at.0, usage, |s| s.take_shared(at.1))
+    /// Returns the string of `key`. A large one is taken out of its entry, so the caller must store another.
+    pub(super) fn take_string(&mut self, key: Key<'_>, usage: &mut Usage) -> Option<Bytes> {
+        let at = self.locate(key)?;
+        let shared = self.change(at.0, usage, |s| s.take_shared(at.1));
+        shared.or_else(|| Some(Bytes::copy_from_slice(self.at(at)?.value())))
     }
 
-    /// Inserts a tombstone, replacing any entry.
-    pub(super) fn insert_tombstone(&mut self, key: Key<'_>, version: Version, usage: &mut Usage) {
-        if is_system(key.bytes) {
-            return self.change_system(key, usage, |s| _ = s.insert_tombstone(key, version));
-        }
-        let (segment, place) = self.find(key);
-        let old = self.change(segment, usage, |s| s.insert_tombstone(key, version));
-        self.update_digest(place, old, Some(version));
+    /// Inserts a tombstone, and returns the version that it replaces.
+    pub(super) fn insert_tombstone(&mut self, key: Key<'_>, version: Version, usage: &mut Usage) -> Option<Version> {
         self.written(version);
-        self.split_if_large(segment, key, usage);
+        self.change_key(key, usage, |s| s.insert_tombstone(key, version))
+    }
+
+    /// Inserts the tombstone of a value that has just been removed.
+    pub(super) fn leave_tombstone(&mut self, value: PackedRef<'_>, usage: &mut Usage) {
+        let key = self.key(value.key());
+        self.change_key(key, usage, |s| s.add_tombstone(key, value.version(), value.is_volatile()));
     }
 
     fn written(&mut self, version: Version) {
@@ -302,87 +300,39 @@ impl Table {
     }
 
     /// Removes the value or tombstone of `key`.
-    pub(super) fn remove_key(&mut self, key: Key<'_>, usage: &mut Usage) {
-        if is_system(key.bytes) {
-            return self.change_system(key, usage, |s| _ = s.remove_key(key));
-        }
-        let (segment, place) = self.find(key);
-        let old = self.change(segment, usage, |s| s.remove_key(key));
-        self.update_digest(place, old, None);
+    pub(super) fn remove_key(&mut self, key: Key<'_>, usage: &mut Usage) -> Option<Packed> {
+        self.change_key(key, usage, |s| s.remove_key(key))
     }
 
-    /// Evicts the entry at a location.
-    pub(super) fn evict(
-        &mut self,
-        (segment, place): (usize, usize),
-        usage: &mut Usage,
-        on_evicted: impl FnOnce(&[u8]),
-    ) {
-        let evicted = self.change(segment, usage, |s| s.remove(place));
-        if let Some(packed) = evicted {
-            let version = packed.get().version();
-            on_evicted(packed.get().key());
-            self.remove_from_digest(packed.get());
-            self.gc.evicted = self.gc.evicted.max(version);
-            self.gc.write_fence = self.gc.write_fence.max(version);
-        }
+    /// Removes the value at a location.
+    pub(super) fn remove(&mut self, (segment, place): (usize, usize), usage: &mut Usage) -> Option<Packed> {
+        self.change(segment, usage, |s| s.remove(place))
     }
 
-    /// Removes up to `limit` expired values from a segment and returns their number. The callback receives each one and
-    /// the milliseconds since it expired. With `keep`, values above the GC watermark leave tombstones.
-    pub(super) fn sweep(
-        &mut self,
-        segment: usize,
-        now: UnixMs,
-        limit: usize,
-        keep: bool,
-        usage: &mut Usage,
-        mut on_expired: impl FnMut(PackedRef<'_>, u64),
-    ) -> usize {
-        let expired = self.change(segment, usage, |s| s.sweep(now, limit));
-        for packed in &expired {
-            let entry = packed.get();
-            on_expired(entry, entry.deadline().map_or(0, |deadline| now - deadline));
-            if keep && entry.version() > self.gc.up_to {
-                let key = self.hash.of(entry.key());
-                self.change(segment, usage, |s| s.add_tombstone(key, entry.version(), entry.is_volatile()));
-            } else {
-                self.remove_from_digest(entry);
-            }
-        }
-        expired.len()
+    /// Removes up to `limit` expired values from a segment.
+    pub(super) fn sweep(&mut self, segment: usize, now: UnixMs, limit: usize, usage: &mut Usage) -> Vec<Packed> {
+        self.change(segment, usage, |s| s.sweep(now, limit))
     }
 
-    /// Drops up to `limit` tombstones covered by the GC watermark and returns their number.
-    pub(super) fn collect(&mut self, limit: usize, usage: &mut Usage) -> usize {
-        let up_to = self.gc.up_to;
-        let early = injected_bug!(EarlyTombstone);
-        let up_to = if early { Version { time: u64::MAX, origin: u32::MAX } } else { up_to };
-        let mut collected = self.drop_tombstones(|tombstone| tombstone.version() <= up_to, limit, usage);
-        collected += self.drop_system_tombstones(up_to, limit - collected, usage);
-        self.gc.collects &= collected == limit;
-        collected
-    }
-
-    /// Drops up to `limit` tombstones that are due, and returns their number.
+    /// Removes up to `limit` tombstones that are due, those of users' keys first.
     pub(super) fn drop_tombstones(
         &mut self,
-        is_due: impl Fn(PackedRef<'_>) -> bool,
+        is_due: &dyn Fn(PackedRef<'_>) -> bool,
         limit: usize,
         usage: &mut Usage,
-    ) -> usize {
-        let mut collected = 0;
+    ) -> Vec<Packed> {
+        let mut dropped = Vec::new();
         for segment in 0..self.segments.len() {
-            let tombstones = self.change(segment, usage, |s| s.collect(&is_due, limit - collected));
-            collected += tombstones.len();
-            for tombstone in &tombstones {
-                self.remove_from_digest(tombstone.get());
-            }
-            if collected == limit {
-                return collected;
+            if dropped.len() < limit {
+                dropped.extend(self.change(segment, usage, |s| s.collect(is_due, limit - dropped.len())));
             }
         }
-        collected
+        for segment in 0..self.segments.len() {
+            if dropped.len() < limit && self.segments[segment].system.is_some() {
+                dropped.extend(self.change_system(segment, usage, |s| s.collect(is_due, limit - dropped.len())));
+            }
+        }
+        dropped
     }
 
     /// Up to `limit` entries with hashes in `from..=last`, or more if they share a cursor position.
@@ -445,45 +395,19 @@ impl Table {
         (at <= end).then(|| (at as u64).checked_shl(u64::BITS - u32::from(self.depth)).unwrap_or(0))
     }
 
-    /// Returns the digest, building it if needed.
-    pub(super) fn digest(&mut self) -> &Digest {
-        if self.digest.is_none() {
-            self.digest = Some(Box::new(self.digest_from_scratch()));
-        }
-        self.digest.as_deref().expect("just made")
-    }
-
-    pub(super) fn has_digest(&self) -> bool {
-        self.digest.is_some()
-    }
-
-    pub(super) fn drop_digest(&mut self) {
-        self.digest = None;
-    }
-
-    /// Computes the digest from all entries.
-    pub(super) fn digest_from_scratch(&self) -> Digest {
-        let mut digest = Digest::default();
-        for segment in &self.segments {
-            for (packed, _) in segment.iter_all() {
-                digest.change(stable_hash(packed.key()), None, Some(packed.version()));
-            }
-        }
-        digest
-    }
-
     /// Removes all users' keys and returns their segments for the caller to free.
     pub(super) fn take_segments(&mut self) -> Vec<Segment> {
-        if let Some(segments) = self.take_around_system_keys() {
-            return segments;
-        }
-        self.directory = vec![0];
-        self.depth = 0;
         self.live = 0;
-        if let Some(digest) = &mut self.digest {
-            **digest = Digest::default();
+        if self.system.is_none() {
+            (self.directory, self.depth) = (vec![0], 0);
+            return std::mem::replace(&mut self.segments, [Segment::new(&self.hash, 0)].into()).into_vec();
         }
-        std::mem::replace(&mut self.segments, [Segment::new(&self.hash, 0)].into()).into_vec()
+        let take = |segment: &mut Segment| {
+            let mut taken = std::mem::replace(segment, Segment::new(&self.hash, segment.depth));
+            segment.system = taken.system.take();
+            taken
+        };
+        self.segments.iter_mut().map(take).collect()
     }
 
     /// See [`Segment::protect`].
@@ -501,16 +425,16 @@ impl Table {
         result
     }
 
-    fn update_digest(&mut self, place: Option<u64>, from: Option<Version>, to: Option<Version>) {
-        if let (Some(digest), Some(place)) = (&mut self.digest, place) {
-            digest.change(place, from, to);
-        }
-    }
-
-    fn remove_from_digest(&mut self, entry: PackedRef<'_>) {
-        if self.digest.is_some() {
-            self.update_digest(Some(stable_hash(entry.key())), Some(entry.version()), None);
-        }
+    /// Applies `change` to the part that stores `key`.
+    fn change_key<R>(&mut self, key: Key<'_>, usage: &mut Usage, change: impl FnOnce(&mut Segment) -> R) -> R {
+        let segment = self.segment_of(key);
+        let result = if is_system(key.bytes) {
+            self.change_system(segment, usage, change)
+        } else {
+            self.change(segment, usage, change)
+        };
+        self.split_if_large(segment, key, usage);
+        result
     }
 
     /// Splits the segment of `key` when it is full.

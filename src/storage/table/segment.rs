@@ -5,13 +5,13 @@ use bytes::Bytes;
 
 use super::entries::{Entries, Key, KeyHash, LINE_BYTES};
 use super::packed::{Content, ContentBody, Packed, PackedRef, Slot, Stamp};
+use super::page_usage::PageUsage;
+use super::protection::Protection;
+use super::uses::Access;
+use super::value::FieldExpiry;
 use crate::base::database::{self, DATABASES, KeyCount};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::system_key::is_system;
-use crate::storage::memory::defrag::PageUsage;
-use crate::storage::memory::uses::Access;
-use crate::storage::state::policy::Protection;
-use crate::storage::values::field_expiry::FieldExpiry;
 use crate::types::collection::Collection;
 
 /// Freeing this much of a collection takes about as long as freeing an entry.
@@ -166,7 +166,7 @@ impl Segment {
     }
 
     /// Removes and returns a database's values and tombstones with versions up to `up_to`.
-    pub(in crate::storage) fn flush_database(&mut self, database: u8, up_to: impl Fn(&[u8]) -> Version) -> Vec<Packed> {
+    pub(super) fn flush_database(&mut self, database: u8, up_to: impl Fn(&[u8]) -> Version) -> Vec<Packed> {
         let is_flushed =
             |entry: PackedRef<'_>| database::split(entry.key()).0 == database && entry.version() <= up_to(entry.key());
         let mut removed = self.tombstone_entries.extract(usize::MAX, Slot::is_full, is_flushed);
@@ -282,7 +282,7 @@ impl Segment {
 
     /// Like [`Self::put`], if the value replaces a similar one, so that no usage changes. Otherwise stores nothing.
     #[inline]
-    pub(in crate::storage) fn put_same_size(
+    pub(super) fn put_same_size(
         &mut self,
         key: Key<'_>,
         used: Access,
@@ -307,7 +307,7 @@ impl Segment {
     }
 
     /// Stores a value. `stamp` derives its version from that of the previous value or tombstone.
-    pub(in crate::storage) fn put(
+    pub(super) fn put(
         &mut self,
         key: Key<'_>,
         used: Access,
@@ -324,7 +324,7 @@ impl Segment {
             return Put { old: Some(old), version, stamp_changed: slot.stamp_with(used.repeat_access(slot.stamp())) };
         }
         let is_volatile = self.protection.marks_volatile && self.find(key).is_none_or(PackedRef::is_volatile);
-        let old = self.remove_tombstone(key);
+        let old = self.remove_tombstone(key).map(|old| old.get().version());
         let version = stamp(old.unwrap_or(Version::ZERO));
         let mut packed = Packed::new(key.bytes, &Content { version, body });
         if is_volatile {
@@ -341,18 +341,20 @@ impl Segment {
         Put { old, version, stamp_changed: true }
     }
 
-    /// Sets the version and expiry time of a live entry.
-    pub(in crate::storage) fn restamp(&mut self, key: Key<'_>, version: Version, deadline: Option<UnixMs>) {
-        let Some(slot) = self.live.find(key).and_then(|place| self.live.slot_mut(place)) else { return };
+    /// Sets the version and expiry time of a value, and returns its previous version.
+    pub(super) fn restamp(&mut self, key: Key<'_>, version: Version, deadline: Option<UnixMs>) -> Option<Version> {
+        let slot = self.live.slot_mut(self.live.find(key)?)?;
+        let old = version_in(slot);
         update_slot(&mut self.usage, &mut self.databases, &self.protection, slot, |slot| {
             slot.restamp(version, deadline)
         });
         self.earliest = self.earliest.min(deadline.unwrap_or(UnixMs::MAX));
+        Some(old)
     }
 
     /// See [`Slot::edit_collection`]. Adds the change in size to `total`.
     #[inline]
-    pub(in crate::storage) fn edit_collection(
+    pub(super) fn edit_collection(
         &mut self,
         place: usize,
         total: &mut Usage,
@@ -377,7 +379,7 @@ impl Segment {
     }
 
     /// See [`Slot::take_shared`].
-    pub(in crate::storage) fn take_shared(&mut self, place: usize) -> Option<Bytes> {
+    pub(super) fn take_shared(&mut self, place: usize) -> Option<Bytes> {
         let mut taken = None;
         update_slot(&mut self.usage, &mut self.databases, &self.protection, self.live.slot_mut(place)?, |slot| {
             taken = slot.take_shared()
@@ -386,9 +388,9 @@ impl Segment {
     }
 
     /// Inserts a tombstone and returns the version that it replaces.
-    pub(in crate::storage) fn insert_tombstone(&mut self, key: Key<'_>, version: Version) -> Option<Version> {
+    pub(super) fn insert_tombstone(&mut self, key: Key<'_>, version: Version) -> Option<Version> {
         let is_volatile = self.protection.marks_volatile && self.find(key).is_some_and(PackedRef::is_volatile);
-        let old = self.remove_key(key);
+        let old = self.remove_key(key).map(|old| old.get().version());
         self.add_tombstone(key, version, is_volatile);
         old
     }
@@ -406,22 +408,21 @@ impl Segment {
         self.tombstone_entries.insert(&self.hash, key, tombstone, Stamp::default());
     }
 
-    /// Removes the value or tombstone of `key` and returns its version.
-    pub(in crate::storage) fn remove_key(&mut self, key: Key<'_>) -> Option<Version> {
+    /// Removes the value or tombstone of `key`.
+    pub(super) fn remove_key(&mut self, key: Key<'_>) -> Option<Packed> {
         let Some(place) = self.live.find(key) else { return self.remove_tombstone(key) };
-        Some(self.remove(place)?.get().version())
+        self.remove(place)
     }
 
-    /// Removes the tombstone of `key` and returns its version.
-    fn remove_tombstone(&mut self, key: Key<'_>) -> Option<Version> {
+    fn remove_tombstone(&mut self, key: Key<'_>) -> Option<Packed> {
         let tombstone = self.tombstone_entries.take(self.tombstone_entries.find(key)?)?;
         self.account_tombstone_removal(tombstone.get());
         self.tombstone_entries.fit(&self.hash);
-        Some(tombstone.get().version())
+        Some(tombstone)
     }
 
     /// Removes the live entry at a slot index.
-    pub(in crate::storage) fn remove(&mut self, place: usize) -> Option<Packed> {
+    pub(super) fn remove(&mut self, place: usize) -> Option<Packed> {
         let packed = self.live.take(place)?;
         self.account_removal(packed.get());
         self.fit();
@@ -447,7 +448,7 @@ impl Segment {
     }
 
     /// Moves the entries whose key hash has the next bit set into a new segment.
-    pub(in crate::storage) fn split(&mut self, place: fn(&[u8]) -> u64) -> Self {
+    pub(super) fn split(&mut self, place: fn(&[u8]) -> u64) -> Self {
         let bit = 1u64 << (u64::BITS - 1 - u32::from(self.depth));
         let mut low = Self::new(&self.hash, self.depth + 1);
         let mut high = Self::new(&self.hash, self.depth + 1);
@@ -483,7 +484,7 @@ impl Segment {
     }
 
     /// Removes and returns up to `limit` expired entries. Recomputes `earliest` unless the limit is reached.
-    pub(in crate::storage) fn sweep(&mut self, now: UnixMs, limit: usize) -> Vec<Packed> {
+    pub(super) fn sweep(&mut self, now: UnixMs, limit: usize) -> Vec<Packed> {
         let mut earliest = UnixMs::MAX;
         let expired = self.live.extract(limit, Slot::has_expiry, |entry| {
             let Some(deadline) = entry.deadline().filter(|deadline| *deadline > now) else { return true };
@@ -499,7 +500,7 @@ impl Segment {
     }
 
     /// Removes and returns up to `limit` tombstones that are due.
-    pub(in crate::storage) fn collect(&mut self, is_due: impl Fn(PackedRef<'_>) -> bool, limit: usize) -> Vec<Packed> {
+    pub(super) fn collect(&mut self, is_due: &dyn Fn(PackedRef<'_>) -> bool, limit: usize) -> Vec<Packed> {
         if self.tombstone_entries.is_empty() {
             return Vec::new();
         }

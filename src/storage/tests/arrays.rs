@@ -1,6 +1,7 @@
 //! The store's refusal of arrays during an upgrade.
 
 use super::*;
+use crate::base::formats::Formats;
 use crate::base::reply::Wire;
 use crate::commands::{generic, restore};
 use crate::protocol::dump;
@@ -17,9 +18,9 @@ fn no_command_creates_an_array_while_a_member_lacks_the_type() {
     for op in [arset, restore::op("k".into(), (Expiry::Clear, When::Always, SetReply::Restored), &payload)] {
         let mut store = store_of(1, 0, false);
         for refuses in [true, false] {
-            store.policy.set_refuses_format_6(refuses);
+            store.policy.allowed_formats = if refuses { Formats::V4 } else { Formats::ALL };
             store.execute(&op, T0, &mut ReplyBuf::new(Wire::Resp2), &mut |_, _| {});
-            assert_eq!([store.peek(b"k").is_some(), store.uses_format_6()], [!refuses; 2]);
+            assert_eq!([store.peek(b"k").is_some(), store.formats().contains(Formats::V6)], [!refuses; 2]);
         }
     }
 }

@@ -79,7 +79,7 @@ fn flushed_entries_are_freed_before_evicting() {
     assert_eq!((store.len(), store.counters().count(Counter::Evicted)), (200, 0));
     while store.tick(T0).next.is_some() {}
     check_accounts(&mut store);
-    assert_eq!(store.memory_bytes(), store.usage.bytes());
+    assert_eq!(store.memory_bytes(), store.usage().bytes());
 }
 
 proptest! {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::test_cases::cases;
 use crate::protocol::native::{SUM_BYTES, Scope, divergent_indices};
-use crate::storage::table::digest::stable_hash;
+use crate::storage::table::stable_hash;
 
 /// The result and cost of a comparison.
 #[derive(Debug, Default)]

@@ -4,7 +4,7 @@ use super::*;
 
 /// Everything in the slots of a store except addresses.
 fn slots(store: &Store) -> Vec<impl PartialEq> {
-    let segments = store.tables.iter().flat_map(|table| table.segments());
+    let segments = store.data.tables.iter().flat_map(|table| table.segments());
     let describe = |slot: &table::packed::Slot| {
         let entry = slot.get().map(|entry| (entry.key().to_vec(), entry.entry().to_entry(), entry.was_hit()));
         (entry, slot.stamp(), slot.has_expiry())
@@ -36,7 +36,7 @@ proptest! {
             }
         }
         prop_assert!(slots(&stores[0]) == slots(&stores[1]));
-        prop_assert_eq!(stores[0].usage, stores[1].usage);
+        prop_assert_eq!(stores[0].usage(), stores[1].usage());
         check_accounts(&mut stores[0]);
     }
 }

@@ -1,5 +1,6 @@
 //! Tests that deltas reproduce a store on a replica and in a replay, with concurrent snapshots and offloading.
 
+mod observers;
 mod strong;
 
 use std::collections::BTreeMap;
@@ -11,8 +12,8 @@ use super::*;
 use crate::commands::request::Request;
 use crate::commands::{self, Context, Parsed};
 use crate::protocol::journal::Change;
-use crate::storage::persistence::journal::PAGE_BYTES;
-use crate::storage::values::collections::collection_of;
+use crate::storage::persistence::snapshot::PAGE_BYTES;
+use crate::storage::table::value::collection_of;
 
 const KEYS: [&str; 6] = ["{a}s", "{b}s", "{a}l", "{b}l", "{a}h", "{b}h"];
 
@@ -75,7 +76,7 @@ fn contents(store: &mut Store, cold: &ColdValues, now: UnixMs) -> [Option<Conten
     KEYS.map(|key| {
         load(store, cold, key.as_bytes());
         let (table, key) = store.find(key.as_bytes());
-        let entry = store.tables[table].peek(key).filter(|entry| !entry.expired(now))?;
+        let entry = store.data.tables[table].peek(key).filter(|entry| !entry.expired(now))?;
         let value = collection_of(entry).map_or_else(|| entry.value().to_vec(), |collection| collection.encode());
         Some((entry.version(), entry.deadline(), value))
     })
@@ -117,7 +118,7 @@ fn replay_of_a_log_and_a_concurrent_snapshot_reproduces_the_store() {
                 load(&mut store, &cold, key.as_bytes());
                 call(&mut store, &random_command(&mut rng, key), now);
                 if rng.random_ratio(1, 20) {
-                    store.log_value(key.as_bytes());
+                    store.data.journal.defer(key.as_bytes(), store.version(key.as_bytes()));
                 }
             }
             log.extend(store.take_journal());

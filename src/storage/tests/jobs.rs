@@ -12,7 +12,7 @@ use crate::jobs::list::{Filter, Position, Query, Subject};
 use crate::jobs::op::SystemOp;
 use crate::protocol::hook::{EventKind, Hook};
 use crate::protocol::record::encode;
-use crate::storage::events::observers::Role;
+use crate::storage::Role;
 use crate::storage::jobs::DuePolicy;
 
 const STATES: [State; 4] = [State::Scheduled, State::Running, State::Done, State::Dead];
@@ -120,7 +120,7 @@ fn index_matches_a_model_through_splits_flushes_and_expiry() {
         store.flush(partition, now);
         assert_eq!(store.scan(partition, 0, 10, None, now), KeyPage { keys: vec![], next: None, looked: 0 });
         model.into_keys().for_each(|key| _ = run(&mut store, &SystemOp::CancelJob.on(key), now));
-        assert_eq!(store.table(partition).job_index().unwrap().bytes(), 0);
+        assert_eq!(store.data.jobs.bytes(store.index(partition)), 0);
         store.partitions().for_each(|partition| store.drop_partition(partition));
         store.memory.free(usize::MAX);
         assert_eq!(store.memory_bytes(), 0);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::protocol::journal::Change;
-use crate::storage::persistence::journal::PAGE_BYTES;
+use crate::storage::persistence::snapshot::PAGE_BYTES;
 
 const KEYS: u8 = 12;
 

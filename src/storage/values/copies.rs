@@ -6,9 +6,8 @@ use bytes::Bytes;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use super::collections::{body_of, decode_large};
-use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::eviction::Eviction;
+use crate::base::formats::Formats;
 use crate::base::hlc::{Hlc, UnixMs, Version};
 use crate::base::limits::{REQUEST_TIMEOUT, SCRIPT_TIME_MAX};
 use crate::base::wall::WallOffset;
@@ -17,40 +16,14 @@ use crate::commands::replay::Step;
 use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::locks::Capacity;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::execute::Mutated;
-use crate::storage::repair::transfer;
+use crate::storage::observers::Cause;
 use crate::storage::store::{Store, StoreConfig};
-use crate::storage::table::packed::{Content, ContentBody, Packed, PackedRef, Value};
+use crate::storage::table::packed::PackedRef;
+use crate::storage::table::value::ValueCopy;
+use crate::storage::write::Mutated;
 
 /// A transaction has one request timeout to prepare and another to commit, and may run a long script.
 const TRANSACTION_MS_MAX: u64 = (2 * REQUEST_TIMEOUT.as_millis() + SCRIPT_TIME_MAX.as_millis()) as u64;
-
-/// A key with its value. A large value shares its memory with the original.
-pub(crate) struct ValueCopy(Packed);
-
-impl ValueCopy {
-    fn of(entry: PackedRef<'_>) -> Self {
-        Self(Packed::new(entry.key(), &entry.content()))
-    }
-
-    /// Returns `None` unless the entry is a valid, whole value.
-    pub(crate) fn from_entry(key: &[u8], entry: EntryRef<'_>) -> Option<Self> {
-        let BodyRef::Live { value, deadline, marks } = entry.body else { return None };
-        transfer::is_well_formed(entry).then_some(())?;
-        let body = ContentBody::Live { value: Value::Copied(value), deadline, marks };
-        let large = decode_large(body);
-        let body = large.as_ref().map_or(body, |(collection, deadline)| body_of(collection, *deadline));
-        Some(Self(Packed::new(key, &Content { version: entry.version, body })))
-    }
-
-    pub(crate) fn version(&self) -> Version {
-        self.0.get().version()
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        self.0.get().memory()
-    }
-}
 
 impl Store {
     /// Returns the version of the key's value, if it has one, and marks it as recently used.
@@ -61,7 +34,7 @@ impl Store {
 
     /// Returns `None` if the value is absent or on disk.
     pub(crate) fn copy_value(&self, key: &[u8]) -> Option<ValueCopy> {
-        self.stored(key).filter(|entry| !entry.is_cold()).map(ValueCopy::of)
+        self.stored(key).filter(|entry| !entry.is_cold()).map(|entry| ValueCopy(entry.to_packed()))
     }
 
     /// The memory of a key and its value, or 0 if it is absent.
@@ -77,8 +50,7 @@ impl Store {
 
     pub(in crate::storage) fn insert_copy(&mut self, copy: &ValueCopy) {
         let entry = copy.0.get();
-        let (table, key) = self.find(entry.key());
-        self.insert_versioned(table, key, entry.content().body, entry.version());
+        self.insert_versioned(self.write_of(Cause::Replica, entry.key()), entry.content().body, entry.version());
     }
 
     /// Keeps a copy of a locked value that may expire or be evicted before its transaction commits. Returns true if it
@@ -118,10 +90,9 @@ impl Store {
     pub(in crate::storage) fn execute_step(&mut self, step: &Step, replies: &mut ReplyBuf, mutated: Mutated<'_>) {
         let rng = std::mem::replace(self.execution.rng(), SmallRng::seed_from_u64(step.seed));
         // The router has checked the members' features. This store's view may be older, and a commit must not fail.
-        let refuses_format_6 = self.policy.refuses_format_6();
-        self.policy.set_refuses_format_6(false);
+        let allowed_formats = std::mem::replace(&mut self.policy.allowed_formats, Formats::ALL);
         self.execute_nested(&step.op, step.now, replies, mutated);
-        self.policy.set_refuses_format_6(refuses_format_6);
+        self.policy.allowed_formats = allowed_formats;
         *self.execution.rng() = rng;
     }
 }
@@ -145,9 +116,7 @@ impl Workspace {
     }
 
     pub(crate) fn remove(&mut self, key: &[u8]) {
-        let store = &mut *self.0;
-        let (table, key) = store.find(key);
-        store.tables[table].remove_key(key, &mut store.usage);
+        self.0.data.remove(self.0.write_of(Cause::Cleanup, key));
     }
 
     /// Appends the reply. If the step wrote, returns the bytes by which its keys grew.

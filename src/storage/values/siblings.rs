@@ -1,36 +1,18 @@
 //! Loads, stores and frees the sibling sets of causal keys.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
-use crate::base::encoding::Encoding;
-use crate::base::entry::{Body, Entry, EntryRef};
+use crate::base::entry::{Body, Entry};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
-use crate::protocol::causal::set::{Context, SiblingSet, join_entries};
+use crate::protocol::causal::set::{Context, SiblingSet};
+use crate::storage::observers::Cause;
+use crate::storage::observers::expiring_sets::ExpiringSets;
+use crate::storage::store::Store;
 use crate::storage::table::packed::{ContentBody, Value};
-use crate::storage::{Applied, Store};
+use crate::storage::write::Write;
 
 const CHECKED_PER_TICK: usize = 1_000;
-
-/// The keys whose sets are empty or will expire. They are checked in turn.
-#[derive(Default)]
-pub(in crate::storage) struct ExpiringSets {
-    keys: BTreeSet<Bytes>,
-    next: Bytes,
-}
-
-impl ExpiringSets {
-    pub(in crate::storage) fn track(&mut self, key: &[u8], body: ContentBody<'_>) {
-        if let ContentBody::Live { value, marks, .. } = body
-            && marks.encoding() == Encoding::Siblings
-            && SiblingSet::last_expiry(value.bytes()) < UnixMs::MAX
-        {
-            self.keys.insert(Bytes::copy_from_slice(key));
-        }
-    }
-}
 
 impl Store {
     /// The set of `key`, without expired and flushed siblings.
@@ -56,49 +38,36 @@ impl Store {
         self.policy.is_replicated() && !seen.includes(&context.seen)
     }
 
-    /// Merges a replicated entry if both it and the stored entry are sibling sets.
-    #[inline]
-    pub(in crate::storage) fn join_siblings(&mut self, key: &[u8], entry: EntryRef<'_>) -> Option<Applied> {
-        let theirs = Some(entry).filter(|entry| entry.encoding() == Some(Encoding::Siblings))?;
-        let joined = join_entries(self.peek(key)?, theirs)?;
-        if joined.version == self.version(key) {
-            return Some(Applied::Same);
-        }
-        self.changes.entry(key, joined.as_ref());
-        self.replace_entry(key, &joined);
-        Some(Applied::Newer)
-    }
-
-    /// Puts an entry in its table, without logging it.
-    pub(in crate::storage) fn replace_entry(&mut self, key: &[u8], entry: &Entry) {
-        let (table, key) = self.find(key);
+    /// Stores a value or tombstone, whatever the key has.
+    pub(in crate::storage) fn replace_entry(&mut self, cause: Cause, key: &[u8], entry: &Entry) {
+        let write = self.write_of(cause, key);
         match entry.body {
             Body::Live { ref value, deadline, marks } => {
                 let body = ContentBody::Live { value: Value::Owned(value), deadline, marks };
-                self.insert_versioned(table, key, body, entry.version);
+                self.insert_versioned(write, body, entry.version);
             }
-            Body::Tombstone => self.tables[table].insert_tombstone(key, entry.version, &mut self.usage),
+            Body::Tombstone => self.data.delete(write, entry.version, true),
         }
     }
 
     /// Frees some of the sets that have no live sibling and that every replica has.
     pub(in crate::storage) fn collect_sibling_sets(&mut self, now: UnixMs) {
-        let ExpiringSets { keys, next } = &mut self.background.expiring_sets;
+        let ExpiringSets { keys, next } = &mut self.data.expiring_sets;
         let mut rest = keys.range(std::mem::take(next)..).cloned();
         let page: Vec<Bytes> = rest.by_ref().take(CHECKED_PER_TICK).collect();
         *next = rest.next().unwrap_or_default();
         for stored in page {
             let ((table, key), version) = (self.find(&stored), self.version(&stored));
-            match self.tables[table].peek(key).and_then(|entry| entry.last_sibling_expiry()) {
+            match self.data.tables[table].peek(key).and_then(|entry| entry.last_sibling_expiry()) {
                 None | Some(UnixMs::MAX) => {}
                 Some(at) if at > now || version > self.causal_floor(&stored) => continue,
-                Some(0) => self.tables[table].remove_key(key, &mut self.usage),
+                Some(0) => self.data.remove(Write::new(Cause::Cleanup, table, key)),
                 deadline => {
-                    self.tables[table].restamp(key, version, deadline, &mut self.usage);
+                    self.data.restamp(Write::new(Cause::Cleanup, table, key), version, deadline);
                     self.expire(table, key);
                 }
             }
-            self.background.expiring_sets.keys.remove(&stored);
+            self.data.expiring_sets.keys.remove(&stored);
         }
     }
 }

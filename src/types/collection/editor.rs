@@ -6,6 +6,7 @@ use smallvec::SmallVec;
 
 use super::pair::{self, Pair, SHORT_BYTES_MAX, put_bytes, put_varint, take_bytes, take_varint};
 use super::{Collection, CollectionRef, Position, SECTIONS_MAX, Section};
+use crate::base::formats::Formats;
 use crate::base::notify::Classes;
 
 /// Replaces `remove` pairs at `index` with the `inserted` pairs in `insert`.
@@ -148,7 +149,7 @@ impl Editor<'_> {
     pub(crate) fn apply(&mut self, edit: Edit<'_>) {
         if let Some(log) = &mut self.log {
             let view = self.collection.view();
-            if view.kind.needs_format_6() && (edit.remove, edit.inserted) == (1, 1) {
+            if Formats::of_type(view.kind).contains(Formats::V6) && (edit.remove, edit.inserted) == (1, 1) {
                 encode_patch(view.section(edit.section), edit, log);
             } else {
                 edit.encode(log);

@@ -39,7 +39,7 @@ use crate::protocol::dump;
 use crate::protocol::key_range::KeyRange;
 use crate::protocol::keyspace::{GroupId, Keyspace};
 use crate::protocol::strong::call::Task;
-use crate::storage::keyspaces::conversion::KeysToCopy;
+use crate::storage::KeysToCopy;
 use crate::types::collection::CollectionRef;
 
 /// Writes stop after a round that takes at most this long, or after this many rounds.

@@ -8,9 +8,9 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use smallvec::SmallVec;
 
-use super::undo::UndoLog;
 use crate::base::database;
 use crate::base::entry::{Body, Entry};
+use crate::base::error::Kind;
 use crate::base::hlc::Version;
 use crate::base::limits::ATOMIC_BATCH_BYTES_MAX;
 use crate::base::op::{Op, OpKind, RenameStep};
@@ -27,10 +27,12 @@ use crate::protocol::resp::value::Value;
 use crate::script::calls::{Called, Calls, time_reply};
 use crate::script::timer::{TIME_LIMIT, Timer};
 use crate::script::{Host, MEMORY_LIMIT};
+use crate::storage::execute::databases::{selected, swapped_key};
+use crate::storage::execute::sequence::Sequence;
 use crate::storage::execute::{OUT_OF_MEMORY, Target};
 use crate::storage::store::Store;
-use crate::storage::strong::databases::{selected, swapped_key};
-use crate::storage::{KeyLocation, Lcs};
+use crate::storage::table::KeyLocation;
+use crate::storage::values::lcs::Lcs;
 
 /// The time that a script gets inside the store, where it blocks the thread and cannot be killed. It then runs again as
 /// a transaction. If its lease ends sooner, it runs again with a new one.
@@ -45,7 +47,6 @@ const CANNOT_LIST: &str = "CROSSSLOT a script cannot list or flush all keys unti
 
 pub(super) struct ScriptHost<'a> {
     pub(super) store: &'a mut Store,
-    pub(super) undo: UndoLog,
     pub(super) writes: SmallVec<[(Bytes, Entry); 2]>,
     pub(super) messages: Vec<PubSubCommand>,
     /// Keys that the coordinator must read or lease first. The run continues, to find all of them at once.
@@ -130,8 +131,7 @@ impl<'a> ScriptHost<'a> {
         let clock = store.scripts.clock.as_ref().filter(|_| store.scripts.needs_quorum);
         Self {
             started_ms: clock.map(|clock| clock() / 1_000),
-            undo: UndoLog::new(store),
-            initial_bytes: store.memory_bytes(),
+            initial_bytes: store.memory_bytes() + store.data.undo.bytes,
             store,
             writes: SmallVec::new(),
             messages: Vec::new(),
@@ -228,12 +228,11 @@ impl<'a> ScriptHost<'a> {
         } else if let Some(pair) = op.swapped() {
             self.store.check_swap(pair)?;
             for key in self.store.keys_in(&pair).into_iter().flat_map(|key| [swapped_key(pair, &key), key]) {
-                self.undo.save(self.store, self.target, key.clone());
                 // This wakes the clients that are blocked on the key.
                 self.writes.push((key, Entry { version: Version::ZERO, body: Body::Tombstone }));
-                self.check_memory(0)?;
             }
             self.store.swap_databases(pair, self.target.now);
+            self.check_memory(0)?;
         } else {
             for key in self.store.keys_in(&selected(database_op::query(op).map(|query| query.database))) {
                 // Unlike `DEL`, this emits no keyspace event.
@@ -260,19 +259,14 @@ impl<'a> ScriptHost<'a> {
 
     /// Executes operations of which one can skip the next ones.
     fn execute_steps(&mut self, ops: &[Op], replies: &mut ReplyBuf) -> Result<(), ErrorText> {
-        let mut next = 0;
-        self.store.take_skip();
-        let result = ops.iter().enumerate().try_for_each(|(n, op)| {
-            if n < next {
-                replies.push_value(&Value::Null);
-                return Ok(());
-            }
-            let result = self.execute(op, replies);
-            next = self.store.take_skip().saturating_add(n + 1);
-            result.and_then(|()| self.check_time())
-        });
-        self.store.clear_register();
-        result
+        let mut sequence = Sequence::new(true);
+        while let Some(n) = sequence.next(self.store, ops, replies) {
+            self.execute(&ops[n], replies).and_then(|()| self.check_time()).inspect_err(|_| {
+                self.store.take_skip();
+                self.store.clear_register();
+            })?;
+        }
+        Ok(())
     }
 
     fn execute(&mut self, op: &Op, replies: &mut ReplyBuf) -> Result<(), ErrorText> {
@@ -285,15 +279,7 @@ impl<'a> ScriptHost<'a> {
             true => KeyLocation { table: self.target.table as u32, hash: self.target.key.hash },
             false => self.store.location(Partition::of(&op.key), &op.key),
         };
-        if op.act.writes() {
-            self.undo.save_at(self.store, location, &op.key, self.target.now);
-        }
-        for key in generic::other_stored_keys(op) {
-            self.admit(&key)?;
-            if op.act.writes() {
-                self.undo.save(self.store, self.target, key);
-            }
-        }
+        generic::other_stored_keys(op).try_for_each(|key| self.admit(&key))?;
         // An undeclared key can have a hook, whose event needs memory too.
         if self.store.may_be_observed(op) {
             self.store.begin_observed(op, self.target.now)?;
@@ -304,8 +290,9 @@ impl<'a> ScriptHost<'a> {
         self.store.execute_nested_at(location, op, self.target.now, replies, &mut |key, entry| {
             self.effect_bytes += key.len() + size_of::<(Bytes, Entry)>();
             let entry = entry.to_entry_with(|value| {
+                let value = if needs_values { value } else { &[] };
                 self.effect_bytes += value.len();
-                if needs_values { self.calls.arena.copy(value) } else { Bytes::new() }
+                self.calls.arena.copy(value)
             });
             self.writes.push((if key == op.key { op.key.clone() } else { self.calls.arena.copy(key) }, entry));
         });
@@ -313,7 +300,7 @@ impl<'a> ScriptHost<'a> {
         self.store.scripts.visited.take().iter().flatten().try_for_each(|key| self.admit(key))?;
         // Redis never fails for lack of memory after a script's first write, so scripts do not expect to end halfway.
         if !self.writes.is_empty()
-            && replies.error(replies.replies() - 1).is_some_and(|error| error.kind.word() == "OOM")
+            && replies.error(replies.replies() - 1).is_some_and(|error| error.kind == Kind::OutOfMemory)
         {
             return Err(OUT_OF_MEMORY.into());
         }
@@ -366,7 +353,8 @@ impl<'a> ScriptHost<'a> {
     }
 
     fn check_memory(&self, reply_bytes: usize) -> Result<(), ErrorText> {
-        let held = (self.store.memory_bytes() + self.undo.bytes).saturating_sub(self.initial_bytes) + reply_bytes;
+        let held =
+            (self.store.memory_bytes() + self.store.data.undo.bytes).saturating_sub(self.initial_bytes) + reply_bytes;
         if held <= HELD_BYTES_MAX && self.effect_bytes <= ATOMIC_BATCH_BYTES_MAX {
             Ok(())
         } else {

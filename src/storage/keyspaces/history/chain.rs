@@ -43,7 +43,7 @@ fn record_key(prefix: &[u8], height: u64) -> Vec<u8> {
 fn record<T: DeserializeOwned>(store: &Store, prefix: &[u8], height: u64) -> Option<T> {
     let key = record_key(prefix, height);
     let (table, key) = store.find(&key);
-    decode(store.tables[table].peek(key)?.value())
+    decode(store.data.tables[table].peek(key)?.value())
 }
 
 impl StoredChain {
@@ -85,7 +85,7 @@ impl StoredChain {
     }
 
     fn put(&self, store: &mut Store, height: u64, record: &[u8]) {
-        store.observers.unlogged_history_bytes += record.len();
+        store.execution.history_bytes += record.len();
         store.put_system(&record_key(&self.prefix, height), record, None, 0);
     }
 
@@ -97,9 +97,7 @@ impl StoredChain {
                 continue;
             };
             for trimmed in self.chain.checkpoint.height + 1..=height {
-                let key = record_key(&self.prefix, trimmed);
-                let (table, key) = store.find(&key);
-                store.delete(table, key, 0);
+                store.delete(&record_key(&self.prefix, trimmed), 0);
             }
             self.chain.checkpoint = Position { height, hash: next.prev_hash };
         }

@@ -18,15 +18,14 @@ use crate::protocol::history::{Data, Operation, UNSIGNED};
 use crate::protocol::keyspace::Keyspace;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
-use crate::storage::execute::Mutated;
+use crate::storage::write::Mutated;
 use crate::storage::{KeyLocation, Store};
 
 /// Limits a string, and the transactions of one call. A short command can copy a long string to the history, and all
 /// copies must fit in one log entry.
-pub(in crate::storage) const BYTES_MAX: usize = 64 << 20;
+const BYTES_MAX: usize = 64 << 20;
 const TOO_LARGE: &str = "ERR a write to a keyspace with history may have at most 64 MiB, nothing was done";
-pub(in crate::storage) const BATCH_FULL: &str =
-    "BUSY this batch has added 64 MiB of history, send fewer writes at a time, nothing was done";
+const BATCH_FULL: &str = "BUSY this batch has added 64 MiB of history, send fewer writes at a time, nothing was done";
 
 impl Store {
     /// Like [`Store::execute_observed`], but applies the `history` and `signers` of the key's keyspace.
@@ -61,13 +60,17 @@ impl Store {
         }
     }
 
-    fn history_refusal(&self, rule: &Keyspace, op: &Op) -> Option<&'static str> {
+    fn history_refusal(&mut self, rule: &Keyspace, op: &Op) -> Option<&'static str> {
         match op.act {
             act if !act.writes() => None,
             _ if !rule.signers.is_empty() && !history::is_op(op) => Some(UNSIGNED),
             _ if op.value.len() > BYTES_MAX => Some(TOO_LARGE),
             OpKind::Delete | OpKind::Renaming(RenameStep::Delete | RenameStep::Depart) => None,
-            _ => (self.observers.unlogged_history_bytes > BYTES_MAX).then_some(BATCH_FULL),
+            _ if self.execution.history_bytes > BYTES_MAX => {
+                self.execution.is_history_full = true;
+                Some(BATCH_FULL)
+            }
+            _ => None,
         }
     }
 
@@ -102,14 +105,14 @@ impl Store {
 
     /// Records the expiries that no later write has recorded. Call it before the journal is drained.
     pub(in crate::storage) fn complete_history(&mut self) {
-        let expired = self.observers.unlogged_expiries.iter().flatten().filter_map(|(key, _)| {
+        let expired = self.data.hooks.unlogged_expiries.iter().flatten().filter_map(|(key, _)| {
             let rule = self.policy.keyspaces().of(key).filter(|rule| rule.history > 0 && self.peek(key).is_none())?;
             Some((rule.clone(), key.clone()))
         });
         for (rule, key) in expired.collect::<Vec<_>>() {
             StoredChain::load(self, &rule, &key).expire(self, UnixMs::MAX);
         }
-        self.observers.unlogged_history_bytes = 0;
+        self.execution.history_bytes = 0;
     }
 }
 

@@ -13,7 +13,7 @@ use crate::protocol::keyspace::Keyspace;
 use crate::protocol::record::encode;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::Store;
-use crate::storage::execute::Mutated;
+use crate::storage::write::Mutated;
 
 /// A page ends once it has read this many bytes of values.
 const PAGE_BYTES: usize = 4 << 20;

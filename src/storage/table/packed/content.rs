@@ -82,6 +82,16 @@ impl<'a> Value<'a> {
     }
 }
 
+/// Encodes a value's length as its stub.
+pub(in crate::storage) fn stub(bytes: usize) -> [u8; 4] {
+    u32::try_from(bytes).expect("values are bounded").to_le_bytes()
+}
+
+/// Decodes the value length from a stub.
+pub(in crate::storage) fn stub_value_len(stub: &[u8]) -> u32 {
+    stub.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes))
+}
+
 /// An entry's version and body.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::storage) struct Content<'a> {

@@ -19,14 +19,13 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::metadata::ItemMetadata;
 use crate::base::size;
 use crate::protocol::causal::set::SiblingSet;
-use crate::storage::memory::cold::stub_value_len;
-use crate::storage::memory::release;
+use crate::storage::table::release;
 use crate::types::collection::{Collection, CollectionType};
 use content::{
     ALIGN, CLIENT_FLAGS, COLD, DEADLINE, FLAGS_AT, HIT, KEY_LEN_AT, LARGE_COLLECTION, MARKED, MARKED_BYTES, SHARED,
     Shape, TOMBSTONE, VOLATILE, WIDE_KEY,
 };
-pub(in crate::storage) use content::{Content, ContentBody, Value};
+pub(in crate::storage) use content::{Content, ContentBody, Value, stub, stub_value_len};
 pub(in crate::storage) use slot::{Slot, Stamp};
 
 /// Bits of the memcached state byte.
@@ -165,6 +164,15 @@ impl<'t> PackedRef<'t> {
         unsafe { Version { time: u64::from_le_bytes(self.read(0)), origin: u32::from_le_bytes(self.read(8)) } }
     }
 
+    pub(in crate::storage) fn is_tombstone(self) -> bool {
+        self.flags() & TOMBSTONE != 0
+    }
+
+    /// Copies the entry. A large value shares its memory with the original.
+    pub(in crate::storage) fn to_packed(self) -> Packed {
+        Packed::new(self.key(), &self.content())
+    }
+
     /// The value when it is large enough to be shared.
     pub(in crate::storage) fn shared(self) -> Option<&'t Bytes> {
         let flags = self.flags();
@@ -291,7 +299,7 @@ impl<'t> PackedRef<'t> {
     /// Returns true if this entry, and every earlier value of its key that it replaced here, had a TTL. Only a volatile
     /// policy sets the mark, and changing the entry may clear it.
     pub(in crate::storage) fn is_volatile(self) -> bool {
-        if self.flags() & TOMBSTONE != 0 {
+        if self.is_tombstone() {
             return self.flags() & HIT != 0;
         }
         self.deadline_bits().is_some_and(|bits| bits & VOLATILE != 0)
@@ -314,7 +322,7 @@ impl<'t> PackedRef<'t> {
 
     /// The version and body.
     pub(in crate::storage) fn content(self) -> Content<'t> {
-        let body = if self.flags() & TOMBSTONE != 0 {
+        let body = if self.is_tombstone() {
             ContentBody::Tombstone
         } else {
             ContentBody::Live { value: self.stored_value(), deadline: self.deadline(), marks: self.marks() }

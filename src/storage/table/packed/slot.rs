@@ -18,7 +18,7 @@ use super::{Packed, PackedRef, drop_shared, encode_deadline, mark_volatile, writ
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::prefetch::prefetch;
 use crate::base::size;
-use crate::storage::memory::defrag::PageUsage;
+use crate::storage::table::page_usage::PageUsage;
 use crate::types::collection::Collection;
 
 const TAG_MASK: usize = 0xff;

@@ -80,7 +80,7 @@ fn parts_restore_a_collection_only_if_none_is_missing() {
         run(&mut source, parse(&format!("RPUSH {{a}}l {n}{}", "x".repeat(400_000)), T0));
     }
     let (table, key) = source.store.find(b"{a}l");
-    let list = source.store.tables[table].peek(key).and_then(collection_of).unwrap();
+    let list = source.store.data.tables[table].peek(key).and_then(collection_of).unwrap();
     let (parts, read): (Vec<_>, _) =
         (dump::pack_parts(list, Default::default()).collect(), parse("LRANGE {a}l 0 -1", T0));
     let elements = run(&mut source, read.clone());

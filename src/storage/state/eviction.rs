@@ -7,14 +7,20 @@
 //! A slot also shows whether its entry has a TTL. A volatile policy chooses segments by their number of such entries,
 //! and scans from a random line to the next one. That takes at most one segment, however rare they are.
 
+use std::collections::BTreeSet;
+
+use foldhash::fast::FixedState;
+use lru::LruCache;
+
 use crate::base::eviction::Order;
+use crate::base::hlc::Version;
 use crate::protocol::keyspace::Keyspaces;
 use crate::storage::table::Table;
 use crate::storage::table::packed::{Slot, Stamp};
 use crate::storage::table::segment::Segment;
 
 /// Ages are clamped to this many ticks: about seven cache turnovers with `lru` and sixty with `lfu`.
-pub(super) const AGE_MAX: u16 = Stamp::COUNT / 2;
+pub(in crate::storage) const AGE_MAX: u16 = Stamp::COUNT / 2;
 /// Minimum lines sampled per eviction, about 13 entries in a large store.
 const LINES_DRAWN: usize = 2;
 /// With sparse lines, sampling continues until it has seen this many entries.
@@ -73,6 +79,20 @@ impl Victims<'_> {
             usage if self.is_volatile => usage.with_deadline,
             _ => segment.live().lines(),
         }
+    }
+}
+
+/// The keys that eviction must spare or remember, by their hashes.
+pub(in crate::storage) struct EvictionGuard {
+    /// The keys that the current batch modifies.
+    pub(crate) pinned: BTreeSet<u64>,
+    /// Evicted collections, with the clock at their eviction.
+    pub(crate) recent: LruCache<u64, Version, FixedState>,
+}
+
+impl Default for EvictionGuard {
+    fn default() -> Self {
+        Self { pinned: BTreeSet::new(), recent: LruCache::unbounded_with_hasher(FixedState::default()) }
     }
 }
 
@@ -267,24 +287,25 @@ impl Evictor {
         self.pool.insert(at, candidate);
     }
 
-    /// Clamps the ages in a few segments, covering all of them within `AGE_MAX` ticks. Call after each clock tick.
-    pub(in crate::storage) fn bound_ages(&mut self, tables: &mut [Table], now: Stamp) {
+    /// The number of segments whose ages must be clamped after each clock tick, to cover all within `AGE_MAX` ticks.
+    pub(in crate::storage) fn clamped_per_tick(&self) -> usize {
         // Run twice as fast as needed, because the number of segments may grow.
-        for _ in 0..=self.round * 2 / usize::from(AGE_MAX) {
-            let (table, segment) = self.aging;
-            if let Some(segment) = tables[table].segment_mut(segment) {
-                segment.bound_age(now, AGE_MAX);
-            }
-            self.passed += 1;
-            self.aging = if segment + 1 < tables[table].segments().len() {
-                (table, segment + 1)
-            } else {
-                ((table + 1) % tables.len(), 0)
-            };
-            if self.aging == (0, 0) {
-                (self.round, self.passed) = (self.passed, 0);
-            }
+        1 + self.round * 2 / usize::from(AGE_MAX)
+    }
+
+    /// Returns the table and segment whose ages are clamped next.
+    pub(in crate::storage) fn next_to_clamp(&mut self, tables: &[Table]) -> (usize, usize) {
+        let (table, segment) = self.aging;
+        self.passed += 1;
+        self.aging = if segment + 1 < tables[table].segments().len() {
+            (table, segment + 1)
+        } else {
+            ((table + 1) % tables.len(), 0)
+        };
+        if self.aging == (0, 0) {
+            (self.round, self.passed) = (self.passed, 0);
         }
+        (table, segment)
     }
 }
 

@@ -4,19 +4,18 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::Keys;
 use crate::base::hlc::Version;
 use crate::base::prefetch::prefetch;
+use crate::base::system_key::is_system;
 use crate::protocol::native::{SUM_BYTES, shortened};
+use crate::storage::table::segment::Segment;
+use crate::storage::table::{Table, stable_hash};
 
 /// Leaves per digest. Each covers an equal range of key hashes.
 pub(in crate::storage) const LEAVES: usize = 64;
 /// Bits of a [`stable_hash`] that choose the leaf.
 pub(in crate::storage) const LEAF_BITS: u32 = LEAVES.trailing_zeros();
-
-/// A key's stable hash, identical on every node. Segments, scan pages and digest leaves are ranges of this hash.
-pub(in crate::storage) fn stable_hash(key: &[u8]) -> u64 {
-    xxh3_64(key)
-}
 
 /// The leaf that covers a key hash.
 pub(super) fn leaf_of(stable_hash: u64) -> usize {
@@ -53,11 +52,6 @@ impl Digest {
         *leaf = leaf.wrapping_add(change);
     }
 
-    /// Prefetches the leaf for a key hash.
-    pub(in crate::storage) fn prefetch(&self, stable_hash: u64) {
-        prefetch(&raw const self.leaves[leaf_of(stable_hash)]);
-    }
-
     /// The leaves in order.
     pub(in crate::storage) fn leaves(&self) -> &[u64; LEAVES] {
         &self.leaves
@@ -66,6 +60,73 @@ impl Digest {
     /// Sums all leaves.
     pub(in crate::storage) fn root(&self, floor: Version) -> PartitionDigest {
         PartitionDigest { sum: self.leaves.iter().fold(0, |sum, leaf| sum.wrapping_add(*leaf)), floor }
+    }
+}
+
+/// The digests of a store's tables.
+pub(in crate::storage) struct Digests {
+    /// Of users' keys. These are built on demand, and maintained from then on.
+    users: Vec<Option<Box<Digest>>>,
+    /// Of system keys, once a table has had one.
+    system: Vec<Option<Box<Digest>>>,
+}
+
+impl Digests {
+    pub(crate) fn new(tables: usize) -> Self {
+        Self { users: vec![None; tables], system: vec![None; tables] }
+    }
+
+    #[inline]
+    pub(crate) fn change(&mut self, table: usize, key: &[u8], from: Option<Version>, to: Option<Version>) {
+        if is_system(key) {
+            self.system[table].get_or_insert_default().change(stable_hash(key), from, to);
+        } else if let Some(digest) = &mut self.users[table] {
+            digest.change(stable_hash(key), from, to);
+        }
+    }
+
+    pub(crate) fn clear(&mut self, table: usize, keys: Keys) {
+        match keys {
+            Keys::Users => self.users[table].iter_mut().for_each(|digest| **digest = Digest::default()),
+            Keys::System => self.system[table] = None,
+        }
+    }
+
+    /// Prefetches the leaf that a write of the key changes.
+    #[inline]
+    pub(crate) fn prefetch(&self, table: usize, key: &[u8]) {
+        if let Some(digest) = &self.users[table] {
+            prefetch(&raw const digest.leaves[leaf_of(stable_hash(key))]);
+        }
+    }
+
+    pub(crate) fn is_built(&self, table: usize) -> bool {
+        self.users[table].is_some()
+    }
+
+    /// Stops maintaining the digests of users' keys.
+    pub(crate) fn pause(&mut self) {
+        self.users.fill(None);
+    }
+
+    /// The digest of the users' keys of `tables[table]`. It is built if needed.
+    pub(crate) fn of_users(&mut self, tables: &[Table], table: usize) -> &Digest {
+        self.users[table].get_or_insert_with(|| {
+            let mut digest = Box::<Digest>::default();
+            for (entry, _) in tables[table].segments().iter().flat_map(Segment::iter_own) {
+                digest.change(stable_hash(entry.key()), None, Some(entry.version()));
+            }
+            digest
+        })
+    }
+
+    /// Like [`Self::of_users`], with the system keys.
+    pub(crate) fn of_all(&mut self, tables: &[Table], table: usize) -> Digest {
+        let mut digest = self.of_users(tables, table).clone();
+        if let Some(system) = &self.system[table] {
+            digest.leaves.iter_mut().zip(system.leaves).for_each(|(leaf, more)| *leaf = leaf.wrapping_add(more));
+        }
+        digest
     }
 }
 

@@ -1,25 +1,90 @@
-//! Counts and flushes single databases.
+//! Flushes and drops partitions, and counts and flushes single databases.
 //!
 //! `FLUSHDB` writes an empty system key in each partition, whose version is the database's flush version. The key is
 //! replicated, repaired and logged like any other, and every store that receives it deletes the older entries.
 
 use bytes::Bytes;
 
+use super::merge::Applied;
+use super::observers::Cause;
 use super::store::Store;
 use super::table::segment::Segment;
-use crate::base::database::{self, DATABASES, KeyCount};
+use super::table::system::flushed_by;
+use crate::base::counters::Counter;
+use crate::base::database::{self, KeyCount};
 use crate::base::entry::EntryRef;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
 use crate::base::system_key::{self, Kind};
 
-/// The database and partition, if `key` is the record of a flush.
-pub(super) fn flushed_by(key: &[u8]) -> Option<(u8, Partition)> {
-    let [database @ 0..DATABASES] = system_key::name(Kind::Flush, key)? else { return None };
-    Some((*database, Partition::of(key)))
-}
-
 impl Store {
+    /// Deletes all entries of a partition and returns the flush version. Late writes up to that version are ignored.
+    pub fn flush(&mut self, partition: Partition, now: UnixMs) -> Version {
+        let floor = self.hlc.stamp(now, self.flush_version(partition));
+        if self.has_immutable_entries(partition) {
+            self.flush_up_to(partition, floor);
+            return floor;
+        }
+        let index = self.index(partition);
+        self.data.begin_flush(index, partition, floor);
+        self.data.clear(index, &mut self.memory);
+        floor
+    }
+
+    /// The partition's flush version. All entries at or below it are deleted.
+    pub fn flush_version(&self, partition: Partition) -> Version {
+        self.data.tables[self.index(partition)].flush_version
+    }
+
+    /// Applies another replica's flush. If newer entries exist, scans the partition to delete only the older ones and
+    /// returns [`Applied::Stale`], because the flushing node may not have seen the newer entries.
+    pub fn apply_flush(&mut self, partition: Partition, floor: Version, now: UnixMs) -> Applied {
+        if self.hlc.observe(now, floor).is_err() {
+            self.counters.inc(Counter::EntriesFarFuture);
+            return Applied::FarFuture;
+        }
+        let index = self.index(partition);
+        let present = self.data.tables[index].flush_version;
+        if floor <= present {
+            return if floor == present { Applied::Same } else { Applied::Stale(present) };
+        }
+        self.flush_up_to(partition, floor)
+    }
+
+    fn flush_up_to(&mut self, partition: Partition, floor: Version) -> Applied {
+        let (index, has_immutable) = (self.index(partition), self.has_immutable_entries(partition));
+        self.data.begin_flush(index, partition, floor);
+        let table = &self.data.tables[index];
+        if table.gc.newest <= floor && !has_immutable {
+            // No write is newer than the flush, so no scan is needed.
+            self.data.clear(index, &mut self.memory);
+            return Applied::Newer;
+        }
+        let dead: Vec<Vec<u8>> = table
+            .segments()
+            .iter()
+            .flat_map(|segment| segment.iter().chain(segment.iter_tombstones()))
+            .filter(|packed| packed.version() <= self.policy.keyspaces().flushed_up_to(packed.key(), floor))
+            .map(|packed| packed.key().to_vec())
+            .collect();
+        let held: usize = table.segments().iter().map(|s| s.len() + s.tombstone_count()).sum();
+        if dead.len() == held {
+            self.data.clear(index, &mut self.memory);
+            return Applied::Newer;
+        }
+        let newest = table.gc.newest;
+        for key in dead {
+            self.data.remove(self.write_of(Cause::Flush, &key));
+        }
+        if newest > floor { Applied::Stale(newest) } else { Applied::Newer }
+    }
+
+    /// Drops a partition that moved to other nodes, including its flush version.
+    pub fn drop_partition(&mut self, partition: Partition) {
+        self.reset_watermark(partition);
+        self.data.drop_partition(self.index(partition), partition, &mut self.memory);
+    }
+
     pub(crate) fn count_in(&self, database: u8, partition: Partition) -> KeyCount {
         self.table(partition).segments().iter().map(|segment| segment.count(database)).sum()
     }
@@ -52,7 +117,7 @@ impl Store {
     pub(super) fn apply_database_flush(&mut self, key: &[u8]) {
         let Some((database, partition)) = flushed_by(key) else { return };
         let (version, index) = (self.version(key), self.index(partition));
-        let table = &self.tables[index];
+        let table = &self.data.tables[index];
         let tombstones = || table.segments().iter().flat_map(Segment::iter_tombstones);
         if table.gc.newest <= version
             && !self.has_immutable_entries(partition)
@@ -60,9 +125,9 @@ impl Store {
             && tombstones().all(|tombstone| database::split(tombstone.key()).0 == database)
         {
             // Nothing remains, so the entries can be freed in the background.
-            self.detach_segments(partition);
+            self.data.clear(index, &mut self.memory);
         }
-        self.tables[index].flush_database(database, version, self.policy.keyspaces(), &mut self.usage);
+        self.data.flush_database(index, database, version, self.policy.keyspaces());
     }
 }
 

@@ -6,8 +6,9 @@ use crate::base::database::{self, DATABASES};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::slot::Partition;
-use crate::storage::table::packed::{Packed, PackedRef};
-use crate::storage::{DISK_FULL, Store};
+use crate::storage::observers::Cause;
+use crate::storage::store::{DISK_FULL, Store};
+use crate::storage::table::packed::PackedRef;
 
 const TOO_LARGE: &str = "ERR SWAPDB may move at most 512 MiB of data, nothing was done";
 /// A flush of at most this many keys does not interrupt a backup.
@@ -28,7 +29,7 @@ impl Store {
     }
 
     /// Deletes the keys of the selected databases. The batch cannot be undone afterwards.
-    pub(super) fn flush_databases(&mut self, databases: &[u8], now: UnixMs) {
+    pub(in crate::storage) fn flush_databases(&mut self, databases: &[u8], now: UnixMs) {
         self.save_flushed_for_copies(databases);
         for partition in Partition::all() {
             let filled = databases.iter().copied().filter(|database| self.count_in(*database, partition).keys > 0);
@@ -41,19 +42,21 @@ impl Store {
             } else {
                 filled.into_iter().for_each(|database| drop(self.flush_database(database, partition, now)));
             }
-            self.changes.prevent_undo();
+            self.data.undo.prevent();
         }
     }
 
     fn save_flushed_for_copies(&mut self, databases: &[u8]) {
-        let is_copied = self.changes.undo().is_some_and(|undo| undo.copied_below > Version::ZERO);
-        let Some(mut undo) = is_copied.then(|| self.changes.replace_undo(None)).flatten() else { return };
-        if databases.iter().map(|database| self.count_all(*database).keys).sum::<usize>() > SAVED_KEYS_MAX {
-            undo.interrupts_copies = true;
-        } else {
-            self.partitions().flat_map(|partition| self.entries_in(databases, partition)).for_each(|it| undo.save(it));
+        if self.data.undo.copied_below == Version::ZERO {
+            return;
         }
-        self.changes.replace_undo(Some(undo));
+        if databases.iter().map(|database| self.count_all(*database).keys).sum::<usize>() > SAVED_KEYS_MAX {
+            self.data.undo.interrupts_copies = true;
+        } else {
+            let entries = self.partitions().flat_map(|partition| self.entries_in(databases, partition));
+            let entries = entries.map(PackedRef::to_packed).collect();
+            self.data.undo.save_flushed(entries);
+        }
     }
 
     /// Fails if a swap of two databases would not fit a log entry, or the disk.
@@ -71,25 +74,18 @@ impl Store {
     pub(in crate::storage) fn swap_databases(&mut self, pair: [u8; 2], now: UnixMs) {
         for partition in Partition::all() {
             // A key has the same partition in every database.
-            let entries = self.entries_in(&pair, partition).map(|entry| Packed::new(entry.key(), &entry.content()));
-            let entries = Vec::from_iter(entries);
-            for entry in &entries {
-                let (table, key) = self.find(entry.get().key());
-                self.delete(table, key, now);
-            }
+            let entries = Vec::from_iter(self.entries_in(&pair, partition).map(PackedRef::to_packed));
+            entries.iter().for_each(|entry| self.delete(entry.get().key(), now));
             for entry in &entries {
                 let (swapped, version) = (swapped_key(pair, entry.get().key()), self.hlc.stamp(now, Version::ZERO));
-                let (table, key) = self.find(&swapped);
-                self.insert_versioned(table, key, entry.get().content().body, version);
-                self.watched.written(key.hash, version);
-                self.log_value(&swapped);
+                self.insert_versioned(self.write_of(Cause::Command, &swapped), entry.get().content().body, version);
             }
         }
     }
 
     /// Tells watch streams and client-side caches that any key may have changed.
     pub(in crate::storage) fn invalidate_all(&mut self) {
-        self.changes.invalidated().partition(Partition(0));
+        self.data.invalidated.partition(Partition(0));
     }
 }
 

@@ -3,13 +3,18 @@
 //! The coordinator creates the jobs of a write together with it. Expiry is not a write: each replica notices it by
 //! itself. The coordinator reports it at once, and another replica does so later if no job has arrived.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::watch_log::WatchLog;
+use super::observers::hooks::{EXPIRIES_MAX, EXPIRY_TAKEOVER_MS, Expiry, Hooks, Role};
+use super::observers::invalidated::Invalidated;
+use super::observers::watch_log::WatchLog;
+use super::store::{OUT_OF_MEMORY, Store};
+use super::table::KeyLocation;
+use super::table::packed::PackedRef;
+use super::write::Mutated;
 use crate::base::counters::Counter;
-use crate::base::database::is_reserved;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
@@ -17,178 +22,58 @@ use crate::base::item::ItemOpKind;
 use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::slot::Partition;
-use crate::base::system_key::is_system;
-use crate::base::vec_map::VecMap;
+use crate::commands::dispatch;
 use crate::commands::{generic, replay};
 use crate::protocol::hook::{EventKind, HookTable, KeyEvent};
-use crate::protocol::record::{decode, encode};
-use crate::storage::KeyLocation;
-use crate::storage::execute::{Mutated, OUT_OF_MEMORY};
-use crate::storage::store::Store;
-use crate::storage::table::packed::PackedRef;
+use crate::protocol::record::encode;
+use crate::protocol::watch::{Change, Page};
 
-/// How long a replica leaves an expiry to the coordinator. The tombstone of a delivered job lasts longer.
-const EXPIRY_TAKEOVER_MS: u64 = 3_000;
 /// Waiting expiries examined per tick.
 const EXPIRIES_PER_TICK: usize = 1_000;
-/// Maximum waiting expiries. Further ones are left to the other replicas.
-const EXPIRIES_MAX: usize = 1 << 20;
-
-/// This node's part in a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
-    Coordinator,
-    Replica,
-    /// The local copy may be stale.
-    Behind,
-    None,
-}
-
-#[derive(Clone)]
-struct Expiry {
-    key: Bytes,
-    version: Version,
-    deadline: UnixMs,
-    is_in_watch_log: bool,
-}
-
-impl Expiry {
-    fn event(&self) -> KeyEvent<'_> {
-        let Self { ref key, version, deadline, .. } = *self;
-        KeyEvent {
-            kind: EventKind::Expired,
-            key,
-            version,
-            time_ms: deadline,
-            value: None,
-            collection: None,
-            expires_ms: None,
-        }
-    }
-}
-
-/// A partition with expiries that wait for this node to catch up.
-#[derive(Default)]
-struct CatchUp {
-    expiries: usize,
-    /// The GC watermark adopted meanwhile. The peer that had it knows what became of the versions up to it.
-    adopted: Version,
-}
-
-/// The hooks of a shard, and the expiries that have yet to be reported.
-#[derive(Default)]
-pub(in crate::storage) struct Observers {
-    pub(in crate::storage) watch_log: WatchLog,
-    /// In a Raft group: the expired keys that have yet to be logged. Undoing a script does not affect them.
-    pub(in crate::storage) unlogged_expiries: Option<Vec<(Bytes, Version)>>,
-    /// In a Raft group: the size of the history records of the current call.
-    pub(in crate::storage) unlogged_history_bytes: usize,
-    table: HookTable,
-    /// The hooks' prefixes, sorted, without those that extend another.
-    prefixes: Vec<Box<[u8]>>,
-    new_expiries: Vec<Expiry>,
-    /// Each with the time of its next check, and this node's role at the last.
-    waiting: VecDeque<(UnixMs, Role, Expiry)>,
-    catching_up: VecMap<Partition, CatchUp>,
-}
-
-impl Observers {
-    /// Returns true if the partition's tombstones are still needed to tell which expiries other replicas reported.
-    pub(in crate::storage) fn needs_tombstones(&self, partition: Partition) -> bool {
-        self.catching_up.contains_key(&partition)
-    }
-
-    pub(in crate::storage) fn watermark_adopted(&mut self, partition: Partition, up_to: Version) {
-        if let Some(catch_up) = self.catching_up.get_mut(&partition) {
-            catch_up.adopted = up_to;
-        }
-    }
-
-    /// Queues the expiry of a replicated value that arrived too late to be stored. A later write may still follow it.
-    pub(in crate::storage) fn arrived_expired(&mut self, key: &[u8], version: Version, deadline: UnixMs, now: UnixMs) {
-        let is_hooked =
-            !is_system(key) && !is_reserved(key) && self.table.matching(key, EventKind::Expired).next().is_some();
-        if is_hooked && self.waiting.len() < EXPIRIES_MAX {
-            let expiry = Expiry { key: Bytes::copy_from_slice(key), version, deadline, is_in_watch_log: true };
-            self.waiting.push_back((now + EXPIRY_TAKEOVER_MS, Role::Replica, expiry));
-        }
-    }
-
-    /// Ends an expiry's wait in [`Role::Behind`]. Returns true if an adopted watermark covers its version.
-    fn end_wait(&mut self, partition: Partition, version: Version) -> bool {
-        let catch_up = self.catching_up.entry(partition).or_default();
-        catch_up.expiries -= 1;
-        let is_covered = version <= catch_up.adopted;
-        if catch_up.expiries == 0 {
-            self.catching_up.remove(&partition);
-        }
-        is_covered
-    }
-
-    /// Lowers the revision of a hook table that was written under a losing bootstrap, so that the winner's replaces it.
-    pub(in crate::storage) fn demote_hooks(&mut self, record: &mut Bytes) {
-        if let Some(mut table) = decode::<HookTable>(record) {
-            table.revision.time = table.revision.unix_ms().max(1);
-            *record = encode(&table).into();
-            self.table.revision = Version::ZERO;
-        }
-    }
-
-    pub(in crate::storage) fn adopt_hooks(&mut self, record: &[u8]) {
-        if decode::<Version>(record) > Some(self.table.revision)
-            && let Some(table) = decode::<HookTable>(record)
-        {
-            self.prefixes = table.hooks.values().map(|hook| hook.prefix.as_bytes().into()).collect();
-            self.prefixes.sort_unstable();
-            self.prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
-            self.table = table;
-        }
-    }
-
-    #[inline]
-    fn matches(&self, key: &[u8]) -> bool {
-        let candidates = &self.prefixes[..self.prefixes.partition_point(|prefix| **prefix <= *key)];
-        (candidates.last().is_some_and(|prefix| key.starts_with(prefix)) || self.watch_log.matches(key))
-            && !is_system(key)
-            && !is_reserved(key)
-    }
-
-    pub(in crate::storage) fn expired(&mut self, entry: PackedRef<'_>) {
-        if let Some(keys) = &mut self.unlogged_expiries {
-            keys.push((Bytes::copy_from_slice(entry.key()), entry.version()));
-        }
-        if self.matches(entry.key()) {
-            let (key, version) = (Bytes::copy_from_slice(entry.key()), entry.version());
-            self.new_expiries.push(Expiry {
-                key,
-                version,
-                deadline: entry.deadline().unwrap_or(0),
-                is_in_watch_log: false,
-            });
-        }
-    }
-}
 
 impl Store {
+    #[inline]
+    pub(crate) fn invalidated(&mut self) -> &mut Invalidated {
+        &mut self.data.invalidated
+    }
+
+    /// Identifies this shard's logs. It changes with each restart.
+    pub(crate) fn watch_origin(&self) -> u32 {
+        self.hlc.origin()
+    }
+
+    pub(crate) fn watch_log(&mut self) -> &mut WatchLog {
+        &mut self.data.hooks.watch_log
+    }
+
+    /// Starts or prolongs the logging of `prefix`, and reads from a sequence number or else from the end.
+    pub(crate) fn read_watch_log(&mut self, prefix: &Bytes, from: Option<u64>, now: UnixMs) -> Page {
+        let mut page = self.data.hooks.watch_log.read(self.hlc.origin(), prefix, from, now);
+        for (_, Change { time_ms, expires_ms, .. }) in &mut page.changes {
+            (*time_ms, *expires_ms) = (self.wall.to_wall(*time_ms), expires_ms.map(|at| self.wall.to_wall(at)));
+        }
+        page
+    }
+
     pub(crate) fn hooks(&self) -> &HookTable {
-        &self.observers.table
+        &self.data.hooks.table
     }
 
     /// Returns true if writes to `key` must be reported.
     #[inline]
     pub(crate) fn is_observed(&self, key: &[u8]) -> bool {
-        self.observers.matches(key)
+        self.data.hooks.matches(key)
     }
 
     /// Returns true if the operation may write an observed key. A generic command can write keys other than its first.
     #[inline]
     pub(crate) fn may_be_observed(&self, op: &Op) -> bool {
-        let has_observers = !self.observers.prefixes.is_empty() || self.observers.watch_log.is_active();
+        let has_observers = !self.data.hooks.prefixes.is_empty() || self.data.hooks.watch_log.is_active();
         has_observers && op.act.writes() && (matches!(op.act, OpKind::Command { .. }) || self.is_observed(&op.key))
     }
 
     fn is_hooked(&self, key: &[u8]) -> bool {
-        self.observers.table.hooks.values().any(|hook| key.starts_with(hook.prefix.as_bytes()))
+        self.data.hooks.table.hooks.values().any(|hook| key.starts_with(hook.prefix.as_bytes()))
     }
 
     /// Returns true if a write to the key would need a hook event for which there is no memory.
@@ -207,7 +92,7 @@ impl Store {
                 | OpKind::Item(ItemOpKind::Remove)
                 | OpKind::Renaming(RenameStep::Delete | RenameStep::Depart)
                 | OpKind::System { .. }
-        ) || generic::only_removes(op);
+        ) || dispatch::only_removes(op);
         let is_hooked = generic::stored_keys(op).any(|key| self.is_hooked(&key));
         // The driver of a transaction has checked the memory before its commit.
         if is_hooked && !deletes && !replay::is_replay(op) && !self.has_system_room(op.key.len() + op.value.len()) {
@@ -251,7 +136,7 @@ impl Store {
     /// Reports expiries in a Raft group, where keys expire only on the leader.
     pub(in crate::storage) fn report_new_expiries(&mut self, now: UnixMs) {
         self.watch_expiries(|_| true);
-        for expiry in std::mem::take(&mut self.observers.new_expiries) {
+        for expiry in std::mem::take(&mut self.data.hooks.new_expiries) {
             self.create_jobs(&expiry.event(), now, &mut |_: &[u8], _: EntryRef<'_>| {});
         }
     }
@@ -282,7 +167,7 @@ impl Store {
             // The expiry of the previous value precedes this write.
             self.watch_expiries(|expired| expired == key);
         }
-        self.observers.watch_log.push(&event);
+        self.data.hooks.watch_log.push(&event);
         if runs_hooks {
             self.create_jobs(&event, now, mutated);
         }
@@ -295,7 +180,7 @@ impl Store {
             return self.report_write(key, false, true, now, mutated);
         }
         // If the value has expired meanwhile, the waiting expiry would take the new version for an overwrite.
-        let mut waiting = self.observers.waiting.iter().rev().map(|(.., expiry)| expiry);
+        let mut waiting = self.data.hooks.waiting.iter().rev().map(|(.., expiry)| expiry);
         if let Some(expiry) = waiting.find(|expiry| expiry.version == old && expiry.key == key).cloned() {
             self.create_jobs(&expiry.event(), now, mutated);
         }
@@ -303,7 +188,7 @@ impl Store {
 
     /// Adds the new expiries of the selected keys to the watch log.
     pub(crate) fn watch_expiries(&mut self, selects: impl Fn(&[u8]) -> bool) {
-        let Observers { new_expiries, watch_log, .. } = &mut self.observers;
+        let Hooks { new_expiries, watch_log, .. } = &mut self.data.hooks;
         for expiry in new_expiries.iter_mut().filter(|expiry| !expiry.is_in_watch_log && selects(&expiry.key)) {
             expiry.is_in_watch_log = true;
             watch_log.push(&expiry.event());
@@ -311,7 +196,7 @@ impl Store {
     }
 
     fn create_jobs(&mut self, event: &KeyEvent<'_>, now: UnixMs, mutated: Mutated<'_>) {
-        for (key, job) in self.observers.table.jobs_for(event, now, self.wall) {
+        for (key, job) in self.data.hooks.table.jobs_for(event, now, self.wall) {
             if self.peek(&key).is_none() {
                 mutated(&key, self.put_system(&key, &encode(&job), None, now));
             }
@@ -320,26 +205,26 @@ impl Store {
 
     /// Returns true if the jobs of an expiry, or their tombstones, have arrived from another replica.
     fn has_jobs_for(&self, expiry: &Expiry) -> bool {
-        let jobs = self.observers.table.jobs_for(&expiry.event(), expiry.deadline, self.wall);
+        let jobs = self.data.hooks.table.jobs_for(&expiry.event(), expiry.deadline, self.wall);
         !jobs.is_empty() && jobs.iter().all(|(key, _)| self.peek(key).is_some())
     }
 
     /// Keeps a replay of the log from reporting the expiry again.
     fn log_reported(&mut self, expiry: &Expiry) {
         if self.version(&expiry.key) <= expiry.version {
-            self.changes.entry(&expiry.key, EntryRef { version: expiry.version, body: BodyRef::Tombstone });
+            self.data.journal.entry(&expiry.key, EntryRef { version: expiry.version, body: BodyRef::Tombstone });
         }
     }
 
     /// Returns true if [`Self::report_expiries`] has work.
     #[inline]
     pub(crate) fn has_expiries(&self, now: UnixMs) -> bool {
-        !self.observers.new_expiries.is_empty() || self.observers.waiting.front().is_some_and(|(at, ..)| *at <= now)
+        !self.data.hooks.new_expiries.is_empty() || self.data.hooks.waiting.front().is_some_and(|(at, ..)| *at <= now)
     }
 
     /// Reports the expiries that this node is responsible for, and passes the new jobs to `mutated`.
     pub(crate) fn report_expiries(&mut self, role: impl Fn(Partition) -> Role, now: UnixMs, mutated: Mutated<'_>) {
-        let Observers { new_expiries, waiting, .. } = &mut self.observers;
+        let Hooks { new_expiries, waiting, .. } = &mut self.data.hooks;
         let due = waiting.iter().take(EXPIRIES_PER_TICK).take_while(|(at, ..)| *at <= now).count();
         let waited = waiting.drain(..due).map(|(_, role, expiry)| (Some(role), expiry));
         let expiries: Vec<_> = waited.chain(new_expiries.drain(..).map(|expiry| (None, expiry))).collect();
@@ -348,7 +233,7 @@ impl Store {
             let is_overwritten = self.version(key) > version;
             let partition = Partition::of(key);
             if previous_role == Some(Role::Behind)
-                && (self.observers.end_wait(partition, version) || self.has_jobs_for(&expiry))
+                && (self.data.hooks.end_wait(partition, version) || self.has_jobs_for(&expiry))
             {
                 self.log_reported(&expiry);
                 continue;
@@ -362,11 +247,11 @@ impl Store {
                     self.create_jobs(&event, now, mutated);
                     self.log_reported(&expiry);
                 }
-                (_, role) if self.observers.waiting.len() < EXPIRIES_MAX => {
+                (_, role) if self.data.hooks.waiting.len() < EXPIRIES_MAX => {
                     if role == Role::Behind {
-                        self.observers.catching_up.entry(partition).or_default().expiries += 1;
+                        self.data.hooks.catching_up.entry(partition).or_default().expiries += 1;
                     }
-                    self.observers.waiting.push_back((now + EXPIRY_TAKEOVER_MS, role, expiry));
+                    self.data.hooks.waiting.push_back((now + EXPIRY_TAKEOVER_MS, role, expiry));
                 }
                 _ => {}
             }

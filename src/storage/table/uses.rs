@@ -6,8 +6,8 @@
 //! decaying exponentially. The stamp is the time at which a single access would give the same score. It needs no
 //! periodic decay, and is in the future for frequently used entries.
 
+use super::packed::Stamp;
 use crate::base::eviction::Eviction;
-use crate::storage::table::packed::Stamp;
 
 /// Ticks per turnover, the period with as many distinct accesses as there are entries. Age thus measures how many other
 /// entries were accessed, independent of the request rate.
@@ -29,7 +29,7 @@ pub(in crate::storage) struct AccessClock {
     now: Stamp,
     uses: usize,
     /// While set, time stands still and new entries get the present stamp.
-    pub(super) is_paused: bool,
+    pub(in crate::storage) is_paused: bool,
     is_lfu: bool,
     rng: u32,
 }
@@ -48,7 +48,7 @@ impl AccessClock {
     }
 
     /// Switches the policy. Existing stamps remain comparable.
-    pub(super) fn set_order(&mut self, eviction: Eviction) {
+    pub(in crate::storage) fn set_order(&mut self, eviction: Eviction) {
         self.is_lfu = eviction == Eviction::Lfu;
     }
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::{Cause, Index, Keys};
 use crate::base::hlc::UnixMs;
 use crate::base::size;
 use crate::base::system_key::{self, Kind};
@@ -15,6 +16,7 @@ use crate::base::wall::WallOffset;
 use crate::jobs::job::{self, Header, State};
 use crate::jobs::list::{Filter, Position, Query, Subject};
 use crate::protocol::record::decode;
+use crate::storage::table::packed::PackedRef;
 
 /// Estimated memory of a queue entry without its ID, in a half-full B-tree node.
 const ENTRY_BYTES: usize = 48;
@@ -48,9 +50,10 @@ pub(in crate::storage) struct QueueName {
 pub(in crate::storage) type Queue = BTreeSet<(UnixMs, Box<str>)>;
 
 /// The times at which jobs ended, and their keys.
-pub(super) type Finished = BTreeSet<(UnixMs, Box<[u8]>)>;
+pub(in crate::storage) type Finished = BTreeSet<(UnixMs, Box<[u8]>)>;
 
 #[derive(Default)]
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub(in crate::storage) struct JobIndex {
     queues: BTreeMap<Arc<QueueName>, Queue>,
     /// The first time of each queue that fires: those in cluster time, and those in wall time.
@@ -66,6 +69,39 @@ pub(in crate::storage) struct JobIndex {
     bytes: usize,
 }
 
+/// The index of each table that has had a system key.
+pub(in crate::storage) struct JobIndexes(Vec<Option<Box<JobIndex>>>);
+
+impl JobIndexes {
+    pub(crate) fn new(tables: usize) -> Self {
+        Self((0..tables).map(|_| None).collect())
+    }
+
+    pub(crate) fn get(&self, table: usize) -> Option<&JobIndex> {
+        self.0[table].as_deref()
+    }
+
+    pub(crate) fn bytes(&self, table: usize) -> usize {
+        self.get(table).map_or(0, |index| index.bytes)
+    }
+}
+
+impl Index for JobIndexes {
+    fn remove(&mut self, _: Cause, table: usize, old: PackedRef<'_>) {
+        self.0[table].get_or_insert_default().remove(old.key(), old.value());
+    }
+
+    fn insert(&mut self, _: Cause, table: usize, new: PackedRef<'_>) {
+        self.0[table].get_or_insert_default().insert(new.key(), new.value());
+    }
+
+    fn clear(&mut self, table: usize, keys: Keys) {
+        if keys == Keys::System {
+            self.0[table] = None;
+        }
+    }
+}
+
 fn lanes(job: Header<'_>) -> impl Iterator<Item = (Lane, UnixMs)> {
     let fires = matches!(job.state, State::Scheduled | State::Running);
     let is_combined = fires && job.due_ms == job.trigger_ms;
@@ -74,11 +110,7 @@ fn lanes(job: Header<'_>) -> impl Iterator<Item = (Lane, UnixMs)> {
 }
 
 impl JobIndex {
-    pub(in crate::storage) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    pub(in crate::storage) fn insert(&mut self, key: &[u8], record: &[u8]) {
+    fn insert(&mut self, key: &[u8], record: &[u8]) {
         if let Some(id) = system_key::name(Kind::Route, key) {
             self.routes.insert(String::from_utf8_lossy(id).into_owned());
         } else if let Some(name) = system_key::name(Kind::Blob, key) {
@@ -97,7 +129,7 @@ impl JobIndex {
         }
     }
 
-    pub(in crate::storage) fn remove(&mut self, key: &[u8], record: &[u8]) {
+    fn remove(&mut self, key: &[u8], record: &[u8]) {
         if let Some(id) = system_key::name(Kind::Route, key) {
             self.routes.remove(&*String::from_utf8_lossy(id));
         } else if let Some(name) = system_key::name(Kind::Blob, key) {

@@ -9,7 +9,6 @@ use crate::base::database;
 use crate::base::hlc::{UnixMs, Version};
 use crate::protocol::hook::{EventKind, KeyEvent};
 use crate::protocol::watch::{Change, Gap, Page};
-use crate::storage::store::Store;
 
 /// Maximum size of the log. The oldest changes are dropped.
 const LOG_BYTES_MAX: usize = 8 << 20;
@@ -181,26 +180,6 @@ impl WatchLog {
             }
             bytes += change.bytes();
             page.changes.push((*sequence, change.clone()));
-        }
-        page
-    }
-}
-
-impl Store {
-    /// Identifies this shard's logs. It changes with each restart.
-    pub(crate) fn watch_origin(&self) -> u32 {
-        self.hlc.origin()
-    }
-
-    pub(crate) fn watch_log(&mut self) -> &mut WatchLog {
-        &mut self.observers.watch_log
-    }
-
-    /// Starts or prolongs the logging of `prefix`, and reads from a sequence number or else from the end.
-    pub(crate) fn read_watch_log(&mut self, prefix: &Bytes, from: Option<u64>, now: UnixMs) -> Page {
-        let mut page = self.observers.watch_log.read(self.hlc.origin(), prefix, from, now);
-        for (_, Change { time_ms, expires_ms, .. }) in &mut page.changes {
-            (*time_ms, *expires_ms) = (self.wall.to_wall(*time_ms), expires_ms.map(|at| self.wall.to_wall(at)));
         }
         page
     }

@@ -4,8 +4,7 @@ use bytes::Bytes;
 
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
-use crate::storage::databases::flushed_by;
-use crate::storage::store::Store;
+use crate::storage::table::system::flushed_by;
 
 /// The changes since the caller last took them. The work between two ticks bounds them.
 #[derive(Debug, Default)]
@@ -34,12 +33,5 @@ impl Invalidated {
 
     pub(in crate::storage) fn partition(&mut self, partition: Partition) {
         self.flushed.extend(self.is_enabled.then_some(partition));
-    }
-}
-
-impl Store {
-    #[inline]
-    pub(crate) fn invalidated(&mut self) -> &mut Invalidated {
-        self.changes.invalidated()
     }
 }

@@ -1,16 +1,55 @@
 //! Lists keys for a script or the main shard. That is possible when the store holds every key that can match.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
-use crate::base::database;
+use crate::base::database::{self, KeyCount};
 use crate::base::hlc::UnixMs;
 use crate::base::slot::PARTITIONS;
 use crate::commands::request::ClusterOp;
 use crate::protocol::key_query::{Action, KeyQuery, POSITION_BITS};
 use crate::protocol::resp::value::Value;
+use crate::protocol::strong::listing::Page;
 use crate::storage::Store;
 
+/// The approximate number of keys that one step of a scan examines.
+const EXAMINED_MAX: usize = 4_096;
+
 impl Store {
+    pub(crate) fn count_all(&self, database: u8) -> KeyCount {
+        self.partitions().map(|partition| self.count_in(database, partition)).sum()
+    }
+
+    pub(in crate::storage) fn all_keys(&self, pattern: &[u8], now: UnixMs) -> Vec<Bytes> {
+        let mut keys = Vec::new();
+        self.partitions().for_each(|partition| self.keys(partition, pattern, now, &mut keys));
+        keys
+    }
+
+    /// Scans partitions in order until it has about `count` keys. An empty pattern matches all keys of database 0.
+    pub(in crate::storage) fn scan_range(
+        &self,
+        partitions: Range<u16>,
+        mut from: u64,
+        count: usize,
+        pattern: &[u8],
+        now: UnixMs,
+    ) -> Vec<Page> {
+        let pattern = (!pattern.is_empty()).then_some(pattern);
+        let (mut pages, mut found, mut examined) = (Vec::new(), 0, 0);
+        for partition in self.partitions().filter(|partition| partitions.contains(&partition.0)) {
+            let page = self.scan(partition, std::mem::take(&mut from), count.min(EXAMINED_MAX), pattern, now);
+            found += page.keys.len();
+            examined += page.looked;
+            pages.push((partition, page.keys, page.next));
+            if page.next.is_some() || found >= count || examined >= EXAMINED_MAX {
+                break;
+            }
+        }
+        pages
+    }
+
     /// Answers from the store. `draw` is a random number.
     pub(in crate::storage) fn list(&self, op: &ClusterOp, query: KeyQuery<'_>, draw: u64, now: UnixMs) -> Value {
         let name = |key: Bytes| Value::Bulk(key.slice_ref(database::split(&key).1));

@@ -1,76 +1,19 @@
-//! Collects Redis keyspace events for the caller to publish. Commands emit their own events; this module adds `keymiss`
-//! and `new`, and derives the events of item operations and transaction steps.
-
-pub(super) mod invalidated;
-pub(crate) mod observers;
-pub(crate) mod watch_log;
+//! Completes the keyspace events of an operation. Commands emit their own; this module adds `keymiss` and `new`, and
+//! derives the events of item operations and transaction steps.
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 
-use super::execute::Mutated;
-use super::execute::prefetch::KeyLocation;
-use super::store::Store;
-use super::table::entries::Key;
 use crate::base::database;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::item::{ItemOpKind, ItemOptions, Mode};
 use crate::base::notify::Classes;
 use crate::base::op::{Aspect, Expiry, Op, OpKind, RenameStep, SetReply};
 use crate::base::reply::ReplySink;
-
-/// A keyspace event.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyspaceEvent {
-    /// The event's class in `notify-keyspace-events`.
-    pub class: Classes,
-    /// The Redis event name, such as `set`.
-    pub event: &'static str,
-    /// The affected key.
-    pub key: Bytes,
-}
-
-/// The enabled classes and the queued events. The work of one batch or background tick bounds the queue.
-#[derive(Debug, Default)]
-pub(super) struct EventQueue {
-    enabled: Classes,
-    queued: Vec<KeyspaceEvent>,
-    /// The key that is being renamed.
-    rename_source: Bytes,
-    /// Events emitted by the running command.
-    emitted: Events,
-}
-
-impl EventQueue {
-    pub(super) fn position(&self) -> usize {
-        self.queued.len()
-    }
-
-    /// Discards the events since `position`, except expiries, which are not undone.
-    pub(super) fn roll_back(&mut self, position: usize) {
-        self.queued.extract_if(position.., |event| event.class != Classes::EXPIRED).for_each(drop);
-    }
-
-    /// Returns true if any event class is enabled.
-    #[inline]
-    pub(super) fn is_enabled(&self) -> bool {
-        self.enabled != Classes::NONE
-    }
-
-    /// Records an event of the running command.
-    pub(super) fn emit(&mut self, class: Classes, event: &'static str) {
-        if self.is_enabled() {
-            self.emitted.push((class, event));
-        }
-    }
-
-    /// Queues an event that no command emitted, such as an expiry or eviction.
-    pub(super) fn record(&mut self, class: Classes, event: &'static str, key: &[u8]) {
-        if self.enabled.intersects(class) {
-            self.queued.push(KeyspaceEvent { class, event, key: Bytes::copy_from_slice(key) });
-        }
-    }
-}
+use crate::storage::observers::events::{EventQueue, Events, KeyspaceEvent};
+use crate::storage::store::Store;
+use crate::storage::table::KeyLocation;
+use crate::storage::table::entries::Key;
+use crate::storage::write::Mutated;
 
 /// The state of a key from which events are derived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,21 +22,19 @@ struct KeyState {
     deadline: Option<UnixMs>,
 }
 
-type Events = SmallVec<[(Classes, &'static str); 4]>;
-
 impl Store {
     /// Enables these event classes and discards queued events.
     pub fn set_event_classes(&mut self, enabled: Classes) {
-        self.events = EventQueue { enabled, ..EventQueue::default() };
+        self.data.events = EventQueue { enabled, ..EventQueue::default() };
     }
 
     pub(crate) fn event_classes(&self) -> Classes {
-        self.events.enabled
+        self.data.events.enabled
     }
 
     /// Takes the queued events, oldest first.
     pub fn take_events(&mut self) -> Vec<KeyspaceEvent> {
-        std::mem::take(&mut self.events.queued)
+        std::mem::take(&mut self.data.events.queued)
     }
 
     /// Executes an operation and queues its events.
@@ -110,13 +51,13 @@ impl Store {
         let folded = self.execution.has_bitop_result();
         self.execute_without_events(location, op, now, sink, &mut mutated);
         let after = self.key_state(table, key, now);
-        let emitted = std::mem::take(&mut self.events.emitted);
+        let emitted = std::mem::take(&mut self.data.events.emitted);
         match op.act {
             OpKind::Renaming(RenameStep::Load { .. }) => {
-                self.events.rename_source = Bytes::copy_from_slice(&op.key);
+                self.data.events.rename_source = Bytes::copy_from_slice(&op.key);
             }
             OpKind::Renaming(RenameStep::Unload { .. }) if after != before => {
-                let from = std::mem::take(&mut self.events.rename_source);
+                let from = std::mem::take(&mut self.data.events.rename_source);
                 self.queue_events([(Classes::NEW, "new")], &op.key);
                 let is_move = database::split(&from).0 != database::split(&op.key).0;
                 let (left, arrived) = if is_move { ("move_from", "move_to") } else { ("rename_from", "rename_to") };
@@ -128,7 +69,7 @@ impl Store {
     }
 
     fn queue_events(&mut self, events: impl IntoIterator<Item = (Classes, &'static str)>, key: &Bytes) {
-        let EventQueue { enabled, queued, .. } = &mut self.events;
+        let EventQueue { enabled, queued, .. } = &mut self.data.events;
         let selected = events.into_iter().filter(|(class, _)| enabled.intersects(*class));
         // Copy the key, so that a slow subscriber does not retain the whole receive buffer.
         queued.extend(selected.map(|(class, event)| KeyspaceEvent { class, event, key: Bytes::copy_from_slice(key) }));

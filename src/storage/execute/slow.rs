@@ -2,6 +2,7 @@
 
 use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::slot::Partition;
+use crate::commands::dispatch;
 use crate::commands::generic;
 use crate::commands::request::ClusterOp;
 use crate::protocol::key_query::{Action, KeyQuery};
@@ -10,7 +11,7 @@ use crate::storage::store::Store;
 /// Combining or copying values of this size takes tens of milliseconds.
 const SLOW_BYTES: usize = 2 << 20;
 /// So does listing or flushing this many keys. A swap takes ten times as long.
-pub(super) const SCANNED_KEYS_MAX: usize = 100_000;
+pub(in crate::storage) const SCANNED_KEYS_MAX: usize = 100_000;
 
 impl Store {
     /// Returns true if a command on whole databases visits many keys.
@@ -28,7 +29,7 @@ impl Store {
     pub(in crate::storage) fn is_slow(&self, op: &Op) -> bool {
         let reads_all = match op.act {
             OpKind::Fold(_) | OpKind::Load { .. } | OpKind::Renaming(RenameStep::Load { .. }) | OpKind::Whole => true,
-            OpKind::Command { .. } => generic::name(op).is_some_and(generic::combines_keys),
+            OpKind::Command { .. } => generic::name(op).is_some_and(dispatch::combines_keys),
             _ => false,
         };
         let own_keys = || generic::stored_keys(op).filter(|key| self.has_partition(Partition::of(key)));

@@ -1,0 +1,139 @@
+//! Enforces the memory limit on a write: checks that it fits, and then evicts for it. A Raft group's store has no limit
+//! of its own; `strong/memory.rs` checks its writes.
+
+use crate::base::counters::Counter;
+use crate::base::eviction::Eviction;
+use crate::base::notify::Classes;
+use crate::storage::state::eviction::{EntryLocation, Victims};
+use crate::storage::store::Store;
+use crate::storage::table::entries::Key;
+use crate::storage::table::packed::{ContentBody, PackedRef};
+use crate::storage::table::segment::Segment;
+
+/// Entries that a write evicts, in a few hundred microseconds, before deferring to background eviction.
+const EVICTED_PER_WRITE: usize = 200;
+/// A growing value must leave 1/32 of the limit free, or the next write to another key would evict it.
+const HEADROOM_SHARE: usize = 32;
+/// A value is in use if its stamp is at most this many ticks old.
+const IN_USE_TICKS: u16 = 32;
+
+impl Store {
+    /// Returns true if the value fits, possibly after eviction.
+    pub(in crate::storage) fn has_room(&self, table: usize, key: Key<'_>, body: ContentBody<'_>) -> bool {
+        let max = self.memory.limit();
+        if max == 0 {
+            return true;
+        }
+        let needed = Segment::bytes_of(key.bytes, body);
+        if self.policy.mode().evicts() {
+            if self.policy.is_volatile() || self.policy.keyspaces().protects(key.bytes) {
+                return self.has_protected_room(table, key, needed);
+            }
+            let tombstones = self.usage().evictable_tombstone_bytes().min(self.trimmed_bytes_max());
+            return needed + self.unevictable_bytes() + tombstones <= max;
+        }
+        if self.policy.mode() == Eviction::Disk {
+            // Offloading runs after the write, so refuse only if no value can be offloaded.
+            return !self.cold.is_full;
+        }
+        let present = self.entry_bytes(table, key);
+        needed <= present || self.node_bytes() + needed - present <= max
+    }
+
+    pub(in crate::storage) fn entry_bytes(&self, table: usize, key: Key<'_>) -> usize {
+        self.data.tables[table].peek(key).map_or(0, |live| Segment::bytes_of(key.bytes, live.content().body))
+    }
+
+    /// Returns true if the value of `key` may grow by about `bytes`, possibly after eviction.
+    pub(in crate::storage) fn may_grow(&self, table: usize, key: Key<'_>, bytes: usize) -> bool {
+        let max = self.memory.limit();
+        match self.policy.mode() {
+            _ if max == 0 => true,
+            Eviction::Disk => !self.cold.is_full,
+            policy if policy.evicts() && self.policy.keyspaces().protects(key.bytes) => {
+                bytes <= self.unevictable_room()
+            }
+            _ if self.policy.is_volatile() && self.is_evictable(table, key) => {
+                self.entry_bytes(table, key) + bytes <= self.unevictable_room()
+            }
+            _ if self.policy.is_volatile() => bytes <= self.unevictable_room(),
+            policy if policy.evicts() => {
+                let grown = self.data.tables[table].peek(key).map_or(0, PackedRef::memory) + bytes;
+                grown + self.unevictable_bytes() <= max - max / HEADROOM_SHARE
+            }
+            _ => self.node_bytes() + bytes <= max,
+        }
+    }
+
+    /// Evicts down to the memory limit, sparing the key just written. Work beyond [`EVICTED_PER_WRITE`] entries is left
+    /// to background ticks, so the store may temporarily exceed the limit by one value. Other stores evict instead if
+    /// they have more keys.
+    pub(in crate::storage) fn stay_within_budget(&mut self, table: usize, key: Key<'_>) {
+        let mut evicted = 0;
+        if self.policy.budget() == 0 || self.data.undo.is_recording() || self.data.journal.is_replaying() {
+            return;
+        }
+        self.memory.set_written(true);
+        loop {
+            self.sync_memory_if_changed();
+            if !(self.evicting() && self.policy.mode().evicts() && self.node_bytes() > self.memory.limit()) {
+                break;
+            }
+            if evicted >= EVICTED_PER_WRITE && self.node_bytes() <= self.policy.budget() + self.value_bytes_max {
+                self.memory.set_limit(self.node_bytes());
+                break;
+            }
+            evicted += 1;
+            if self.memory.free(1) > 0 {
+                continue;
+            }
+            let spared =
+                self.data.tables[table].locate(key).map(|(segment, slot)| EntryLocation { table, segment, slot });
+            if !self.memory.should_evict(self.usage(), self.policy.budget())
+                || !self.evict_one(spared.unwrap_or(EntryLocation::NOWHERE))
+            {
+                break;
+            }
+        }
+    }
+
+    /// Returns approximately the oldest entry.
+    pub(in crate::storage) fn oldest(&mut self) -> Option<EntryLocation> {
+        self.evictor.next(&self.data.tables, self.uses.youngest(), EntryLocation::NOWHERE, Victims::OLDEST)
+    }
+
+    pub(in crate::storage) fn has_victims(&self) -> bool {
+        self.usage().has_evictable() && (!self.policy.is_volatile() || self.usage().with_deadline > 0)
+    }
+
+    /// Returns true if other keys should go first.
+    fn is_large_and_in_use(&self, victim: EntryLocation) -> bool {
+        self.memory.spared_above(self.usage(), self.policy.budget()).is_some_and(|large| {
+            self.data.tables[victim.table].at((victim.segment, victim.slot)).is_some_and(|entry| entry.memory() > large)
+                && victim.stamp(&self.data.tables).is_some_and(|stamp| self.uses.is_within(IN_USE_TICKS, stamp))
+        })
+    }
+
+    /// Drops excess tombstones, or else evicts one entry, but not that at `spared`. False if there is none.
+    pub(in crate::storage) fn evict_one(&mut self, spared: EntryLocation) -> bool {
+        if self.trim_tombstones(self.trimmed_bytes_max()) {
+            return true;
+        }
+        if !self.has_victims() {
+            // Unevictable data fills the memory. A search would visit every partition on each write.
+            return false;
+        }
+        let Some(oldest) = self.pick_victim(spared).filter(|victim| !self.is_large_and_in_use(*victim)) else {
+            return false;
+        };
+        if self.evict_to_tombstone(oldest) {
+            return true;
+        }
+        if let Some(victim) = self.data.tables[oldest.table].at((oldest.segment, oldest.slot)) {
+            self.data.events.record(Classes::EVICTED, "evicted", victim.key());
+        }
+        self.data.evict(oldest.table, (oldest.segment, oldest.slot));
+        self.counters.inc(Counter::Evicted);
+        true
+    }
+}

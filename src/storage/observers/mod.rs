@@ -1,0 +1,60 @@
+//! The state that is derived from stored values or their changes. Only the write path (`write/`) tells it of a change.
+
+pub(super) mod digest;
+pub(super) mod events;
+pub(super) mod expiring_sets;
+pub(super) mod hooks;
+pub(super) mod invalidated;
+pub(super) mod job_index;
+pub(super) mod journal;
+pub(super) mod trackers;
+pub(super) mod watch_log;
+pub(super) mod watched;
+
+use super::table::packed::PackedRef;
+
+/// Why an entry changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cause {
+    /// This node's own write.
+    Command,
+    /// Another replica's entry, or the removal of one that it supersedes.
+    Replica,
+    /// A change from the log or a snapshot. A Raft follower has no others.
+    Replay,
+    Undo,
+    Expiry,
+    Eviction,
+    Flush,
+    /// A tombstone or record is no longer needed.
+    Cleanup,
+    /// The value changes only its form: a stub replaces it while it is on disk, or a command runs on one sibling.
+    Representation,
+}
+
+impl Cause {
+    /// Returns true if the log, client-side caches and conversions need the key. A flush is logged as a whole, and the
+    /// other changes follow from what is logged.
+    #[inline]
+    pub(super) fn is_logged(self) -> bool {
+        matches!(self, Self::Command | Self::Replica | Self::Eviction)
+    }
+}
+
+/// The two parts of a table, which are cleared separately.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Keys {
+    Users,
+    System,
+}
+
+/// State that is derived from values. It sees every value that enters or leaves a table, but no tombstone. A value may
+/// have expired, or be the stub of an offloaded one.
+pub(super) trait Index {
+    /// Called with a value before it is edited, replaced or removed.
+    fn remove(&mut self, cause: Cause, table: usize, old: PackedRef<'_>);
+    /// Called with a value once it is stored or edited.
+    fn insert(&mut self, cause: Cause, table: usize, new: PackedRef<'_>);
+    /// Called in place of [`Self::remove`] when all of these keys are dropped.
+    fn clear(&mut self, table: usize, keys: Keys);
+}

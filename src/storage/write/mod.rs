@@ -1,0 +1,337 @@
+//! The write path: the only code that changes a stored value.
+//!
+//! Every change has a [`Cause`] and three steps. [`Data::before`] shows the old entry to the undo log and the indexes,
+//! the table changes, and [`Data::after`] updates the digest, the indexes, the journal, `WATCH` and client-side caches.
+//! The callers choose versions and enforce the memory limit (`memory/limit.rs`).
+
+mod remove;
+mod roll_back;
+mod tables;
+pub(super) mod undo;
+
+use std::borrow::Cow;
+
+pub(super) use self::roll_back::Savepoint;
+use self::tables::Tables;
+use self::undo::UndoLog;
+use super::observers::digest::Digests;
+use super::observers::events::EventQueue;
+use super::observers::expiring_sets::ExpiringSets;
+use super::observers::hooks::Hooks;
+use super::observers::invalidated::Invalidated;
+use super::observers::job_index::JobIndexes;
+use super::observers::journal::Journal;
+use super::observers::trackers::Trackers;
+use super::observers::watched::Watched;
+use super::observers::{Cause, Index};
+use super::table::Table;
+use super::table::entries::{Key, KeyHash};
+use super::table::packed::{Content, ContentBody, Value};
+use super::table::segment::{Put, Usage};
+use super::table::uses::Access;
+use super::table::value::{body_of, decode_large};
+use crate::base::database::is_reserved;
+use crate::base::encoding::Encoding;
+use crate::base::entry::{BodyRef, EntryRef};
+use crate::base::formats::Formats;
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::metadata::ItemMetadata;
+use crate::base::system_key::is_system;
+use crate::protocol::patch::{self, Splice};
+use crate::types::collection::Collection;
+
+/// A callback that receives the key and its new entry after every change. Only the path of a plain `SET` is generic
+/// over it, so that the other operations are compiled once.
+pub(super) type Mutated<'a> = &'a mut dyn FnMut(&[u8], EntryRef<'_>);
+
+/// The key that changes, why, and how the change is reported.
+pub(super) struct Write<'a> {
+    cause: Cause,
+    pub(super) table: usize,
+    pub(super) key: Key<'a>,
+    record: Option<BodyRef<'a>>,
+    mutated: Option<Mutated<'a>>,
+}
+
+impl<'a> Write<'a> {
+    #[inline]
+    pub(super) fn new(cause: Cause, table: usize, key: Key<'a>) -> Self {
+        Self { cause, table, key, record: None, mutated: None }
+    }
+
+    /// A command's write, which `mutated` replicates.
+    #[inline]
+    pub(super) fn command(table: usize, key: Key<'a>, mutated: Mutated<'a>) -> Self {
+        Self { mutated: Some(mutated), ..Self::new(Cause::Command, table, key) }
+    }
+
+    /// Logs and replicates `record`, if there is one, in place of the new value.
+    #[inline]
+    pub(super) fn logged_as<'b>(self, record: Option<BodyRef<'b>>) -> Write<'b>
+    where
+        'a: 'b,
+    {
+        let Self { cause, table, key, mutated, .. } = self;
+        Write { cause, table, key, record, mutated: mutated.map(|mutated| -> Mutated<'b> { mutated }) }
+    }
+}
+
+/// The record of a change that is logged as a delta.
+pub(super) fn delta_record(delta: &[u8], deadline: Option<UnixMs>) -> BodyRef<'_> {
+    BodyRef::Live { value: delta, deadline, marks: Encoding::Delta.metadata() }
+}
+
+/// The result of an edit that has changed a collection.
+pub(super) struct Edited<'a> {
+    pub(super) version: Version,
+    pub(super) deadline: Option<UnixMs>,
+    pub(super) delta: Cow<'a, [u8]>,
+}
+
+/// A store's tables, and everything that must learn of their changes.
+pub(super) struct Data {
+    pub(super) tables: Tables,
+    pub(super) undo: UndoLog,
+    pub(super) journal: Journal,
+    pub(super) digests: Digests,
+    pub(super) jobs: JobIndexes,
+    pub(super) expiring_sets: ExpiringSets,
+    pub(super) watched: Watched,
+    pub(super) invalidated: Invalidated,
+    pub(super) trackers: Trackers,
+    pub(super) events: EventQueue,
+    pub(super) hooks: Hooks,
+    /// What the entries and records so far need, with or without persistence. Older releases would misread them.
+    pub(super) formats: Formats,
+    /// An index of users' keys.
+    #[cfg(test)]
+    pub(super) probe: Option<Box<dyn Index + Send>>,
+}
+
+impl Data {
+    pub(super) fn new(tables: usize, hash: &KeyHash) -> Self {
+        Self {
+            tables: Tables { list: (0..tables).map(|_| Table::new(hash)).collect(), usage: Usage::default() },
+            undo: UndoLog::default(),
+            journal: Journal::default(),
+            digests: Digests::new(tables),
+            jobs: JobIndexes::new(tables),
+            expiring_sets: ExpiringSets::default(),
+            watched: Watched::new(),
+            invalidated: Invalidated::default(),
+            trackers: Trackers::default(),
+            events: EventQueue::default(),
+            hooks: Hooks::default(),
+            formats: Formats::NONE,
+            #[cfg(test)]
+            probe: None,
+        }
+    }
+
+    /// Stores a value. `stamp` derives its version from the previous one.
+    #[inline]
+    pub(super) fn put(
+        &mut self,
+        write: Write<'_>,
+        body: ContentBody<'_>,
+        used: Access,
+        stamp: impl FnMut(Version) -> Version,
+    ) -> Put {
+        self.before(&write, None);
+        let put = self.tables.list[write.table].put(write.key, used, body, stamp, &mut self.tables.usage);
+        self.after_put(write, put, body);
+        put
+    }
+
+    /// Stores a value that already has a version. Returns true if its access stamp changed.
+    pub(super) fn insert(&mut self, write: Write<'_>, content: Content<'_>, used: Access) -> bool {
+        let large = decode_large(content.body);
+        let body = large.as_ref().map_or(content.body, |(collection, deadline)| body_of(collection, *deadline));
+        let record = write.record.or(large.as_ref().map(|_| content.entry().body));
+        self.before(&write, None);
+        let put = self.put_in_table(&write, Content { body, ..content }, used);
+        self.after_put(write.logged_as(record), put, body);
+        put.stamp_changed
+    }
+
+    /// Patches a string, in place if it is large. Returns true if its access stamp changed.
+    pub(super) fn patch(
+        &mut self,
+        write: Write<'_>,
+        patch: &[Splice<'_>],
+        version: Version,
+        deadline: Option<UnixMs>,
+        marks: ItemMetadata,
+        used: Access,
+    ) -> bool {
+        self.before(&write, Some(patch));
+        let old = self.tables.list[write.table].take_string(write.key, &mut self.tables.usage);
+        let body =
+            ContentBody::Live { value: Value::Owned(&patch::apply(old.unwrap_or_default(), patch)), deadline, marks };
+        let put = self.put_in_table(&write, Content { version, body }, used);
+        self.after_put(write, put, body);
+        put.stamp_changed
+    }
+
+    /// Gives a value a new version or expiry time.
+    pub(super) fn restamp(&mut self, write: Write<'_>, version: Version, deadline: Option<UnixMs>) {
+        self.before(&write, Some(&[]));
+        let old = self.tables.list[write.table].restamp(write.key, version, deadline, &mut self.tables.usage);
+        self.after(write, (old, old.and(Some(version))), version, None);
+    }
+
+    /// Edits the large collection at a location. If `edit` empties it, it must return `None`, and a delete must follow.
+    #[inline]
+    pub(super) fn edit_collection<'a>(
+        &mut self,
+        write: Write<'_>,
+        at: (usize, usize),
+        used: Access,
+        edit: impl FnOnce(&mut Collection) -> Option<Edited<'a>>,
+    ) {
+        let Some(old) = self.tables[write.table].at(at) else { return };
+        let (old_version, old_deadline, saved) = (old.version(), old.deadline(), self.undo.position());
+        let (mut edited, mut repacked, mut is_empty) = (None, None, false);
+        self.before(&write, None);
+        self.tables.list[write.table].edit_collection(at, &mut self.tables.usage, |collection| {
+            edited = edit(collection);
+            (repacked, is_empty) = (collection.repacked(), edited.is_none() && collection.view().is_empty());
+            edited.as_ref().map(|edited| edited.version)
+        });
+        let (version, deadline) = edited.as_ref().map_or((old_version, old_deadline), |it| (it.version, it.deadline));
+        if let Some(packed) = repacked {
+            self.put_in_table(&write, Content { version, body: body_of(&packed, deadline) }, used);
+        } else if deadline != old_deadline {
+            self.tables.list[write.table].restamp(write.key, version, deadline, &mut self.tables.usage);
+        }
+        if let Some(Edited { delta, .. }) = edited {
+            return self.after(
+                write,
+                (Some(old_version), Some(version)),
+                version,
+                Some(delta_record(&delta, deadline)),
+            );
+        } else if !is_empty {
+            self.undo.split_off(saved);
+        }
+        self.index_new(&write);
+    }
+
+    /// Deletes a key, with or without a tombstone of this version.
+    pub(super) fn delete(&mut self, write: Write<'_>, version: Version, keeps_tombstone: bool) {
+        self.before(&write, None);
+        let (table, usage) = (&mut self.tables.list[write.table], &mut self.tables.usage);
+        let versions = if keeps_tombstone {
+            (table.insert_tombstone(write.key, version, usage), Some(version))
+        } else {
+            (table.remove_key(write.key, usage).map(|old| old.get().version()), None)
+        };
+        self.after(write, versions, version, Some(BodyRef::Tombstone));
+    }
+
+    fn put_in_table(&mut self, write: &Write<'_>, Content { version, body }: Content<'_>, used: Access) -> Put {
+        self.tables.list[write.table].put(write.key, used, body, |_| version, &mut self.tables.usage)
+    }
+
+    /// Call this before an entry changes. `patch` is the change, if it keeps the rest of a string.
+    #[inline]
+    fn before(&mut self, write: &Write<'_>, patch: Option<&[Splice<'_>]>) {
+        if self.undo.is_recording() || self.is_indexed(write.key.bytes) {
+            self.show_old(write.cause, write.table, write.key, patch);
+        }
+    }
+
+    #[inline(never)]
+    fn show_old(&mut self, cause: Cause, table: usize, key: Key<'_>, patch: Option<&[Splice<'_>]>) {
+        let old = self.tables[table].packed(key);
+        let watched = (cause == Cause::Command).then(|| self.watched.newest(key.hash, Version::ZERO));
+        self.undo.save(undo::Origin { cause, table, watched }, key.bytes, old, patch);
+        if self.is_indexed(key.bytes) {
+            self.update_index(table, is_system(key.bytes), &mut |index, table_itself| {
+                table_itself.peek(key).into_iter().for_each(|old| index.remove(cause, table, old));
+            });
+        }
+    }
+
+    #[inline]
+    fn after_put(&mut self, write: Write<'_>, put: Put, body: ContentBody<'_>) {
+        if is_reserved(write.key.bytes) || is_system(write.key.bytes) {
+            self.formats.insert(Formats::V4);
+        }
+        if let ContentBody::Live { marks, .. } = body
+            && marks.encoding() != Encoding::String
+        {
+            self.formats.insert(Formats::of(marks.encoding()));
+            self.expiring_sets.track(write.key.bytes, body);
+        }
+        let entry = Content { version: put.version, body }.entry();
+        self.after(write, (put.old, Some(put.version)), put.version, Some(entry.body));
+    }
+
+    /// Call this after an entry has changed, with its old and new version in the table. The change is logged with
+    /// `version`, and with the write's record, or else `body`, or else the stored value.
+    #[inline]
+    fn after(
+        &mut self,
+        write: Write<'_>,
+        (old, new): (Option<Version>, Option<Version>),
+        version: Version,
+        body: Option<BodyRef<'_>>,
+    ) {
+        let Write { cause, table, key, record, .. } = write;
+        self.digests.change(table, key.bytes, old, new);
+        self.index_new(&write);
+        if let Some(BodyRef::Live { marks, .. }) = record {
+            self.formats.insert(Formats::of(marks.encoding()));
+        }
+        if cause == Cause::Command {
+            self.watched.written(key.hash, version);
+        }
+        if cause.is_logged() {
+            self.note_change(key.bytes);
+            let Some(body) = record.or(body).or_else(|| Some(self.tables[table].entry(key)?.body)) else { return };
+            self.journal.entry(key.bytes, EntryRef { version, body });
+            if let Some(mutated) = write.mutated {
+                mutated(key.bytes, EntryRef { version, body });
+            }
+        }
+    }
+
+    #[inline]
+    fn note_change(&mut self, key: &[u8]) {
+        self.invalidated.key(key);
+        self.trackers.note_change(key);
+    }
+
+    #[inline]
+    fn index_new(&mut self, &Write { cause, table, key, .. }: &Write<'_>) {
+        if self.is_indexed(key.bytes) {
+            self.update_index(table, is_system(key.bytes), &mut |index, table_itself| {
+                table_itself.peek(key).into_iter().for_each(|new| index.insert(cause, table, new));
+            });
+        }
+    }
+
+    /// Returns true if an index needs the values of `key`. They cost a lookup.
+    #[inline]
+    fn is_indexed(&self, key: &[u8]) -> bool {
+        #[cfg(test)]
+        if self.probe.is_some() {
+            return true;
+        }
+        is_system(key)
+    }
+
+    /// Updates the index of system keys or of users' keys, and accounts for its memory.
+    fn update_index(&mut self, table: usize, is_system: bool, update: &mut dyn FnMut(&mut dyn Index, &Table)) {
+        if is_system {
+            self.tables.usage.system_bytes -= self.jobs.bytes(table);
+            update(&mut self.jobs, &self.tables[table]);
+            self.tables.usage.system_bytes += self.jobs.bytes(table);
+        }
+        #[cfg(test)]
+        if let (false, Some(probe)) = (is_system, &mut self.probe) {
+            update(&mut **probe, &self.tables[table]);
+        }
+    }
+}

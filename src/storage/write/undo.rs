@@ -1,0 +1,155 @@
+//! The undo log: the earlier states of the entries that a script, a guarded command or a Raft batch has changed.
+//!
+//! No large value is copied. A collection shares its memory with its saved state, and a string that changes in place
+//! saves only the overwritten bytes.
+
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::metadata::ItemMetadata;
+use crate::protocol::patch::{self, Splice};
+use crate::storage::observers::Cause;
+use crate::storage::table::packed::{Packed, PackedRef};
+
+const SPARE_RECORDS_MAX: usize = 64;
+
+/// The change that a record undoes.
+pub(super) struct Origin {
+    pub(super) cause: Cause,
+    pub(super) table: usize,
+    /// The key's previous write as `WATCH` knows it, if the change replaces that.
+    pub(super) watched: Option<Version>,
+}
+
+pub(super) enum Saved {
+    /// A value or tombstone.
+    Entry(Packed),
+    Absent(Box<[u8]>),
+    Patched(Box<Patched>),
+}
+
+/// A large string before a patch. Sharing its buffer would make the patch copy all of it.
+pub(super) struct Patched {
+    pub(super) key: Box<[u8]>,
+    pub(super) inverse: Vec<u8>,
+    pub(super) version: Version,
+    pub(super) deadline: Option<UnixMs>,
+    pub(super) marks: ItemMetadata,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Position {
+    records: usize,
+    bytes: usize,
+}
+
+#[derive(Default)]
+pub(in crate::storage) struct UndoLog {
+    /// Oldest first.
+    pub(super) records: Vec<(Origin, Saved)>,
+    /// The first version of the innermost batch or savepoint. `None` if nothing is recorded.
+    pub(super) since: Option<Version>,
+    has_patches: bool,
+    /// The memory of the records, counting shared strings too.
+    pub(crate) bytes: usize,
+    /// Set after a change that was not saved: a flush, or a new hook table.
+    pub(super) is_incomplete: bool,
+    /// Backups need the whole of each entry below this version.
+    pub(crate) copied_below: Version,
+    /// Such an entry was removed without being saved.
+    pub(crate) interrupts_copies: bool,
+    /// The number of records at the last call of [`Self::newly_saved`].
+    seen: usize,
+}
+
+impl UndoLog {
+    /// Starts the log of a Raft batch whose writes have the version `since` or a higher one.
+    pub(crate) fn for_batch(since: Version, copied_below: Version) -> Self {
+        Self { since: Some(since), copied_below, ..Self::default() }
+    }
+
+    #[inline]
+    pub(crate) fn is_recording(&self) -> bool {
+        self.since.is_some()
+    }
+
+    /// Call this for a change that cannot be undone.
+    pub(crate) fn prevent(&mut self) {
+        self.is_incomplete = true;
+    }
+
+    /// The whole entries that were saved since the last call.
+    pub(crate) fn newly_saved(&mut self) -> impl Iterator<Item = PackedRef<'_>> {
+        let new = self.records[std::mem::replace(&mut self.seen, self.records.len())..].iter();
+        new.filter_map(|(_, saved)| if let Saved::Entry(packed) = saved { Some(packed.get()) } else { None })
+    }
+
+    /// Saves entries for [`Self::newly_saved`] before they are flushed.
+    pub(crate) fn save_flushed(&mut self, entries: Vec<Packed>) {
+        for entry in entries {
+            self.prevent();
+            self.records.push((Origin { cause: Cause::Flush, table: 0, watched: None }, Saved::Entry(entry)));
+        }
+    }
+
+    pub(super) fn position(&self) -> Position {
+        Position { records: self.records.len(), bytes: self.bytes }
+    }
+
+    /// Removes and returns the records after `position`.
+    pub(super) fn split_off(&mut self, position: Position) -> Vec<(Origin, Saved)> {
+        self.bytes = position.bytes;
+        self.records.split_off(position.records)
+    }
+
+    /// Empties the log, but keeps room for a few records.
+    pub(super) fn reset(&mut self) {
+        self.records.clear();
+        self.records.shrink_to(SPARE_RECORDS_MAX);
+        (self.bytes, self.has_patches) = (0, false);
+    }
+
+    /// Saves the entry of `key` before it changes. `patch` is the change, if it keeps the rest of a string.
+    #[inline]
+    pub(super) fn save(
+        &mut self,
+        origin: Origin,
+        key: &[u8],
+        old: Option<PackedRef<'_>>,
+        patch: Option<&[Splice<'_>]>,
+    ) {
+        match (self.since, origin.cause) {
+            (None, _) | (_, Cause::Undo) => {}
+            (_, Cause::Flush) => self.prevent(),
+            (Some(since), _) if old.is_some_and(|old| self.has_whole_record(old, since)) => {}
+            (Some(_), _) => self.push(origin, key, old, patch),
+        }
+    }
+
+    /// Returns true if an earlier record restores the key, whatever becomes of `entry`. A patch needs the next state.
+    fn has_whole_record(&self, entry: PackedRef<'_>, since: Version) -> bool {
+        is_written_since(entry.version(), since.max(self.copied_below))
+            && (!self.has_patches || entry.collection_type().is_some())
+    }
+
+    fn push(&mut self, origin: Origin, key: &[u8], old: Option<PackedRef<'_>>, patch: Option<&[Splice<'_>]>) {
+        let (saved, bytes) = match old {
+            None => (Saved::Absent(key.into()), 0),
+            Some(old)
+                if old.shared().is_some()
+                    && old.version() >= self.copied_below
+                    && let Some(inverse) = patch.and_then(|patch| patch::inverse(old.value(), patch)) =>
+            {
+                let (version, deadline, marks, bytes) = (old.version(), old.deadline(), old.marks(), inverse.len());
+                self.has_patches = true;
+                (Saved::Patched(Box::new(Patched { key: key.into(), inverse, version, deadline, marks })), bytes)
+            }
+            Some(old) => (Saved::Entry(old.to_packed()), old.value().len()),
+        };
+        self.bytes += key.len() + bytes + size_of::<(Origin, Saved)>();
+        self.records.push((origin, saved));
+    }
+}
+
+/// Returns true if this store issued `version` after its clock stood at `since`.
+pub(super) fn is_written_since(version: Version, since: Version) -> bool {
+    version >= since && version.origin == since.origin
+}
