@@ -1,5 +1,5 @@
-//! Outbound-only members, relays and `--max-round-trip` on loopback. `tests/experiments/networks.py` has broken links, NAT and
-//! delays.
+//! Outbound-only members, relays and `--max-round-trip` on loopback. `tests/experiments/networks.py` has broken
+//! links, NAT and delays.
 
 use serde_json::Value as Json;
 

@@ -7,7 +7,19 @@ use crate::source::{Source, word_at};
 /// The location of one reference for each pair of importing and imported module.
 type Edges = BTreeMap<(String, String), String>;
 
-/// Returns the child of `parent` that `path` names when written in `scope`. All are module paths below the crate root.
+/// The child module from which `parent` re-exports each name.
+fn re_exports(parent: &[&str], sources: &[Source]) -> BTreeMap<String, String> {
+    let own = sources.iter().filter(|source| modules(&source.path) == parent);
+    let public = own.flat_map(|it| it.imports().into_iter().filter(|(line, _)| it.code[line - 1].starts_with("pub")));
+    let ends = |(_, path): (usize, String)| {
+        let (child, rest) = path.trim_start_matches("self::").split_once("::")?;
+        let is_child = !["crate", "super"].contains(&child);
+        is_child.then(|| (rest.rsplit("::").next().unwrap_or(rest).to_owned(), child.to_owned()))
+    };
+    public.filter_map(ends).collect()
+}
+
+/// Returns the item of `parent` that `path` names when written in `scope`. All are module paths below the crate root.
 fn resolve<'a>(parent: &[&'a str], scope: &[&'a str], path: &'a str) -> Option<&'a str> {
     let mut resolved = scope.to_vec();
     for segment in path.split("::") {
@@ -18,7 +30,7 @@ fn resolve<'a>(parent: &[&'a str], scope: &[&'a str], path: &'a str) -> Option<&
             name => resolved.push(name),
         }
     }
-    resolved.strip_prefix(parent)?.first().copied().filter(|name| name.starts_with(char::is_lowercase))
+    resolved.strip_prefix(parent)?.first().copied()
 }
 
 fn modules(path: &str) -> Vec<&str> {
@@ -26,8 +38,10 @@ fn modules(path: &str) -> Vec<&str> {
 }
 
 /// Collects imports and qualified paths between the children of `folder`, except those of tests and deprecated aliases.
+/// A name that the folder re-exports counts for the child that has it.
 fn edges(folder: &str, sources: &[Source]) -> Edges {
     let (parent, mut edges) = (modules(folder), Edges::new());
+    let re_exports = re_exports(&parent, sources);
     for source in sources.iter().filter(|source| !source.is_deprecated()) {
         let scope = modules(&source.path);
         let Some(&[from, ..]) = scope.strip_prefix(&parent[..]) else { continue };
@@ -36,8 +50,9 @@ fn edges(folder: &str, sources: &[Source]) -> Edges {
             words.filter(|word| word.contains("::")).map(move |word| (line, word.to_owned()))
         });
         for (line, path) in source.imports().into_iter().chain(qualified) {
-            let to = resolve(&parent, &scope, &path).filter(|to| ![from, "deprecated"].contains(to));
-            if let Some(to) = to.filter(|_| !source.is_test[line - 1]) {
+            let to = resolve(&parent, &scope, &path).map(|name| re_exports.get(name).map_or(name, String::as_str));
+            let to = to.filter(|to| to.starts_with(char::is_lowercase) && ![from, "deprecated"].contains(to));
+            if let (Some(to), false) = (to, source.is_test[line - 1]) {
                 edges.entry((from.into(), to.into())).or_insert_with(|| format!("{}:{line}", source.path));
             }
         }
@@ -55,34 +70,38 @@ fn reaches(edges: &Edges, start: &str, goal: &str) -> bool {
     visited.contains(goal)
 }
 
-/// Lists the imports that are part of a cycle.
-fn violations(folder: &str, sources: &[Source]) -> Vec<String> {
+/// The imports that are part of a cycle.
+fn violations(folder: &str, sources: &[Source]) -> Edges {
     let edges = edges(folder, sources);
-    let invalid = edges.iter().filter(|((from, to), _)| reaches(&edges, to, from));
-    invalid.map(|((from, to), location)| format!("{location}: {from} -> {to}")).collect()
+    edges.clone().into_iter().filter(|((from, to), _)| reaches(&edges, to, from)).collect()
 }
 
+/// `known_cycles.txt` has a line for each module in a cycle, with the siblings that it imports.
 #[test]
-fn actors_have_no_import_cycles() {
-    let router = ["", "/cluster_wide", "/coordinator", "/locked", "/spanning", "/transport"].map(|it| ("/router", it));
-    let control = ["", "/jobs", "/keyspaces", "/overview"].map(|it| ("/control", it));
-    let connection = ["", "/native", "/redis"].map(|it| ("/connection", it));
-    for (actor, part) in [&[("", ""), ("/node", "")][..], &router, &control, &connection].concat() {
-        let folder = &format!("src/actors{actor}{part}");
-        let sources = Source::all(&[folder]);
-        assert!(!edges(folder, &sources).is_empty(), "no imports were found");
-        let found = violations(folder, &sources);
-        assert!(found.is_empty(), "imports in a cycle:\n{}", found.join("\n"));
+fn no_import_cycle_is_new() {
+    let sources = Source::all(&["src"]);
+    let folders: BTreeSet<&str> = sources.iter().filter_map(|source| Some(source.path.rsplit_once('/')?.0)).collect();
+    let mut found = BTreeMap::new();
+    for folder in folders {
+        let imports = violations(folder, &sources).into_iter();
+        found.extend(imports.map(|((from, to), location)| ((format!("{folder}/{from}"), to), location)));
+    }
+    let lines = include_str!("known_cycles.txt").lines().filter_map(|line| line.split_once(": "));
+    let known: BTreeSet<_> =
+        lines.flat_map(|(from, all)| all.split(' ').map(move |to| (format!("src/{from}"), to.to_owned()))).collect();
+    let new: Vec<_> = found.iter().filter(|(import, _)| !known.contains(import)).collect();
+    let new: Vec<_> = new.iter().map(|((from, to), location)| format!("{location}: {from} -> {to}")).collect();
+    assert!(new.is_empty(), "imports in a cycle:\n{}", new.join("\n"));
+    let gone: Vec<_> = known.iter().filter(|import| !found.contains_key(import)).collect();
+    assert!(gone.is_empty(), "remove these from known_cycles.txt: {gone:?}");
+    for folder in ["src/storage/", "src/commands/", "src/actors/strong/", "src/actors/router/", "src/admin/"] {
+        assert!(!known.iter().any(|(from, _)| from.starts_with(folder)), "{folder} may have no cycle");
     }
 }
 
 #[test]
-fn parts_of_the_store_have_no_import_cycles() {
-    let folder = "src/storage/state";
-    let sources = Source::all(&[folder]);
-    assert!(!edges(folder, &sources).is_empty(), "no imports were found");
-    assert_eq!(violations(folder, &sources), [""; 0], "imports in a cycle");
-    for source in &sources {
+fn parts_of_the_store_do_not_refer_to_it() {
+    for source in Source::all(&["src/storage/table", "src/storage/state", "src/storage/observers", "src/storage/write"]) {
         let line = source.code.iter().position(|code| word_at(code, "Store").is_some());
         assert_eq!(line.map(|index| index + 1), None, "this line of {} refers to `Store`", source.path);
     }
@@ -103,11 +122,13 @@ fn import_cycles_are_detected() {
         ("use crate::actors::a::A;", 3),
         ("use crate::{\n    actors::{a, c},\n};", 3),
         ("fn f() { super::super::b::f() }", 2),
+        ("use crate::actors::A;", 3),
         ("use super::a; // crate::actors::a", 0),
         ("#[cfg(test)]\nuse crate::actors::a;", 0),
         ("pub use crate::actors::deprecated::c::*;", 0),
     ] {
         let sources = [
+            Source::new("src/actors/mod.rs", "pub use self::a::{A, Other};"),
             Source::new("src/actors/a.rs", "use super::b::B;"),
             Source::new("src/actors/b/mod.rs", "use super::c::C;"),
             Source::new("src/actors/c/inner.rs", text),
