@@ -16,8 +16,8 @@ pub mod entry;
 pub(crate) mod error;
 pub mod eviction;
 pub(crate) mod feature;
-#[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub(crate) mod formats;
+#[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod full_value;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod glob;

@@ -104,11 +104,14 @@ fn check(selector: &Selector, command: &Command, args: &[Bytes]) -> Result<(), R
     if !selector.allows_command(command.name, command.categories, first_arg) && !command.has(Flag::NoAuth) {
         return Err(Refusal::Command);
     }
-    let mut channels = match () {
-        () if command.has(Flag::Publishes) => 1..2,
-        () if command.has(Flag::Subscribes) => 1..args.len(),
-        () if selector.has_all_keys(KeyAccess::READ_WRITE) => return Ok(()),
-        () => return check_keys(selector, command, args),
+    let mut channels = if command.has(Flag::Publishes) {
+        1..2
+    } else if command.has(Flag::Subscribes) {
+        1..args.len()
+    } else if selector.has_all_keys(KeyAccess::READ_WRITE) {
+        return Ok(());
+    } else {
+        return check_keys(selector, command, args);
     };
     let is_refused = |at: &usize| !selector.allows_channel(&args[*at], command.has(Flag::Patterns));
     channels.find(is_refused).map_or(Ok(()), |at| Err(Refusal::Channel(at)))

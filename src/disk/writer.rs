@@ -110,7 +110,6 @@ pub(super) struct Writer {
     node: Vec<u8>,
     /// The node record has unwritten changes.
     node_record_dirty: bool,
-    /// The node file has format 4.
     /// What the node file declares.
     formats: Formats,
     /// The position that recovery must reach.

@@ -35,7 +35,7 @@ impl Store {
     pub fn set_replicated(&mut self, replicated: bool) {
         self.policy.set_replicated(replicated);
         if !replicated {
-            self.data.digests.pause();
+            self.data.digests.drop_users();
         }
     }
 

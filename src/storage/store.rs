@@ -294,7 +294,7 @@ impl Store {
     #[inline(never)]
     pub(super) fn expire(&mut self, table: usize, key: Key<'_>) {
         self.counters.inc(Counter::Expired);
-        self.data.expire(Write::new(Cause::Expiry, table, key), self.policy.is_replicated());
+        self.data.remove_value(Write::new(Cause::Expiry, table, key), self.policy.is_replicated());
     }
 
     /// The version of the key's value or tombstone, or [`Version::ZERO`].

@@ -40,7 +40,7 @@ def small_cluster(size, *more):
 
 def fill(disk):
     """Takes all free space, as another program might."""
-    with open(disk / "other", "wb", buffering=0) as file, contextlib.suppress(OSError):
+    with open(disk / "other", "ab", buffering=0) as file, contextlib.suppress(OSError):
         while True:
             file.write(b"x" * 65_536)
 
@@ -100,9 +100,11 @@ def check_all_full(size, is_filled_by_others):
         blobs = upload_until_refused(nodes[0])
         keys = write_until_refused(nodes[0])
         same((len(blobs) > 30, len(keys) > 100), (True, True), f"{len(blobs)} blobs, and then {len(keys)} keys")
-        if is_filled_by_others:
+        # The second round takes the part of the reserve that the nodes have released for the deletes.
+        for _ in range(2 if is_filled_by_others else 0):
             for disk in disks:
                 fill(disk)
+            same(send(nodes[0], [["DEL", keys.pop()] for _ in range(10)]), [1] * 10, "deleting some keys")
         for node in nodes:
             wait_until_full(node)
         same(http(nodes[-1], *job)[0], 200, "storing an unchanged job")

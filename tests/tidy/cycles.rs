@@ -101,7 +101,8 @@ fn no_import_cycle_is_new() {
 
 #[test]
 fn parts_of_the_store_do_not_refer_to_it() {
-    for source in Source::all(&["src/storage/table", "src/storage/state", "src/storage/observers", "src/storage/write"]) {
+    for source in Source::all(&["src/storage/table", "src/storage/state", "src/storage/observers", "src/storage/write"])
+    {
         let line = source.code.iter().position(|code| word_at(code, "Store").is_some());
         assert_eq!(line.map(|index| index + 1), None, "this line of {} refers to `Store`", source.path);
     }

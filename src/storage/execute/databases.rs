@@ -42,7 +42,7 @@ impl Store {
             } else {
                 filled.into_iter().for_each(|database| drop(self.flush_database(database, partition, now)));
             }
-            self.data.undo.prevent();
+            self.data.undo.mark_incomplete();
         }
     }
 

@@ -12,15 +12,15 @@ use crate::storage::table::{KeyLocation, PREFETCH_BATCH};
 #[derive(Default)]
 pub(crate) struct Sequence {
     next: usize,
-    /// The operations are unrelated, so none skips another.
-    is_pipeline: bool,
+    /// Otherwise the operations are unrelated, and none skips another.
+    is_transaction: bool,
     located: Range<usize>,
     locations: [KeyLocation; PREFETCH_BATCH],
 }
 
 impl Sequence {
     pub(crate) fn new(is_transaction: bool) -> Self {
-        Self { is_pipeline: !is_transaction, ..Self::default() }
+        Self { is_transaction, ..Self::default() }
     }
 
     pub(crate) fn has_started(&self) -> bool {
@@ -31,7 +31,7 @@ impl Sequence {
     #[inline]
     pub(crate) fn next(&mut self, store: &mut Store, ops: &[Op], replies: &mut ReplyBuf) -> Option<usize> {
         let skip = store.take_skip();
-        if skip > 0 && self.has_started() && !self.is_pipeline {
+        if skip > 0 && self.has_started() && self.is_transaction {
             let skipped = skip.min(ops.len() - self.next);
             (0..skipped).for_each(|_| replies.reply(ReplyRef::Null));
             self.next += skipped;

@@ -1,5 +1,6 @@
-//! Enforces the memory limit on a write: checks that it fits, and then evicts for it. A Raft group's store has no limit
-//! of its own; `strong/memory.rs` checks its writes.
+//! Enforces the memory limit on a write: checks that it fits, and afterwards evicts other keys. The *budget* is the
+//! configured limit; the *limit* is higher while background eviction catches up. A Raft group's store has neither, and
+//! `strong/memory.rs` checks its writes.
 
 use crate::base::counters::Counter;
 use crate::base::eviction::Eviction;
@@ -114,7 +115,7 @@ impl Store {
         })
     }
 
-    /// Drops excess tombstones, or else evicts one entry, but not that at `spared`. False if there is none.
+    /// Drops excess tombstones, or else evicts one entry, other than `spared`. Returns false if there is none.
     pub(in crate::storage) fn evict_one(&mut self, spared: EntryLocation) -> bool {
         if self.trim_tombstones(self.trimmed_bytes_max()) {
             return true;

@@ -104,8 +104,7 @@ impl Digests {
         self.users[table].is_some()
     }
 
-    /// Stops maintaining the digests of users' keys.
-    pub(crate) fn pause(&mut self) {
+    pub(crate) fn drop_users(&mut self) {
         self.users.fill(None);
     }
 

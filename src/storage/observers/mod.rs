@@ -1,4 +1,4 @@
-//! The state that is derived from stored values or their changes. Only the write path (`write/`) tells it of a change.
+//! The state that is derived from stored values or their changes. The write path (`write/`) keeps it current.
 
 pub(super) mod digest;
 pub(super) mod events;
@@ -18,7 +18,7 @@ use super::table::packed::PackedRef;
 pub(super) enum Cause {
     /// This node's own write.
     Command,
-    /// Another replica's entry, or the removal of one that it supersedes.
+    /// An entry with a version from elsewhere, or the removal of a stale copy.
     Replica,
     /// A change from the log or a snapshot. A Raft follower has no others.
     Replay,

@@ -37,7 +37,7 @@ pub(in crate::storage) struct Execution {
     /// Reused for the replies of generic commands.
     reply_buffer: Vec<u8>,
     rng: SmallRng,
-    /// In a Raft group: the size of the current call's history records, and whether that has refused a write.
+    /// In a Raft group: the size of the current call's history records, and whether a write was refused for it.
     pub(crate) history_bytes: usize,
     pub(crate) is_history_full: bool,
     /// Copies of locked values that may vanish before their transaction commits. `None` for an offloaded value.

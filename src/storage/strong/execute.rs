@@ -199,9 +199,8 @@ impl StateMachine {
         }
         while let Some(n) = sequence.next(&mut self.store, ops, replies) {
             let location = sequence.locate(&self.store, ops);
-            if n > 0 && n % PREFETCH_BATCH == 0 && self.has_blocked_too_long()
-                || !self.execute_op(&ops[n], location, is_transaction, now, replies)
-            {
+            let is_late = n > 0 && n % PREFETCH_BATCH == 0 && self.has_blocked_too_long();
+            if is_late || !self.execute_op(&ops[n], location, is_transaction, now, replies) {
                 sequence.repeat();
                 return Ending::NeedsThread;
             }
@@ -213,7 +212,7 @@ impl StateMachine {
                 return Ending::Aborted(String::from_utf8_lossy(&error.0).replace(['\r', '\n'], " "));
             }
         }
-        if std::mem::take(&mut self.store.execution.is_history_full) && is_transaction {
+        if is_transaction && self.store.execution.is_history_full {
             return Ending::Aborted(ENTRY_TOO_LARGE.into());
         }
         Ending::Done

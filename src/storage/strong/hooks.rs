@@ -49,7 +49,7 @@ impl StateMachine {
     /// Logs a newer hook table, so that every later leader has it.
     pub(super) fn store_hooks(&mut self, table: &HookTable, now: UnixMs) {
         if table.revision > self.store.hooks().revision {
-            self.store.data.undo.prevent();
+            self.store.data.undo.mark_incomplete();
             self.store.put_system(&hook::table_key(hook::PRIMARY), &encode(table), None, now);
         }
     }

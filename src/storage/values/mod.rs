@@ -11,7 +11,7 @@ mod strings;
 use super::observers::Cause;
 use super::store::{OutOfMemory, Store, Target};
 use super::table::entries::Key;
-use super::table::packed::{Content, ContentBody, PackedRef};
+use super::table::packed::{Content, ContentBody};
 use super::write::{Mutated, Write, delta_record};
 use crate::base::counters::Counter;
 use crate::base::entry::EntryRef;
@@ -79,7 +79,9 @@ impl Store {
         }
         let (write, version) = (Write::command(table, key, mutated), self.hlc.stamp(now, ours));
         match self.data.tables[table].peek(key) {
-            Some(old) => self.restamp_value(write, version, old.deadline(), old.collection_type().is_some()),
+            Some(old) => {
+                self.restamp_value(write, version, old.deadline(), old.collection_type().is_some().then_some(ours))
+            }
             None => self.data.delete(write, version, true),
         }
         true
@@ -91,11 +93,11 @@ impl Store {
         let Some(old) = self.data.tables[table].peek(key) else { return };
         let is_delta = old.collection_type().is_some() || self.uses_delta(old, old.value().len());
         let version = self.hlc.stamp(now, old.version());
-        self.restamp_value(Write::command(table, key, mutated), version, deadline, is_delta);
+        self.restamp_value(Write::command(table, key, mutated), version, deadline, is_delta.then(|| old.version()));
     }
 
-    fn restamp_value(&mut self, write: Write<'_>, version: Version, deadline: Option<UnixMs>, is_delta: bool) {
-        let base = if is_delta { self.data.tables[write.table].peek(write.key).map(PackedRef::version) } else { None };
+    /// With a `base`, the change is logged as a delta.
+    fn restamp_value(&mut self, write: Write<'_>, version: Version, deadline: Option<UnixMs>, base: Option<Version>) {
         let delta = base.map(|base| Delta { base, change: DeltaChange::Restamp }.encode());
         self.data.restamp(write.logged_as(delta.as_ref().map(|it| delta_record(it, deadline))), version, deadline);
     }

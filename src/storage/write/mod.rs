@@ -1,8 +1,9 @@
 //! The write path: the only code that changes a stored value.
 //!
-//! Every change has a [`Cause`] and three steps. [`Data::before`] shows the old entry to the undo log and the indexes,
-//! the table changes, and [`Data::after`] updates the digest, the indexes, the journal, `WATCH` and client-side caches.
-//! The callers choose versions and enforce the memory limit (`memory/limit.rs`).
+//! Every change has a [`Cause`]. [`Data::before`] shows the old entry to the undo log and the indexes, the table changes,
+//! and [`Data::after`] updates the digest, the indexes, the journal, `WATCH` and client-side caches. `remove.rs` does the
+//! same for entries that leave without a successor. The callers choose versions, enforce the memory limit
+//! (`memory/limit.rs`), and pass the access (`used`) that decides the entry's place in the eviction order.
 
 mod remove;
 mod roll_back;
@@ -94,18 +95,18 @@ pub(super) struct Data {
     pub(super) undo: UndoLog,
     pub(super) journal: Journal,
     pub(super) digests: Digests,
+    /// The index of system keys.
     pub(super) jobs: JobIndexes,
+    /// The indexes of users' keys.
+    pub(super) indexes: Vec<Box<dyn Index + Send>>,
     pub(super) expiring_sets: ExpiringSets,
     pub(super) watched: Watched,
     pub(super) invalidated: Invalidated,
     pub(super) trackers: Trackers,
     pub(super) events: EventQueue,
     pub(super) hooks: Hooks,
-    /// What the entries and records so far need, with or without persistence. Older releases would misread them.
+    /// The formats of all entries and log records so far, even without persistence.
     pub(super) formats: Formats,
-    /// An index of users' keys.
-    #[cfg(test)]
-    pub(super) probe: Option<Box<dyn Index + Send>>,
 }
 
 impl Data {
@@ -116,6 +117,7 @@ impl Data {
             journal: Journal::default(),
             digests: Digests::new(tables),
             jobs: JobIndexes::new(tables),
+            indexes: Vec::new(),
             expiring_sets: ExpiringSets::default(),
             watched: Watched::new(),
             invalidated: Invalidated::default(),
@@ -123,8 +125,6 @@ impl Data {
             events: EventQueue::default(),
             hooks: Hooks::default(),
             formats: Formats::NONE,
-            #[cfg(test)]
-            probe: None,
         }
     }
 
@@ -211,7 +211,8 @@ impl Data {
                 version,
                 Some(delta_record(&delta, deadline)),
             );
-        } else if !is_empty {
+        }
+        if !is_empty {
             self.undo.split_off(saved);
         }
         self.index_new(&write);
@@ -312,26 +313,20 @@ impl Data {
         }
     }
 
-    /// Returns true if an index needs the values of `key`. They cost a lookup.
+    /// Returns true if an index needs the old and new value of `key`, which take a lookup each.
     #[inline]
     fn is_indexed(&self, key: &[u8]) -> bool {
-        #[cfg(test)]
-        if self.probe.is_some() {
-            return true;
-        }
-        is_system(key)
+        is_system(key) || !self.indexes.is_empty()
     }
 
-    /// Updates the index of system keys or of users' keys, and accounts for its memory.
+    /// Updates the index of system keys and accounts for its memory, or else updates those of users' keys.
     fn update_index(&mut self, table: usize, is_system: bool, update: &mut dyn FnMut(&mut dyn Index, &Table)) {
         if is_system {
             self.tables.usage.system_bytes -= self.jobs.bytes(table);
             update(&mut self.jobs, &self.tables[table]);
             self.tables.usage.system_bytes += self.jobs.bytes(table);
-        }
-        #[cfg(test)]
-        if let (false, Some(probe)) = (is_system, &mut self.probe) {
-            update(&mut **probe, &self.tables[table]);
+        } else {
+            self.indexes.iter_mut().for_each(|index| update(&mut **index, &self.tables[table]));
         }
     }
 }

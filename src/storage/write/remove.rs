@@ -16,11 +16,11 @@ use crate::storage::table::segment::Usage;
 impl Data {
     /// Removes a value or tombstone.
     pub(crate) fn remove(&mut self, write: Write<'_>) {
-        self.expire(write, false);
+        self.remove_value(write, false);
     }
 
     /// Like [`Self::remove`]. If `is_replicated`, a value above the GC watermark leaves a tombstone.
-    pub(crate) fn expire(&mut self, Write { cause, table, key, .. }: Write<'_>, is_replicated: bool) {
+    pub(crate) fn remove_value(&mut self, Write { cause, table, key, .. }: Write<'_>, is_replicated: bool) {
         let old = self.tables.list[table].remove_key(key, &mut self.tables.usage);
         self.removed(cause, table, old.as_slice(), is_replicated);
     }
@@ -31,7 +31,7 @@ impl Data {
         self.removed(Cause::Eviction, table, old.as_slice(), false);
     }
 
-    /// Like [`Self::expire`], for up to `limit` expired values of a segment. Returns them.
+    /// Like [`Self::remove_value`], for up to `limit` expired values of a segment. Returns them.
     pub(crate) fn sweep(
         &mut self,
         cause: Cause,
@@ -107,7 +107,7 @@ impl Data {
     }
 
     fn cleared(&mut self, table: usize, keys: Keys) {
-        self.undo.prevent();
+        self.undo.mark_incomplete();
         self.digests.clear(table, keys);
         self.update_index(table, keys == Keys::System, &mut |index, _| index.clear(table, keys));
     }

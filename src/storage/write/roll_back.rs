@@ -34,8 +34,8 @@ impl Data {
         self.resume(savepoint.outer_since);
     }
 
-    /// Undoes the writes since the savepoint, with their log records and events. An expiry is reported once, so only
-    /// a batch undoes it.
+    /// Undoes the writes since the savepoint, with their log records and events. An older value that has expired
+    /// stays removed, or its expiry would be reported twice.
     pub(crate) fn roll_back(&mut self, savepoint: Savepoint, used: Access) {
         let since = self.undo.since.unwrap_or_default();
         let mut records = self.undo.split_off(savepoint.undo);

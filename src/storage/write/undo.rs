@@ -1,7 +1,11 @@
-//! The undo log: the earlier states of the entries that a script, a guarded command or a Raft batch has changed.
+//! The undo log: the earlier states of the entries that a savepoint or a Raft batch covers.
 //!
 //! No large value is copied. A collection shares its memory with its saved state, and a string that changes in place
 //! saves only the overwritten bytes.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::metadata::ItemMetadata;
@@ -28,7 +32,7 @@ pub(super) enum Saved {
 
 /// A large string before a patch. Sharing its buffer would make the patch copy all of it.
 pub(super) struct Patched {
-    pub(super) key: Box<[u8]>,
+    pub(super) key: Bytes,
     pub(super) inverse: Vec<u8>,
     pub(super) version: Version,
     pub(super) deadline: Option<UnixMs>,
@@ -47,7 +51,8 @@ pub(in crate::storage) struct UndoLog {
     pub(super) records: Vec<(Origin, Saved)>,
     /// The first version of the innermost batch or savepoint. `None` if nothing is recorded.
     pub(super) since: Option<Version>,
-    has_patches: bool,
+    /// The keys that were saved as a patch.
+    patched: BTreeSet<Bytes>,
     /// The memory of the records, counting shared strings too.
     pub(crate) bytes: usize,
     /// Set after a change that was not saved: a flush, or a new hook table.
@@ -72,7 +77,7 @@ impl UndoLog {
     }
 
     /// Call this for a change that cannot be undone.
-    pub(crate) fn prevent(&mut self) {
+    pub(crate) fn mark_incomplete(&mut self) {
         self.is_incomplete = true;
     }
 
@@ -85,7 +90,7 @@ impl UndoLog {
     /// Saves entries for [`Self::newly_saved`] before they are flushed.
     pub(crate) fn save_flushed(&mut self, entries: Vec<Packed>) {
         for entry in entries {
-            self.prevent();
+            self.mark_incomplete();
             self.records.push((Origin { cause: Cause::Flush, table: 0, watched: None }, Saved::Entry(entry)));
         }
     }
@@ -104,7 +109,7 @@ impl UndoLog {
     pub(super) fn reset(&mut self) {
         self.records.clear();
         self.records.shrink_to(SPARE_RECORDS_MAX);
-        (self.bytes, self.has_patches) = (0, false);
+        (self.bytes, self.patched) = Default::default();
     }
 
     /// Saves the entry of `key` before it changes. `patch` is the change, if it keeps the rest of a string.
@@ -118,16 +123,17 @@ impl UndoLog {
     ) {
         match (self.since, origin.cause) {
             (None, _) | (_, Cause::Undo) => {}
-            (_, Cause::Flush) => self.prevent(),
+            (_, Cause::Flush) => self.mark_incomplete(),
             (Some(since), _) if old.is_some_and(|old| self.has_whole_record(old, since)) => {}
             (Some(_), _) => self.push(origin, key, old, patch),
         }
     }
 
-    /// Returns true if an earlier record restores the key, whatever becomes of `entry`. A patch needs the next state.
+    /// Returns true if an earlier record restores the key, whatever becomes of `entry`. An inverse patch applies only to
+    /// the string that the patch left, so every later change of that key must be undone first.
     fn has_whole_record(&self, entry: PackedRef<'_>, since: Version) -> bool {
         is_written_since(entry.version(), since.max(self.copied_below))
-            && (!self.has_patches || entry.collection_type().is_some())
+            && (entry.collection_type().is_some() || !self.patched.contains(entry.key()))
     }
 
     fn push(&mut self, origin: Origin, key: &[u8], old: Option<PackedRef<'_>>, patch: Option<&[Splice<'_>]>) {
@@ -139,8 +145,9 @@ impl UndoLog {
                     && let Some(inverse) = patch.and_then(|patch| patch::inverse(old.value(), patch)) =>
             {
                 let (version, deadline, marks, bytes) = (old.version(), old.deadline(), old.marks(), inverse.len());
-                self.has_patches = true;
-                (Saved::Patched(Box::new(Patched { key: key.into(), inverse, version, deadline, marks })), bytes)
+                let key = Bytes::copy_from_slice(key);
+                self.patched.insert(key.clone());
+                (Saved::Patched(Box::new(Patched { key, inverse, version, deadline, marks })), bytes)
             }
             Some(old) => (Saved::Entry(old.to_packed()), old.value().len()),
         };

@@ -290,9 +290,9 @@ impl<'a> ScriptHost<'a> {
         self.store.execute_nested_at(location, op, self.target.now, replies, &mut |key, entry| {
             self.effect_bytes += key.len() + size_of::<(Bytes, Entry)>();
             let entry = entry.to_entry_with(|value| {
-                let value = if needs_values { value } else { &[] };
-                self.effect_bytes += value.len();
-                self.calls.arena.copy(value)
+                // Without a log or replicas, a small change to a large string is reported whole.
+                self.effect_bytes += if needs_values { value.len() } else { value.len().min(op.value.len()) };
+                if needs_values { self.calls.arena.copy(value) } else { Bytes::new() }
             });
             self.writes.push((if key == op.key { op.key.clone() } else { self.calls.arena.copy(key) }, entry));
         });

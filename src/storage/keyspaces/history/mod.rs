@@ -112,7 +112,7 @@ impl Store {
         for (rule, key) in expired.collect::<Vec<_>>() {
             StoredChain::load(self, &rule, &key).expire(self, UnixMs::MAX);
         }
-        self.execution.history_bytes = 0;
+        (self.execution.history_bytes, self.execution.is_history_full) = (0, false);
     }
 }
 

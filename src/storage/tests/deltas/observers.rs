@@ -111,7 +111,7 @@ fn observers_match_the_data_after_every_cause() {
         store.set_budget(200_000, if seed % 2 == 0 { Eviction::Lru } else { Eviction::Disk });
         store.set_replicated(seed % 3 > 0);
         store.set_eviction_tombstones(seed % 3 > 1);
-        store.data.probe = Some(Box::new(mirror.clone()));
+        store.data.indexes.push(Box::new(mirror.clone()));
         KEYS.iter().for_each(|key| _ = store.partition_digest(Partition::of(key.as_bytes())));
         for step in 0..400 {
             now += if rng.random_bool(0.01) { 6_000 } else { rng.random_range(0..20) };
@@ -147,6 +147,20 @@ fn a_script_changes_a_large_string_in_place() {
         assert_eq!(run(&mut store, &parse("BITCOUNT bits", T0), T0).0, "0");
         assert_eq!(address(&store), before);
     }
+}
+
+#[test]
+fn a_small_string_is_saved_once_beside_a_patched_one() {
+    let mut store = store();
+    put(&mut store, "large", &"x".repeat(LARGE_VALUE_BYTES), T0);
+    put(&mut store, "small", &"x".repeat(10_000), T0);
+    let savepoint = store.savepoint();
+    for key in ["large", "small"].repeat(10) {
+        call(&mut store, &format!("APPEND {key} x"), T0);
+    }
+    assert!(store.data.undo.bytes < 20_000);
+    store.roll_back(savepoint);
+    assert_eq!([store.value_bytes(b"large"), store.value_bytes(b"small")], [LARGE_VALUE_BYTES, 10_000]);
 }
 
 #[test]
