@@ -16,14 +16,15 @@ pub(super) async fn close_when_draining<B: MessageBody>(
     request: ServiceRequest,
     next: Next<B>,
 ) -> Result<ServiceResponse<B>, Error> {
-    let tracker = request.app_data::<web::Data<Handles>>().expect("registered at startup").census.clone();
-    let in_flight = tracker.drain.track_http_request();
+    let handles = request.app_data::<web::Data<Handles>>().expect("registered at startup").clone();
+    let in_flight = handles.services().drain.track_http_request();
     let mut response = next.call(request).await?;
     drop(in_flight);
-    if tracker.drain.has_begun() {
+    if handles.services().drain.has_begun() {
         response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
     }
-    let is_refused = response.status() == StatusCode::SERVICE_UNAVAILABLE && tracker.stopping.load(Ordering::Relaxed);
+    let is_refused =
+        response.status() == StatusCode::SERVICE_UNAVAILABLE && handles.census.stopping.load(Ordering::Relaxed);
     if is_refused && response.request().path().starts_with(LIST) {
         // The port stays open for health probes. A key request that comes too late gets no response, as on the other
         // protocols: its connection closes when the endpoint stops.

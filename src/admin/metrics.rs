@@ -96,14 +96,14 @@ impl Page {
     }
 
     fn add_memory(&mut self, handles: &Handles) {
-        let chunks = handles.census.blobs.get().map_or(0, |blobs| blobs.chunks.memory_bytes());
+        let chunks = handles.services().blobs.get().map_or(0, |blobs| blobs.chunks.memory_bytes());
         let (memory, policy) = (handles.live.memory.total(), Family::<[(&str, &str); 1], Gauge>::default());
         policy.get_or_create(&[("policy", handles.live.effective_policy().name())]).set(1);
         self.0.register("eviction_policy", "1 for the policy in effect at the memory limit", policy);
         self.gauge("unevictable_bytes", "The part of memory_bytes that the policy cannot free", memory.unevictable);
         self.gauge("raft_log_bytes", "The part of memory_bytes in Raft logs", memory.raft_logs);
         self.gauge("blob_memory_bytes", "The part of memory_bytes in blob chunks", chunks);
-        self.gauge("unread_reply_bytes", "Replies that clients have yet to read", handles.census.replies.bytes());
+        self.gauge("unread_reply_bytes", "Replies that clients have yet to read", handles.services().replies.bytes());
     }
 
     fn add_health(&mut self, HealthReport { health, chunks, .. }: &HealthReport) {

@@ -32,13 +32,13 @@ struct Unsent {
 impl ResponseBody {
     /// Creates a body that counts in full until its last piece is sent, since the pieces share one allocation.
     pub(super) fn new(handles: &Handles, bytes: Bytes) -> Self {
-        let (len, backlog) = (bytes.len() as u64, Backlog::new(handles.census.replies.clone()));
+        let (len, backlog) = (bytes.len() as u64, Backlog::new(handles.services().replies.clone()));
         backlog.set(bytes.len());
         let unsent = Rc::new(Unsent { bytes: RefCell::new(Some(bytes)), backlog });
         if unsent.backlog.is_counted() {
             spawn(drop_if_stalled(Rc::downgrade(&unsent), handles.clone()));
         }
-        Self { unsent, len, _in_flight: handles.census.drain.track_http_request() }
+        Self { unsent, len, _in_flight: handles.services().drain.track_http_request() }
     }
 }
 

@@ -81,14 +81,14 @@ pub struct Blobs {
 
 /// Enables the service and starts its background task.
 pub(crate) fn start(handles: &Handles, state: Arc<BlobState>) -> tokio::task::JoinHandle<()> {
-    handles.ring.do_send(SetBlobState(handles.census.blobs.get_or_init(|| state).clone()));
+    handles.ring.do_send(SetBlobState(handles.services().blobs.get_or_init(|| state).clone()));
     spawn(handles.blobs().maintain())
 }
 
 impl Handles {
     #[doc(hidden)]
     pub fn blobs(&self) -> Blobs {
-        let state = self.census.blobs.get().expect("set before the node serves").clone();
+        let state = self.services().blobs.get().expect("set before the node serves").clone();
         Blobs { handles: Arc::new(self.clone()), state, user: None }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use actix::Addr;
 use tokio::sync::Notify;
 
-use super::{ConnectionTracker, Connections};
+use super::{ConnectionTracker, Connections, NodeServices};
 use crate::actors::gossip::GossipActor;
 use crate::actors::pubsub::{Broker, Waiting};
 use crate::actors::repair::SyncActor;
@@ -88,6 +88,12 @@ pub struct Handles {
 }
 
 impl Handles {
+    /// The node's shared services. They are not a field, because this released struct cannot gain one.
+    #[inline]
+    pub(crate) fn services(&self) -> &Arc<NodeServices> {
+        &self.census.services
+    }
+
     /// This node's users and function libraries. It is not a field, because this released struct cannot gain one.
     pub(crate) fn catalog(&self) -> &SharedCatalog {
         &self.live.catalog

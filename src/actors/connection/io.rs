@@ -145,7 +145,7 @@ pub(super) async fn finish<D: StreamDecoder>(
     // Shutdown can block, because TLS may still buffer the last replies.
     entry.wait_state.set(WaitState::Stalled { since: context.handles.clock.monotonic() });
     let _ = stream.shutdown().await;
-    if context.handles.census.drain.is_closing() || entry.is_dismissed.get() {
+    if context.handles.services().drain.is_closing() || entry.is_dismissed.get() {
         drain::linger(&mut stream).await;
     }
 }
@@ -182,7 +182,7 @@ pub(super) async fn wait_for_io<D: StreamDecoder>(
             D::put_error(&mut state.out, INPUT_BUDGET_EXCEEDED);
             return Ok(false);
         }
-        let is_closing = context.handles.census.drain.is_closing() || entry.is_dismissed.get();
+        let is_closing = context.handles.services().drain.is_closing() || entry.is_dismissed.get();
         let closes = is_closing && state.is_between_requests(entry);
         let accepts_pushes = state.out.remaining() < PUSH_BYTES_AHEAD;
         let target = state.decoder.read_target(&mut state.buf);

@@ -100,7 +100,7 @@ fn log_denial(
     };
     let (session, now) = (entry.session.borrow(), context.now());
     let (denial, client) = (Denial::new(reason, session.is_in_transaction(), object, user), session.line(now));
-    lock(&context.handles.census.denials).add(denial, &client, context.handles.clock.wall_ms());
+    lock(&context.handles.services().denials).add(denial, &client, context.handles.clock.wall_ms());
 }
 
 /// Returns true if the connection's user is a run-time user.
@@ -196,7 +196,7 @@ pub(super) async fn check_credentials(
         return Err(Login::Open.authenticate(None));
     } else if name == DEFAULT_USER.as_bytes() {
         Login::Open
-    } else if let Some(user) = context.handles.census.users.verify(name, password) {
+    } else if let Some(user) = context.handles.services().users.verify(name, password) {
         Login::User(user)
     } else {
         log_denial(context, entry, None, b"AUTH", name);

@@ -19,6 +19,7 @@ mod native;
 pub(super) mod push;
 pub(super) mod redis;
 pub(super) mod sentinel;
+mod services;
 mod tracker;
 mod users;
 
@@ -79,6 +80,7 @@ pub(super) use self::flow::drain::drain;
 pub use self::flow::pause::pause_until_connected;
 pub(crate) use self::flow::reply_budget::Backlog;
 pub use http::{HttpKeyRequest, HttpOperation, IncrementCounter};
+pub(crate) use services::NodeServices;
 pub use tracker::ConnectionTracker;
 use tracker::{ConnectionPermit, Role};
 
@@ -333,8 +335,7 @@ impl Connections {
         service: Service,
         permit: ConnectionPermit,
     ) -> (Rc<ConnectionState>, Registration) {
-        let tracker = &self.context.handles.census;
-        let id = tracker.next_id();
+        let id = self.context.handles.census.next_id();
         let unix = || {
             self.context.handles.settings.unix.as_ref().map_or_else(String::new, |path| format!("{}:0", path.display()))
         };
@@ -360,7 +361,7 @@ impl Connections {
             wait_state: Cell::new(WaitState::Idle),
             stalled: Cell::new(None),
             is_counted: Cell::new(false),
-            backlog: Rc::new(Backlog::new(tracker.replies.clone())),
+            backlog: Rc::new(Backlog::new(self.context.handles.services().replies.clone())),
             part_size: RefCell::new(BatchSize::FIRST),
             waker: OnceCell::new(),
             is_woken: Cell::new(false),
@@ -414,7 +415,7 @@ fn enforce_timeouts(context: &ConnectionContext) {
 
 /// Closes stalled connections that exceed the reply budget, and resumes those that have room again.
 fn enforce_reply_budget(context: &ConnectionContext) {
-    if context.handles.census.replies.is_unused() {
+    if context.handles.services().replies.is_unused() {
         return;
     }
     for entry in context.clients.borrow().values().filter(|entry| entry.backlog.is_counted()) {
@@ -454,7 +455,7 @@ async fn pass_to_paths(context: &ConnectionContext, mut stream: Stream, mut buf:
         stream.read_buf(&mut buf).await.ok().filter(|read| *read > 0)?;
     }
     let arrived = Arrived(buf[1..].try_into().ok()?, stream.hand_over().ok()?);
-    context.handles.census.paths.get()?.try_send(arrived).ok()
+    context.handles.services().paths.get()?.try_send(arrived).ok()
 }
 
 /// Replies that the connection limit has been reached.

@@ -74,7 +74,7 @@ pub(super) async fn in_parts(
     client: ClientOptions,
     held_bytes: usize,
 ) -> ReplyBuf {
-    let backlog = Backlog::new(context.handles.census.replies.clone());
+    let backlog = Backlog::new(context.handles.services().replies.clone());
     let mut replies = ReplyBuf::new(batch.wire);
     let mut left = batch.requests.into_iter();
     while left.len() > 0 {

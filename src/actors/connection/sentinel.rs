@@ -62,7 +62,7 @@ impl Handles {
     /// Reads or changes the members' statuses, and publishes the events that result.
     pub(crate) fn update_sentinel<T>(&self, change: impl FnOnce(&mut Statuses, &View) -> T) -> T {
         // The lock keeps the events in order.
-        let mut statuses = lock(&self.census.sentinel.statuses);
+        let mut statuses = lock(&self.services().sentinel.statuses);
         let view = self.view.load();
         let result = change(&mut statuses, &view);
         self.publish_topology(&statuses, &view);
@@ -70,7 +70,7 @@ impl Handles {
     }
 
     fn publish_topology(&self, statuses: &Statuses, view: &View) {
-        let state = &self.census.sentinel;
+        let state = &self.services().sentinel;
         let Some(port) = state.port.get() else { return };
         let Some(new) = statuses.topology(view, self.settings.consistency).map(Arc::new) else { return };
         let Some(old) = state.topology.swap(Some(new.clone())).filter(|old| *old != new) else { return };
@@ -86,7 +86,7 @@ impl Handles {
 /// Replaces a master whose process has ended, without waiting for gossip. Its clients ask for the master at once, and
 /// many retry only a few times, or after seconds. Concurrent callers share one check.
 pub(super) async fn confirm_master(handles: &Handles) {
-    let (state, asked_at) = (&handles.census.sentinel, handles.clock.monotonic());
+    let (state, asked_at) = (&handles.services().sentinel, handles.clock.monotonic());
     let mut confirmed_at = state.confirmed_at.lock().await;
     if *confirmed_at > Some(asked_at) {
         return;
@@ -120,7 +120,7 @@ async fn await_election(handles: &Handles, before: &View) {
 /// Handles another member's announcement.
 pub(super) fn answer(handles: &Handles, request: &[u8]) -> Result<Vec<u8>, &'static str> {
     let announcement = Announcement::decode(request).ok_or("ERR invalid announcement")?;
-    handles.census.sentinel.asked.notify_one();
+    handles.services().sentinel.asked.notify_one();
     let receive = |statuses: &mut Statuses, view: &View| {
         if statuses.reports_failure(&announcement) {
             handles.clock.freezes().note_replaced(handles.clock.uptime(), "a Sentinel reported this node as failed");

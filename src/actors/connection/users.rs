@@ -54,7 +54,7 @@ pub(super) fn has_lost_access(entry: &ConnectionState) -> bool {
 impl Handles {
     /// Loads the run-time users, and follows their changes from now on.
     pub(crate) fn follow_users(&self) {
-        let (users, connections) = (self.census.users.clone(), Arc::downgrade(&self.connections));
+        let (users, connections) = (self.services().users.clone(), Arc::downgrade(&self.connections));
         self.identity.guard.iter().for_each(|authenticator| authenticator.attach(users.clone()));
         self.catalog().search_time(&self.clock);
         let revision = AtomicU64::new(u64::MAX);
@@ -113,7 +113,7 @@ impl Handles {
 
     /// Certificates ignore case, so a name that several run-time users share logs in none.
     fn find_user(&self, names_user: &dyn Fn(&User) -> bool) -> Option<Arc<User>> {
-        let mut runtime_users = self.census.users.all();
+        let mut runtime_users = self.services().users.all();
         let file_user = self.identity.client_authenticator()?.users().into_iter().find(|user| names_user(user));
         file_user.or_else(|| {
             runtime_users.retain(|user| names_user(user));

@@ -60,7 +60,7 @@ pub(super) async fn page(handles: &Handles, rest: &str) -> (u16, Value) {
     };
     let (address, bootstrap) = (peer.member.address.clone(), view.bootstrap());
     let is_stopping = if ix == view.me {
-        handles.census.drain.has_begun()
+        handles.services().drain.has_begun()
     } else {
         let page = forward(handles, ix, PeerRequest::Page(PROCESS_PAGE.as_bytes()));
         match timeout(handles.clock.allow(ANSWER_MAX, 4), page).await {
@@ -80,7 +80,7 @@ pub(super) fn yield_if_later(handles: &Handles, rest: &str) -> (u16, Value) {
     if is_later {
         handles.end(Ending::Yield(address.escape_debug().to_string()));
     }
-    (200, json!({ "yields": is_later || handles.census.drain.has_begun() }))
+    (200, json!({ "yields": is_later || handles.services().drain.has_begun() }))
 }
 
 /// Runs for as long as the node does.
@@ -91,7 +91,7 @@ pub(crate) async fn defend_id(handles: Handles, own_address: String) {
         let record = handles.view.load().find(&handles.identity.node).map(|(_, me)| me.member.clone());
         let is_other =
             |member: &Member| member.incarnation > handles.identity.incarnation && member.address != own_address;
-        let Some(record) = record.filter(|member| is_other(member) && !handles.census.drain.has_begun()) else {
+        let Some(record) = record.filter(|member| is_other(member) && !handles.services().drain.has_begun()) else {
             continue;
         };
         let request = format!("POST {YIELD_ACTION}{}/{own_address}", handles.clock.uptime().as_millis());
@@ -128,7 +128,7 @@ impl Handles {
         if matches!(ending, Ending::Yield(_)) {
             self.view.load().standby.yield_id();
         }
-        if self.census.ending.set(ending).is_ok() {
+        if self.services().ending.set(ending).is_ok() {
             self.departed.notify_one();
         }
     }

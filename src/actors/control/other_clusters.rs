@@ -125,7 +125,7 @@ async fn meet(handles: &Handles, ours: &Summary, theirs: &Summary, address: Sock
         ours.describe()
     );
     {
-        let (mut met, now) = (lock(&handles.census.other_clusters), handles.clock.uptime());
+        let (mut met, now) = (lock(&handles.services().other_clusters), handles.clock.uptime());
         met.retain(|other| now < other.met_at + LISTED_FOR);
         if met.extract_if(.., |other| other.id == theirs.id).count() == 0 {
             tracing::error!("{problem}");
@@ -205,14 +205,14 @@ pub(super) async fn note_restore(handles: &Handles) -> (u16, Value) {
 impl Handles {
     /// A line for each cluster of the same name that this node has met lately.
     pub(crate) fn other_clusters(&self) -> Vec<String> {
-        let (met, now) = (lock(&self.census.other_clusters), self.clock.uptime());
+        let (met, now) = (lock(&self.services().other_clusters), self.clock.uptime());
         met.iter().filter(|other| now < other.met_at + LISTED_FOR).map(|other| other.problem.clone()).collect()
     }
 
     /// Why the node serves no cluster: it waits to form one, or its cluster has stopped.
     pub(super) fn not_in_cluster(&self) -> Option<String> {
         let view = self.view.load();
-        if let Some(Ending::Yield(address)) = self.census.ending.get() {
+        if let Some(Ending::Yield(address)) = self.services().ending.get() {
             return Some(format!("an earlier process at {address} has this node's ID"));
         } else if view.is_stopped() {
             return Some(STOPPED.into());
@@ -228,7 +228,7 @@ impl Handles {
 
     pub(super) fn cluster_problems(&self) -> Vec<String> {
         let mut problems = self.other_clusters();
-        if self.view.load().is_stopped() && self.census.ending.get().is_none() {
+        if self.view.load().is_stopped() && self.services().ending.get().is_none() {
             problems.push(if problems.is_empty() { format!("{STOPPED}; {HOW_TO_KEEP}") } else { STOPPED.into() });
         }
         problems

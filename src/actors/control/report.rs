@@ -91,7 +91,7 @@ impl Report {
         counters.merge(&sync.counters);
         let broker = broker.into_iter().next().unwrap_or_default();
         counters.merge(&broker.counters);
-        counters.merge(&handles.census.blobs.get().map(|blobs| blobs.counters()).unwrap_or_default());
+        counters.merge(&handles.services().blobs.get().map(|blobs| blobs.counters()).unwrap_or_default());
         counters.add(Counter::AcceptsFailed, handles.census.accepts_failed.load(Ordering::Relaxed));
         counters
             .add(Counter::LogLinesDropped, crate::actors::runtime::process::LOG_LINES_DROPPED.load(Ordering::Relaxed));
@@ -111,7 +111,7 @@ impl Report {
             uptime_ms: u64::try_from(handles.clock.uptime().as_millis()).unwrap_or(u64::MAX),
             alone,
             refused,
-            stopping: handles.census.drain.has_begun(),
+            stopping: handles.services().drain.has_begun(),
             silent,
         }
     }
@@ -183,7 +183,7 @@ impl Report {
             maxmemory_policy: live.effective_policy().redis_name(),
             total_connections_received: count(Counter::ConnectionsAccepted),
             total_commands_processed: count(Counter::Commands),
-            instantaneous_ops_per_sec: handles.census.rates.get()[0],
+            instantaneous_ops_per_sec: handles.services().rates.get()[0],
             total_net_input_bytes: self.connections.bytes_in.saturating_sub(baseline.bytes_in),
             total_net_output_bytes: self.connections.bytes_out.saturating_sub(baseline.bytes_out),
             rejected_connections: count(Counter::ConnectionsRefused),

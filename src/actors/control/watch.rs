@@ -75,7 +75,7 @@ impl Watcher {
         let cursor = if is_new { Some(Cursor::default()) } else { Cursor::parse(cursor) };
         let cursor =
             cursor.ok_or_else(|| Error::new(400, "bad_request", "`cursor` must be the ID of a watch event"))?;
-        let Ok(_permit) = handles.census.watches.clone().try_acquire_owned() else {
+        let Ok(_permit) = handles.services().permits.watches.clone().try_acquire_owned() else {
             handles.note(Counter::Busy);
             return Err(Error::new(503, "busy", format!("a node serves at most {WATCHES_MAX} watches")));
         };
@@ -113,7 +113,7 @@ impl Watcher {
 
     fn must_end(&self) -> bool {
         let has_lost_access = |user: &User| user.is_revoked() || equivalents::listing(user, &self.prefix).is_err();
-        self.handles.census.drain.has_begun() || self.user.as_deref().is_some_and(has_lost_access)
+        self.handles.services().drain.has_begun() || self.user.as_deref().is_some_and(has_lost_access)
     }
 
     fn emit(&mut self, event: Event) {

@@ -12,7 +12,7 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::task::spawn;
 
 pub(super) fn start(handles: &Handles) -> JoinHandle<()> {
-    handles.census.library_changes.follow(handles.catalog(), handles.clock);
+    handles.services().library_changes.follow(handles.catalog(), handles.clock);
     let view_changed = Arc::new(Notify::new());
     subscribe(&handles.ring, &ViewWatcher(view_changed.clone()).start());
     spawn(Repair::new(handles.clone(), handles.identity.incarnation).run(view_changed))

@@ -132,12 +132,12 @@ pub struct Node {
 impl Node {
     /// Returns true if [`Handles::departed`] asks for the node to be stopped and started again, with the same settings.
     pub fn must_restart(&self) -> bool {
-        matches!(self.handles.census.ending.get(), Some(Ending::Restart | Ending::Join(_)))
+        matches!(self.handles.services().ending.get(), Some(Ending::Restart | Ending::Join(_)))
     }
 
     /// The reason, if [`Handles::departed`] asks for the node to be stopped because an earlier process has its ID.
     pub fn refusal(&self) -> Option<String> {
-        let Some(Ending::Yield(address)) = self.handles.census.ending.get() else { return None };
+        let Some(Ending::Yield(address)) = self.handles.services().ending.get() else { return None };
         Some(match &self.handles.live.data_dir {
             Some(path) => format!("data-dir {}: {}", path.display(), duplicate::copy_refusal(address)),
             None => duplicate::in_use(address),
@@ -146,12 +146,12 @@ impl Node {
 
     /// The listening address for Sentinel clients, if there is one.
     pub fn sentinel_address(&self) -> Option<SocketAddr> {
-        self.handles.census.sentinel.port.get().map(|port| port.address)
+        self.handles.services().sentinel.port.get().map(|port| port.address)
     }
 
     /// The listening address that reports the role of a replica, if there is one.
     pub fn replica_address(&self) -> Option<SocketAddr> {
-        self.handles.census.sentinel.replica_address.get().copied()
+        self.handles.services().sentinel.replica_address.get().copied()
     }
 }
 

@@ -85,7 +85,7 @@ pub(super) fn start(
 
 /// Connects the paths actor to the actors that use it. It dials no member before this.
 pub(super) fn connect_recipients(handles: &Handles, connections: Vec<Addr<Connections>>) {
-    let Some(paths) = handles.census.paths.get() else { return };
+    let Some(paths) = handles.services().paths.get() else { return };
     let serve =
         move |stream, shard: usize| connections[shard % connections.len()].do_send(Serve(stream, Service::Main));
     let bulk = handles.groups().map(|groups| &groups.bulk_links);

@@ -60,13 +60,13 @@ pub(super) async fn bind(config: &Config, net: Net, services: &Services) -> Resu
 /// task is idle until a member that has one asks.
 pub(super) fn start(handles: Handles, bound: BoundSentinel) -> (Listeners, impl Future<Output = ()>) {
     let ((sentinel, port), (replica, address)) = (bound.sentinel.unzip(), bound.replica.unzip());
-    let state = &handles.census.sentinel;
+    let state = &handles.services().sentinel;
     let port = port.map(|port| state.port.get_or_init(|| port).address.port());
     let replica_port = address.map(|address| state.replica_address.get_or_init(|| address).port());
     handles.update_sentinel(|statuses, _| *statuses = Statuses::new(handles.identity.incarnation, port, replica_port));
     let task = async move {
         if port.or(replica_port).is_none() {
-            handles.census.sentinel.asked.notified().await;
+            handles.services().sentinel.asked.notified().await;
         }
         join(follow_readiness(&handles), follow_members(&handles)).await;
     };

@@ -66,7 +66,8 @@ impl Node {
         if let Some(disk) = &self.handles.disk {
             disk::close(disk, began.elapsed()).await;
         }
-        if let Some((data_dir, ending)) = self.handles.live.data_dir.as_deref().zip(self.handles.census.ending.get())
+        if let Some((data_dir, ending)) =
+            self.handles.live.data_dir.as_deref().zip(self.handles.services().ending.get())
             && parts.is_empty()
             && let Err(error) = prepare_next_start(data_dir, ending)
         {

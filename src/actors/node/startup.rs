@@ -17,7 +17,7 @@ use super::scheduler::{NewTransport, RunningScheduler};
 use super::sentinel::{self, BoundSentinel};
 use super::{DiskError, Node, StartError, World, backups, catalog, groups, network, settings, time};
 use crate::actors::connection::handles::{Handles, Settings};
-use crate::actors::connection::{ConnectionTracker, Open, Service, pause_until_connected};
+use crate::actors::connection::{ConnectionTracker, NodeServices, Open, Service, pause_until_connected};
 use crate::actors::control::duplicates::defend_id;
 use crate::actors::control::keyspaces::{declared, follow_mode, resolve_abandoned};
 use crate::actors::control::other_clusters::watch_other_clusters;
@@ -117,7 +117,7 @@ pub(super) async fn start(
     let handles = connect_actors(&data, groups, routers, sync, gossip, client_settings, departed);
 
     // 7. Serve clients, and start the background tasks and the scheduler.
-    handles.census.paths.get_or_init(|| paths);
+    handles.services().paths.get_or_init(|| paths);
     let blob_task = crate::actors::blobs::start(&handles, blobs);
     let listeners = [(Some(listener), Service::Main), (unix, Service::Main), (memcached, Service::Memcached)];
     let mut acceptors = serve(&handles, listeners, sentinel).await;
@@ -200,10 +200,11 @@ fn connect_actors(
     connect_replication(&local, &sync, &gossip);
     spawn(time::track_cluster_time(dialer.clone(), world.clock, view.clone(), local.replications.clone()));
     let hub = data.start_broker(local.clone());
+    let services = NodeServices::new(live.memory.clone());
     let handles = Handles {
         identity: dialer.identity.clone(),
         settings: Arc::new(settings),
-        census: Arc::new(ConnectionTracker::new(config.connections_max).within(live.memory.clone())),
+        census: Arc::new(ConnectionTracker::with_services(config.connections_max, services)),
         live: live.clone(),
         clock: world.clock,
         view: view.clone(),
@@ -218,7 +219,7 @@ fn connect_actors(
         departed,
         disk: disk.cloned(),
     };
-    handles.census.groups.get_or_init(|| groups);
+    handles.services().groups.get_or_init(|| groups);
     handles.follow_users();
     handles
 }

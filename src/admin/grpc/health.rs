@@ -64,7 +64,7 @@ impl Health {
 
     /// Updates the watches until the node begins to stop, and then ends them.
     pub(super) async fn run(&self) {
-        while !self.handles.census.drain.has_begun() {
+        while !self.handles.services().drain.has_begun() {
             if self.status.receiver_count() > 0 {
                 self.check().await;
             }

@@ -104,7 +104,7 @@ struct Client {
 
 impl Server {
     async fn accept(self: Rc<Self>, listener: Listener) {
-        while !self.handles.census.drain.has_begun() {
+        while !self.handles.services().drain.has_begun() {
             match timeout(ACCEPT_TICK, listener.accept()).await {
                 Ok(Ok(stream)) => drop(spawn(self.clone().serve(stream))),
                 Ok(Err(error)) => {
@@ -166,7 +166,7 @@ impl Server {
 
     async fn call(&self, client: &Client, request: Request<Incoming>) -> Result<Response<tonic::body::Body>, Status> {
         let (handles, (head, body)) = (&self.handles, request.into_parts());
-        let _in_flight = handles.census.drain.track_http_request();
+        let _in_flight = handles.services().drain.track_http_request();
         let chunks = body.into_data_stream().map_err(|error| PayloadError::Io(io::Error::other(error)));
         if let Some(method) = head.uri.path().strip_prefix(health::PATH) {
             // A client that needs a login and has none cannot keep its connection.

@@ -59,14 +59,14 @@ pub(in crate::actors) async fn drain(
     announce: impl Future<Output = ()>,
     close_listeners: impl FnOnce(),
 ) {
-    let tracker = &handles.census;
-    tracker.drain.begun.store(true, Relaxed);
+    let drain = &handles.services().drain;
+    drain.begun.store(true, Relaxed);
     announce.await;
     sleep(NOTICE).await;
     close_listeners();
-    tracker.drain.closing.store(true, Relaxed);
+    drain.closing.store(true, Relaxed);
     wait_for_clients(handles).await;
-    tracker.stopping.store(true, Relaxed);
+    handles.census.stopping.store(true, Relaxed);
     let finished = async {
         wait_for_ops(handles, POLL_EVERY).await;
         wait_for_clients(handles).await;
@@ -83,7 +83,7 @@ pub(in crate::actors) async fn wait_for_ops(handles: &Handles, interval: Duratio
 async fn wait_for_clients(handles: &Handles) {
     let are_gone = async || {
         ask(handles.connection_actors(), || WakeClients).await.iter().all(|open| *open == 0)
-            && Arc::strong_count(&handles.census.drain.http_requests) == 1
+            && Arc::strong_count(&handles.services().drain.http_requests) == 1
     };
     let _ = timeout(CLOSE_MAX, wait_until_async(POLL_EVERY, &|| Box::pin(are_gone()))).await;
 }

@@ -73,25 +73,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns true if a command must wait. `writes` says whether it is a write.
 pub(in crate::actors::connection) fn blocks(context: &ConnectionContext, writes: bool) -> bool {
-    context.handles.census.pause_state.blocks(writes, context.now())
+    context.handles.services().pause_state.blocks(writes, context.now())
 }
 
 impl Handles {
     /// Returns true if a client's request must wait. `writes` says whether it is a write.
     pub(crate) fn is_paused(&self, writes: bool) -> bool {
-        self.census.pause_state.blocks(writes, self.clock.unix_ms())
+        self.services().pause_state.blocks(writes, self.clock.unix_ms())
     }
 
     /// Pauses this node's clients, or only their writes. Returns the time to pass to [`Self::resume_clients`].
     pub(crate) fn pause_clients(&self, duration: Duration, writes_only: bool) -> UnixMs {
-        self.census
-            .pause_state
-            .begin(Pause { timeout_ms: duration.as_millis() as u64, writes_only }, self.clock.unix_ms())
+        let pause = Pause { timeout_ms: duration.as_millis() as u64, writes_only };
+        self.services().pause_state.begin(pause, self.clock.unix_ms())
     }
 
     /// Ends a pause early, unless another has extended it.
     pub(crate) fn resume_clients(&self, paused_until: UnixMs) {
-        self.census.pause_state.end_if_unchanged(paused_until);
+        self.services().pause_state.end_if_unchanged(paused_until);
     }
 }
 
@@ -110,7 +109,7 @@ pub(in crate::actors::connection) async fn wait_out_until(
     deadline: Instant,
 ) -> Result<(), &'static str> {
     // Avoid creating a timer when there is no pause.
-    if !context.handles.census.pause_state.is_set() {
+    if !context.handles.services().pause_state.is_set() {
         return Ok(());
     }
     tokio::time::timeout_at(deadline, wait_out(context, writes)).await.map_err(|_| {
@@ -132,7 +131,7 @@ pub fn pause_until_connected(handles: &Handles) {
     let (pause, remaining) =
         (handles.clock.allow(STARTUP_PAUSE_MAX, 12), handles.clock.allow(REMAINING_MEMBERS_MAX, 3));
     let until = handles.pause_clients(pause, false);
-    let (view, tracker, catalog) = (handles.view.clone(), handles.census.clone(), handles.catalog().clone());
+    let (view, services, catalog) = (handles.view.clone(), handles.services().clone(), handles.catalog().clone());
     spawn(async move {
         let wait_for = async |limit, condition: &dyn Fn(&View) -> bool| {
             let _ = tokio::time::timeout(limit, wait_until(STARTUP_POLL_INTERVAL, &|| condition(&view.load()))).await;
@@ -140,7 +139,7 @@ pub fn pause_until_connected(handles: &Handles) {
         wait_for(pause, &|view| view.reaches_all() && !view.rules.is_forming()).await;
         wait_for(remaining, &|view| view.current_members().all(|(peer, _)| view.is_alive(peer))).await;
         wait_for(pause, &|view| catalog.uncompared(view).is_empty()).await;
-        tracker.pause_state.end_if_unchanged(until);
+        services.pause_state.end_if_unchanged(until);
     });
 }
 

@@ -105,7 +105,7 @@ async fn execute(
     commands: Vec<Command>,
     out: &mut ReplyBuf,
 ) -> bool {
-    if context.handles.census.pause_state.is_set() {
+    if context.handles.services().pause_state.is_set() {
         pause::wait_out(context, commands.iter().any(Command::writes)).await;
     }
     if drain::must_close(context, entry) {

@@ -140,7 +140,7 @@ async fn execute(
     commands: &mut Vec<Command>,
     out: &mut ReplyBuf,
 ) -> bool {
-    if context.handles.census.pause_state.is_set() {
+    if context.handles.services().pause_state.is_set() {
         pause::wait_out(context, commands.iter().any(Command::writes)).await;
     }
     if drain::must_close(context, entry) {
@@ -281,7 +281,7 @@ fn enforce_output_limit(context: &ConnectionContext, out: &mut ReplyBuf) -> bool
 /// Schedules a `flush_all`, replacing any delayed one on this node, as memcached does. Returns true if the caller must
 /// flush immediately.
 fn schedule_flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, after_s: u64) -> bool {
-    let execute_buffered = context.handles.census.next_flush();
+    let number = context.handles.services().next_flush();
     if let Some(before) = context.flush.borrow_mut().take() {
         before.abort();
     }
@@ -292,7 +292,7 @@ fn schedule_flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, afte
     let task_context = context.clone();
     let task = spawn(async move {
         tokio::time::sleep(Duration::from_secs(after_s)).await;
-        if !task_context.handles.census.is_last_flush(execute_buffered) || task_context.is_stopping() {
+        if !task_context.handles.services().is_last_flush(number) || task_context.is_stopping() {
             return;
         }
         let now = task_context.handles.clock.monotonic();

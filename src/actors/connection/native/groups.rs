@@ -12,7 +12,7 @@ use crate::protocol::strong::call::GroupResponse;
 impl Handles {
     /// `None` only if the handles were not created by `node::start`.
     pub(crate) fn groups(&self) -> Option<&Arc<Groups>> {
-        self.census.groups.get()
+        self.services().groups.get()
     }
 }
 

@@ -54,7 +54,7 @@ pub(in crate::actors::connection) fn start(
     context: &ConnectionContext,
     entry: &ConnectionState,
 ) -> Result<Value, ErrorText> {
-    let (monitors, mut session) = (&context.handles.census.monitors, entry.session.borrow_mut());
+    let (monitors, mut session) = (&context.handles.services().monitors, entry.session.borrow_mut());
     let monitor = Mailbox::of(entry).zip(entry.task.borrow().clone()).ok_or("ERR MONITOR needs a Redis connection")?;
     if session.is_in_transaction() {
         return Err("ERR MONITOR isn't allowed for DENY BLOCKING client".into());
@@ -69,7 +69,7 @@ pub(in crate::actors::connection) fn start(
 pub(in crate::actors::connection) fn stop(context: &ConnectionContext, entry: &ConnectionState) {
     let mut session = entry.session.borrow_mut();
     if std::mem::take(&mut session.is_monitor) {
-        context.handles.census.monitors.update(|monitors| drop(monitors.remove(&session.id())));
+        context.handles.services().monitors.update(|monitors| drop(monitors.remove(&session.id())));
         entry.mailbox.get().into_iter().for_each(|mailbox| mailbox.post(|mail| mail.lines.clear()));
     }
 }
@@ -85,6 +85,6 @@ pub(in crate::actors::connection) fn show(
 ) {
     if !command.has_flag("admin") {
         let text = format!("[{database} {}]{}", entry.session.borrow().address(), args.quoted());
-        context.handles.census.monitors.post(context.handles.clock.wall_us(), &text);
+        context.handles.services().monitors.post(context.handles.clock.wall_us(), &text);
     }
 }

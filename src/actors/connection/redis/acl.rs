@@ -52,7 +52,7 @@ pub(super) async fn execute(
             Ok(Value::Bulk(Bytes::from(hex::encode(random)).slice(..digits)))
         }
         "log" => {
-            let mut log = lock(&context.handles.census.denials);
+            let mut log = lock(&context.handles.services().denials);
             Ok(match acl::log_count(args)? {
                 Some(count) => log.newest(count, context.handles.clock.wall_ms()),
                 None => {
@@ -79,13 +79,13 @@ fn find_configured(context: &ConnectionContext, name: &[u8]) -> Option<Arc<User>
 }
 
 fn find(context: &ConnectionContext, name: &[u8]) -> Option<Arc<User>> {
-    find_configured(context, name).or_else(|| context.handles.census.users.get(name))
+    find_configured(context, name).or_else(|| context.handles.services().users.get(name))
 }
 
 /// Builds the reply to `ACL LIST`, or to `ACL USERS` if `names` is set.
 pub(super) fn list(context: &ConnectionContext, names: bool) -> Value {
     let mut users = configured_users(context);
-    for user in context.handles.census.users.all() {
+    for user in context.handles.services().users.all() {
         if let Err(at) = users.binary_search_by(|known| known.name().cmp(user.name())) {
             users.insert(at, user);
         }

@@ -76,7 +76,7 @@ impl Socket<'_> {
         entry: &ConnectionState,
         out: &mut ReplyBuf,
     ) -> Poll<Interrupted> {
-        if context.handles.census.drain.is_closing() {
+        if context.handles.services().drain.is_closing() {
             return Poll::Ready(Interrupted::Closed);
         }
         while out.has_remaining()
@@ -149,8 +149,8 @@ impl Client<'_, '_> {
         }
         let mut args = generic::ArgRefs::new();
         let Some(command) = Blocking::parse(op, &mut args) else { return Ok(self.flush(first).await) };
-        let waits = command.waits(Ticket { arrived_us, sequence: handles.census.next_ticket() });
-        let tried = command.is_plain_pop().then(|| handles.census.blocked.keys_to_try(&waits)).flatten();
+        let waits = command.waits(Ticket { arrived_us, sequence: handles.services().next_ticket() });
+        let tried = command.is_plain_pop().then(|| handles.services().blocked.keys_to_try(&waits)).flatten();
         if let Some(indexes) = &tried {
             self.context.record(&first.commands, Duration::ZERO);
             tracking::after_local(self.entry, None);
@@ -232,7 +232,7 @@ impl Client<'_, '_> {
             if !is_strong || command.is_plain_pop() && waiter.was_empty(wait) {
                 continue;
             }
-            let (op, sequence) = (command.attempt(n, ids[n].as_deref())?, context.handles.census.next_ticket());
+            let (op, sequence) = (command.attempt(n, ids[n].as_deref())?, context.handles.services().next_ticket());
             if op.act.writes() && !self.is_held(&op) {
                 self.check_rules(original)?;
                 let reply = self.attempt(op).await;
@@ -248,7 +248,7 @@ impl Client<'_, '_> {
     /// Returns true if an attempt must wait. A node that is about to stop pops nothing: a worker such as Celery's
     /// records a popped job on another connection, and loses the job if that connection closes first.
     fn is_held(&self, op: &Op) -> bool {
-        let (writes, drain) = (op.act.writes(), &self.context.handles.census.drain);
+        let (writes, drain) = (op.act.writes(), &self.context.handles.services().drain);
         pause::blocks(self.context, writes) || writes && self.socket.is_some() && drain.has_begun()
     }
 
@@ -323,6 +323,6 @@ pub(in crate::actors::connection) fn of<'a>(
 pub(super) fn unblock(context: &ConnectionContext, args: &[Bytes]) -> Parsed {
     let with_error = args.get(3).is_some_and(|reason| reason.eq_ignore_ascii_case(b"error"));
     let client = number::integer(&args[2]).and_then(|id| u64::try_from(id).ok());
-    let found = client.is_some_and(|client| context.handles.census.blocked.unblock(client, with_error));
+    let found = client.is_some_and(|client| context.handles.services().blocked.unblock(client, with_error));
     Parsed::Session(SessionCommand::Answer(Value::Int(found.into())))
 }

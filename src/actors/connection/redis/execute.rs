@@ -39,7 +39,7 @@ pub(in crate::actors::connection) async fn batch(
     let parse_context = Context { now, value_bytes_max: context.handles.settings.value_bytes_max };
     let mut run = leading.unwrap_or_else(|| PendingBatch::new(commands.len(), entry, begun));
     let slowlog_enabled = context.handles.live.slower_than().is_some();
-    let (is_monitored, mut replies) = (context.handles.census.monitors.any(), entry.session.borrow().replies());
+    let (is_monitored, mut replies) = (context.handles.services().monitors.any(), entry.session.borrow().replies());
     // Collects the replies suppressed by `CLIENT REPLY`.
     let mut suppressed = ReplyBuf::new(out.wire());
     let mut was_replying = replies == Replies::On;
@@ -154,7 +154,7 @@ fn capture(run: &PendingBatch, args: &Args) -> Option<CapturedArgs> {
 /// Returns true in the common case that a request is not blocked, paused or queued in a transaction.
 #[inline]
 fn is_immediate(context: &ConnectionContext, entry: &ConnectionState, command: &Command) -> bool {
-    let is_held = context.handles.census.pause_state.is_set() || entry.freeze.is_abandoned();
+    let is_held = context.handles.services().pause_state.is_set() || entry.freeze.is_abandoned();
     !command.may_block && !is_held && !entry.transaction.borrow().is_open()
 }
 
@@ -295,7 +295,8 @@ async fn execute_local(
 /// If a pause delays this command, returns whether the command writes.
 fn paused(context: &ConnectionContext, entry: &ConnectionState, parsed: &Incoming) -> Option<bool> {
     let (command, action) = parsed.as_ref().ok()?;
-    if !context.handles.census.pause_state.is_set() || matches!(action, Parsed::Session(SessionCommand::ClientUnpause))
+    if !context.handles.services().pause_state.is_set()
+        || matches!(action, Parsed::Session(SessionCommand::ClientUnpause))
     {
         return None;
     }

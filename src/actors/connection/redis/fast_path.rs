@@ -36,7 +36,7 @@ pub(super) fn leading_requests(
     let (session, handles) = (entry.session.borrow(), &context.handles);
     let user = session.login().user().map(AsRef::as_ref);
     let is_restricted = session.is_subscribed() || session.login().needs_auth() || user.is_some_and(User::has_rules);
-    let is_observed = handles.census.monitors.any() || handles.census.pause_state.is_set();
+    let is_observed = handles.services().monitors.any() || handles.services().pause_state.is_set();
     let is_queued = entry.transaction.borrow().is_open();
     let is_unanswered = session.replies() != Replies::On || entry.freeze.is_abandoned();
     if is_restricted || is_observed || is_queued || entry.is_sentinel() || is_unanswered || session.is_untouched {

@@ -92,7 +92,7 @@ pub(super) async fn execute(
             let (edit, handles) = (prepare(context, entry, command, change).await?, &context.handles);
             let changes = |catalog: &Catalog| edit.changes(catalog, &is_repeat(context)).map_err(|error| error.0);
             handles.change_catalog(NoChange::Succeeds, &changes).await.map_err(ErrorText)?;
-            handles.census.library_changes.forget(&edit);
+            handles.services().library_changes.forget(&edit);
             Ok(edit.reply())
         }
     }
@@ -120,7 +120,7 @@ pub(super) async fn stage(
 }
 
 fn is_repeat(context: &ConnectionContext) -> impl Fn(&str) -> bool {
-    move |name| context.handles.census.library_changes.contains(name, context.now())
+    move |name| context.handles.services().library_changes.contains(name, context.now())
 }
 
 /// Authorizes a change, and loads the libraries that it adds.
@@ -155,7 +155,7 @@ async fn prepare(
 
 /// Runs a library's top level on another thread. A node loads one library at a time, which bounds the memory.
 async fn load(context: &ConnectionContext, source: Bytes) -> Result<Library, ErrorText> {
-    let (turn, clock) = (context.handles.census.library_loading.clone().lock_owned().await, context.handles.clock);
+    let (turn, clock) = (context.handles.services().library_loading.clone().lock_owned().await, context.handles.clock);
     let loading = spawn_blocking(move || {
         let _turn = turn;
         Library::load(source, &|| clock.unix_us())

@@ -59,7 +59,7 @@ pub(super) async fn manage(
         _ => {
             require_all_writes(entry, "script|flush")?;
             let answers = ask_all(context, FLUSH, b"").await;
-            context.handles.census.scripts.flush();
+            context.handles.services().scripts.flush();
             if answers.contains(&None) {
                 Err("NOQUORUM some members did not flush their scripts, applied: unknown".into())
             } else {
@@ -92,18 +92,18 @@ pub(super) fn parse_sha(arg: &[u8]) -> Option<Sha> {
 }
 
 pub(super) fn cached(context: &ConnectionContext, sha: &Sha) -> Option<Arc<Script>> {
-    context.handles.census.scripts.get(&mut context.scripts.borrow_mut(), sha)
+    context.handles.services().scripts.get(&mut context.scripts.borrow_mut(), sha)
 }
 
 pub(super) fn compile(context: &ConnectionContext, source: &[u8]) -> Result<Arc<Script>, ErrorText> {
     if let Some(script) = cached(context, &sha1_hex(source)) {
         return Ok(script);
     }
-    Script::compile(source).map(Arc::new).inspect(|script| context.handles.census.scripts.add_evaluated(script))
+    Script::compile(source).map(Arc::new).inspect(|script| context.handles.services().scripts.add_evaluated(script))
 }
 
 fn load(context: &ConnectionContext, source: &[u8]) -> Result<Arc<Script>, ErrorText> {
-    compile(context, source).inspect(|script| context.handles.census.scripts.add_loaded(script))
+    compile(context, source).inspect(|script| context.handles.services().scripts.add_loaded(script))
 }
 
 pub(super) async fn find(context: &ConnectionContext, sha: &Sha) -> Option<Arc<Script>> {
@@ -159,7 +159,7 @@ pub(in crate::actors::connection) fn answer(
             reply(Answer::Reply(b""));
         }
         [FLUSH] => {
-            context.handles.census.scripts.flush();
+            context.handles.services().scripts.flush();
             reply(Answer::Reply(b""));
         }
         _ => reply(Answer::Failed("ERR invalid script request")),

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use crate::actors::connection::ConnectionTracker;
+use crate::actors::connection::NodeServices;
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::process;
@@ -20,7 +20,7 @@ struct ScriptNode {
     view: SharedView,
     /// The settings own this value.
     live: Weak<RuntimeSettings>,
-    census: Weak<ConnectionTracker>,
+    services: Weak<NodeServices>,
 }
 
 impl std::fmt::Debug for ScriptNode {
@@ -37,7 +37,7 @@ pub(in crate::actors::connection) fn install(handles: &Handles) {
         clock: handles.clock,
         view: handles.view.clone(),
         live: Arc::downgrade(&handles.live),
-        census: Arc::downgrade(&handles.census),
+        services: Arc::downgrade(handles.services()),
     };
     // Every arbiter calls this with the same handles.
     let _ = handles.live.scripts.node.set(Box::new(node));
@@ -71,15 +71,15 @@ impl Node for ScriptNode {
             run_id: self.run_id.clone(),
             peak_bytes: live.memory.update_peak(memory.bytes) as u64,
             overhead_bytes: (memory.tombstones + memory.raft_logs) as u64,
-            role: self.census.upgrade().map(|census| census.sentinel.master_role(&view)).unwrap_or_default(),
+            role: self.services.upgrade().map(|services| services.sentinel.master_role(&view)).unwrap_or_default(),
             ..Details::default()
         };
         info::render_all(&facts, &details, sections.among(&["server", "memory", "replication", "cpu", "cluster"]))
     }
 
     fn show_calls(&self, lines: &[u8]) {
-        if let Some(census) = self.census.upgrade() {
-            String::from_utf8_lossy(lines).lines().for_each(|line| census.monitors.post(self.clock.wall_us(), line));
+        if let Some(services) = self.services.upgrade() {
+            String::from_utf8_lossy(lines).lines().for_each(|line| services.monitors.post(self.clock.wall_us(), line));
         }
     }
 }

@@ -140,7 +140,7 @@ async fn eval(
     let session = entry.session.borrow();
     let mut call = invocation(command, &script, (keys, values), session.login().user().map(Arc::as_ref))?;
     let (handles, is_untouched) = (&context.handles, session.is_untouched);
-    let monitor = if handles.census.monitors.any() { handles.identity.node.as_str().as_bytes() } else { b"" };
+    let monitor = if handles.services().monitors.any() { handles.identity.node.as_str().as_bytes() } else { b"" };
     if (is_untouched || !monitor.is_empty()) && handles.view.load().supports(Feature::ExtendedCommands) {
         call.client = Client { is_untouched, monitor };
     }
@@ -234,7 +234,7 @@ fn route(
         let complete = Invocation { omits_source: false, ..call };
         let keyless = Op { key: stored_key(database, b""), ..complete.to_op(&[], arena) };
         let clock = context.handles.clock;
-        let seed = remix(clock.unix_us()) ^ context.handles.census.next_ticket();
+        let seed = remix(clock.unix_us()) ^ context.handles.services().next_ticket();
         if let Some(op) = Store::locate_script(&keyless, keyspaces.clone(), seed, move || clock.unix_us())
             && let found = keyspaces.scope(&op.key)
             && home.is_none_or(|home| home != found && (is_strong(home) || is_strong(found)))

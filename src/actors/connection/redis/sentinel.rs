@@ -24,7 +24,7 @@ pub(super) const ARGUMENT_BYTES_MAX: usize = 64 << 10;
 pub(super) type Unchecked = Option<Box<[Vec<u8>; 2]>>;
 
 fn port(context: &ConnectionContext) -> &SentinelPort {
-    context.handles.census.sentinel.port.get().expect("the port has accepted a connection")
+    context.handles.services().sentinel.port.get().expect("the port has accepted a connection")
 }
 
 /// Exempts a new connection from logging in, if the port is configured so.
@@ -120,7 +120,7 @@ fn answer(context: &ConnectionContext, command: &Command, args: &Args, out: &mut
         uptime_s: context.handles.clock.uptime().as_secs(),
         failure_timeout_ms: *failure_timeout_ms,
     };
-    let topology = context.handles.census.sentinel.topology.load_full().expect("it is set before the port accepts");
+    let topology = context.handles.services().sentinel.topology.load_full().expect("it is set before the port accepts");
     sentinel::answer(command, args, &topology, &facts, out);
 }
 
@@ -166,7 +166,7 @@ async fn execute_session(
 /// `role: "slave"` it rejects a server that calls itself a master, and without Sentinel it ignores the role.
 pub(super) fn role(context: &ConnectionContext, entry: &ConnectionState, is_info: bool) -> Role {
     let (handles, session) = (&context.handles, entry.session.borrow());
-    let state = &handles.census.sentinel;
+    let state = &handles.services().sentinel;
     let follows_sentinel =
         is_info && state.replica_address.get().is_none() && session.lib_name().starts_with(b"ioredis");
     let is_listed = follows_sentinel && state.topology.load().as_ref().is_some_and(|it| it.master.id != it.my_id);

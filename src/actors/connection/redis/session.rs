@@ -70,7 +70,7 @@ pub(in crate::actors::connection) async fn session(
         }
         Outcome::Nothing => {}
         Outcome::Pause(pause) => {
-            let pausing = &context.handles.census.pause_state;
+            let pausing = &context.handles.services().pause_state;
             match pause {
                 Some(pause) => _ = pausing.begin(pause, context.now()),
                 None => pausing.end(),
@@ -116,7 +116,7 @@ async fn session_outcome(
         mailbox.post(|mail| mail.own.add_all());
     }
     if let SessionCommand::ClientKill(filter) = &action
-        && filter.user.as_ref().is_some_and(|name| context.handles.census.users.get(name).is_some())
+        && filter.user.as_ref().is_some_and(|name| context.handles.services().users.get(name).is_some())
     {
         return Outcome::Kill(filter.clone());
     }

@@ -111,7 +111,7 @@ handlers!(
 
 pub(in crate::actors::connection) fn sample_rates(context: &ConnectionContext, sampler: &mut RateSampler) {
     let totals = [context.counters.borrow().count(Counter::Commands), context.bytes_in.get(), context.bytes_out.get()];
-    sampler.sample(context.handles.clock.uptime(), totals, &context.handles.census.rates);
+    sampler.sample(context.handles.clock.uptime(), totals, &context.handles.services().rates);
 }
 
 /// Changes when the node restarts.
@@ -121,22 +121,22 @@ pub(super) fn run_id(Handles { identity, .. }: &Handles) -> String {
 
 /// Collects what `INFO`, `MEMORY STATS` and `LASTSAVE` have in common.
 async fn collect(context: &ConnectionContext) -> (InfoFacts, Details, Latencies) {
-    let Handles { live, census, clock, .. } = &context.handles;
+    let (Handles { live, clock, .. }, services) = (&context.handles, context.handles.services());
     let (deadline, mut report) = (clock.monotonic() + REQUEST_TIMEOUT, context.handles.report().await);
     // A store on another thread may be running a slow command. Without it, the node would look empty.
     while report.silent.contains(&"store") && !clock.is_past(deadline) && !context.is_stopping() {
         report = context.handles.report().await;
     }
     let (memory, counters) = (live.memory.total(), report.counters.since(&live.baseline().counters));
-    let [_, input_bytes_per_s, output_bytes_per_s] = census.rates.get();
+    let [_, input_bytes_per_s, output_bytes_per_s] = services.rates.get();
     // A working log saves continuously. Otherwise the last save is the start, as in Redis.
     let is_saving = report.disk.as_ref().is_some_and(|disk| disk.error.is_none());
     let since_save = if is_saving { Duration::ZERO } else { clock.uptime() };
     let details = Details {
         last_save_s: Duration::from_micros(clock.wall_us()).saturating_sub(since_save).as_secs(),
         run_id: run_id(&context.handles),
-        blocked_clients: census.blocked.count(),
-        tracking: census.tracking.table().sizes(),
+        blocked_clients: services.blocked.count(),
+        tracking: services.tracking.table().sizes(),
         peak_bytes: live.memory.update_peak(report.store.memory_bytes) as u64,
         overhead_bytes: (memory.tombstones + memory.raft_logs) as u64,
         disk_bytes: report.disk.as_ref().map(|disk| disk.bytes),
@@ -183,7 +183,7 @@ pub(in crate::actors::connection) async fn info(
     let (mut facts, mut details, latencies) = collect(context).await;
     details.role = super::sentinel::role(context, entry, true);
     if entry.session.borrow().is_replica
-        && let Some(address) = handles.census.sentinel.replica_address.get()
+        && let Some(address) = handles.services().sentinel.replica_address.get()
     {
         facts.tcp_port = address.port();
     }

@@ -69,7 +69,7 @@ pub(super) async fn send(
         out.write(&file);
         return out.close(ReplyKind::Value);
     }
-    let Ok(_permit) = context.handles.census.exports.try_acquire() else {
+    let Ok(_permit) = context.handles.services().permits.exports.try_acquire() else {
         context.count(Counter::Busy);
         return out.push_error(TOO_MANY.as_bytes());
     };

@@ -61,7 +61,7 @@ pub(super) fn admit(handles: &Handles, command: &'static Command, parsed: &mut I
     let (live, view) = (&handles.live, handles.view.load());
     if !live.cluster_commands.unwrap_or(view.expected_mode(live.mode) != Mode::Strong) {
         *parsed = Err(ParseError::late(command, "ERR This instance has cluster support disabled".into()));
-    } else if command.special == Special::ClusterSlots && !handles.census.was_probed.swap(true, Ordering::Relaxed) {
+    } else if command.special == Special::ClusterSlots && !handles.services().was_probed.swap(true, Ordering::Relaxed) {
         tracing::warn!(
             "a client has asked for the slots. A library that only probes, such as rueidis or StackExchange.Redis, now \
              restricts itself to one slot per command; --cluster-commands off prevents that"

@@ -112,7 +112,7 @@ impl<'a> Waiter<'a> {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.handles.census.blocked.0)
+        lock(&self.handles.services().blocked.0)
     }
 
     pub(super) fn poll(&self, waker: &Waker) -> Poll<Signal> {
@@ -160,7 +160,7 @@ pub(in crate::actors::connection) fn renew(handles: &Handles) {
 
 /// Changes the state, and tells the replicas of the keys.
 fn update(handles: &Handles, change: &mut dyn FnMut(&mut State, &mut Events)) {
-    let (mut state, mut events) = (lock(&handles.census.blocked.0), Events::new());
+    let (mut state, mut events) = (lock(&handles.services().blocked.0), Events::new());
     change(&mut state, &mut events);
     if !events.is_empty() && handles.is_paused(true) {
         // Paused clients must not delay those of other nodes.
@@ -208,7 +208,7 @@ pub(in crate::actors::connection) fn answer(handles: &Handles, message: &[u8]) -
 
 fn receive(handles: &Handles, node: PeerIx, event: WaitEvent, mut waits: Vec<Wait>) {
     if event == WaitEvent::Woken {
-        let mut state = lock(&handles.census.blocked.0);
+        let mut state = lock(&handles.services().blocked.0);
         waits.retain(|wait| state.queues.wake(wait).map(|client| state.signal(client, &wait.key)).is_none());
         return send(handles, node, WaitEvent::Ended, &waits);
     }

@@ -101,7 +101,7 @@ async fn own_part(handles: &Handles, since: UnixMs) -> Part {
         warnings: reach::warnings(&report.view),
         keys: report.store.keys,
         memory_max_bytes: handles.live.memory_bytes_max(),
-        samples: handles.census.samples.after(since),
+        samples: handles.services().samples.after(since),
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) async fn sample_continuously(handles: Handles) {
         // Totals that omit an unresponsive actor would show as a dip and then a peak.
         if report.silent.is_empty() {
             if let Some(previous) = &previous {
-                handles.census.samples.push(sample(at_ms, previous, &report));
+                handles.services().samples.push(sample(at_ms, previous, &report));
             }
             previous = Some(report);
         }

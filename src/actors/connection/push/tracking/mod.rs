@@ -99,7 +99,7 @@ pub(in crate::actors::connection) async fn switch(
         mailbox.post(|mail| mail.own.add_all());
     }
     session.redirect = Some(options.redirect.unwrap_or(0));
-    context.handles.census.tracking.table().add_client(session.id(), mailbox, &options);
+    context.handles.services().tracking.table().add_client(session.id(), mailbox, &options);
     entry.tracking.replace(Some(Box::new(TrackingClient { options, caching: Caching::None, redirect, _poller })));
     Ok(Value::OK)
 }
@@ -108,7 +108,7 @@ pub(in crate::actors::connection) fn stop(context: &ConnectionContext, entry: &C
     if entry.tracking.take().is_some() {
         let mut session = entry.session.borrow_mut();
         session.redirect = None;
-        context.handles.census.tracking.table().remove_client(session.id());
+        context.handles.services().tracking.table().remove_client(session.id());
     }
 }
 
@@ -179,7 +179,7 @@ pub(in crate::actors::connection) fn begin(
 ) -> Vec<Write> {
     let Some(client) = &mut *entry.tracking.borrow_mut() else { return Vec::new() };
     let (id, mut table, mut writes) =
-        (entry.session.borrow().id(), context.handles.census.tracking.table(), Vec::new());
+        (entry.session.borrow().id(), context.handles.services().tracking.table(), Vec::new());
     for (n, (request, command)) in
         requests[requests.len().saturating_sub(commands.len())..].iter().zip(commands).enumerate()
     {
@@ -208,7 +208,7 @@ pub(in crate::actors::connection) fn begin(
 /// Tracks the keys of a blocked read again, because an invalidation may have been sent during the wait.
 pub(in crate::actors::connection) fn repeat_read(context: &ConnectionContext, entry: &ConnectionState, op: &Op) {
     if !op.act.writes() && entry.tracking.borrow().as_ref().is_some_and(|client| !client.options.broadcast) {
-        context.handles.census.tracking.table().begin_read(entry.session.borrow().id(), database::split(&op.key).1);
+        context.handles.services().tracking.table().begin_read(entry.session.borrow().id(), database::split(&op.key).1);
     }
 }
 
@@ -221,7 +221,7 @@ pub(in crate::actors::connection) fn finish(
     out: &ReplyBuf,
 ) {
     let no_loop = entry.tracking.borrow().as_ref().is_some_and(|client| client.options.no_loop);
-    let (id, mut table) = (entry.session.borrow().id(), context.handles.census.tracking.table());
+    let (id, mut table) = (entry.session.borrow().id(), context.handles.services().tracking.table());
     for Write { command, from_end, returns_old, keys } in writes {
         let reply = out.replies().checked_sub(from_end).and_then(|n| out.kind(n)).unwrap_or(ReplyKind::Error);
         let has_changed = !returns_old && syntax::proves_change(command, keys.len(), reply);

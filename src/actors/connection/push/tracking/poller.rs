@@ -30,7 +30,7 @@ impl Drop for Poller {
 impl Poller {
     /// Returns the node's poller once every reachable member logs its changes.
     pub(super) async fn shared(handles: &Handles) -> Arc<Self> {
-        let mut shared = handles.census.tracking.poller.lock().await;
+        let mut shared = handles.services().tracking.poller.lock().await;
         if let Some(poller) = shared.upgrade() {
             return poller;
         }
@@ -63,7 +63,7 @@ async fn run(handles: Handles, cursors: Vec<(PeerIx, MemberCursor)>) {
             Ok(Some((peer, cursor))) if members.contains(&peer) => polls.push(poll(&handles, peer, cursor)),
             Ok(Some((peer, _))) => {
                 polled.remove(&peer);
-                handles.census.tracking.table().invalidate_all();
+                handles.services().tracking.table().invalidate_all();
             }
             Ok(None) => sleep(INTERVAL).await,
             Err(_) => {}
@@ -73,7 +73,7 @@ async fn run(handles: Handles, cursors: Vec<(PeerIx, MemberCursor)>) {
 
 /// Invalidates the keys that a member has logged since `cursor`, or all keys if some may be missing.
 async fn poll(handles: &Handles, peer: PeerIx, cursor: MemberCursor) -> (PeerIx, MemberCursor) {
-    let (started, tracking) = (handles.clock.monotonic(), &handles.census.tracking);
+    let (started, tracking) = (handles.clock.monotonic(), &handles.services().tracking);
     let poll = Poll { prefix: Bytes::from_static(INVALIDATIONS), from: cursor.position, waits: true };
     let Some(pages) = handles.poll_member(peer, &poll).await else {
         // A member that is not down may still answer reads.
