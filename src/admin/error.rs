@@ -6,7 +6,7 @@ use actix_web::{HttpResponse, ResponseError};
 use crate::actors::blobs::BlobError;
 use crate::actors::control::error::Error;
 use crate::actors::control::error::status_and_code;
-use crate::base::error::{Applied, RequestError};
+use crate::base::error::{Applied, Kind, OwnedError};
 use crate::base::limits::KEY_BYTES_MAX;
 
 /// A failed request. Only `Node`, `Blob` and `Gone` can follow a write that was applied.
@@ -37,8 +37,8 @@ pub(super) enum ApiError {
     #[error("the node is overloaded, nothing was done")]
     Busy,
     /// An error reply from the router or the store.
-    #[error("{0}")]
-    Node(String),
+    #[error(transparent)]
+    Node(OwnedError),
     /// A blob request failed.
     #[error(transparent)]
     Blob(#[from] BlobError),
@@ -51,6 +51,11 @@ impl ApiError {
     /// Creates an error for an invalid request.
     pub(super) fn malformed(why: impl Into<String>) -> Self {
         Self::Malformed(why.into())
+    }
+
+    /// Decodes the line of an error reply.
+    pub(super) fn from_reply(line: &[u8]) -> Self {
+        Self::Node(OwnedError::decode(line.to_vec().into()))
     }
 
     /// Returns true if the request was malformed, too large or too slow.
@@ -79,8 +84,8 @@ impl ApiError {
                 (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
             }
             Self::Gone => (StatusCode::SERVICE_UNAVAILABLE, "shutdown"),
-            Self::Node(text) => {
-                let (status, code) = status_and_code(RequestError::parse(text.as_bytes()).kind);
+            Self::Node(error) => {
+                let (status, code) = status_and_code(error.get().kind);
                 (StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), code)
             }
         }
@@ -89,7 +94,7 @@ impl ApiError {
     /// Returns whether the request was applied. The HTTP API reports only `no` and `unknown`.
     fn applied(&self) -> Applied {
         match self {
-            Self::Node(text) => RequestError::parse(text.as_bytes()).applied().min(Applied::Unknown),
+            Self::Node(error) => error.get().applied().min(Applied::Unknown),
             Self::Gone | Self::Blob(BlobError::Unavailable(_) | BlobError::Interrupted(_)) => Applied::Unknown,
             _ => Applied::No,
         }
@@ -98,7 +103,7 @@ impl ApiError {
 
 /// The error for a reply of the wrong type.
 pub(super) fn unexpected() -> ApiError {
-    ApiError::Node("ERR unexpected reply type".into())
+    ApiError::Node(Kind::Command("ERR").error("unexpected reply type").into())
 }
 
 impl From<&ApiError> for Error {
@@ -137,7 +142,7 @@ mod tests {
             ("MISCONF the disk of this node has failed", 503, "disk_failed", "no"),
             ("ERR unexpected", 500, "internal", "no"),
         ] {
-            let refusal = ApiError::Node(text.into());
+            let refusal = ApiError::from_reply(text.as_bytes());
             let (found, name) = refusal.status_and_code();
             assert_eq!((found.as_u16(), name, refusal.applied().as_str()), (status, code, applied), "{text}");
         }

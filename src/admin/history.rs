@@ -104,7 +104,7 @@ async fn send<T: DeserializeOwned>(
     let op = history::op(query.database()?, key, &request);
     // Outside a keyspace, the coordinator may be too old to know the operation.
     if handles.view.load().keyspaces.of(&op.key).is_none() {
-        return Err(ApiError::Node(NO_HISTORY.into()));
+        return Err(ApiError::from_reply(NO_HISTORY.as_bytes()));
     }
     let reply = KeyRequest { name: "http_history", op, level: keys::level(query)? }.send_for_bulk(handles).await?;
     decode(&reply).ok_or_else(unexpected)

@@ -38,7 +38,7 @@ pub(super) async fn read(handles: &Handles, database: u8, keys: &[Bytes]) -> Res
         replies.slices(0..replies.replies()).for_each(|piece| encoded.extend_from_slice(piece));
         let values = Vec::from_iter(std::iter::from_fn(|| reader.next(&mut encoded).ok().flatten()));
         match &values[..] {
-            [Value::Error(text)] => return Err(ApiError::Node(String::from_utf8_lossy(text).into_owned())),
+            [Value::Error(text)] => return Err(ApiError::from_reply(text)),
             values if values.len() != batch.len() * READS.len() => return Err(unexpected()),
             values => details.extend(values.chunks(READS.len()).map(decode)),
         }

@@ -102,7 +102,7 @@ impl KeyRequest {
     /// Sends an operation whose reply is a bulk string.
     pub(super) async fn send_for_bulk(self, handles: &Handles) -> Result<Bytes, ApiError> {
         let reply = self.send(handles).await?;
-        ErrorText::check(&reply).map_err(|error| ApiError::Node(String::from_utf8_lossy(&error.0).into_owned()))?;
+        ErrorText::check(&reply).map_err(|error| ApiError::from_reply(&error.0))?;
         steps::bulk(&reply, 0).ok_or_else(unexpected)
     }
 }
@@ -113,7 +113,7 @@ pub(super) async fn ask_resp(handles: &Handles, key: &[u8], request: HttpKeyRequ
     let mut encoded = BytesMut::new();
     reply.slices(0..reply.replies()).for_each(|piece| encoded.extend_from_slice(piece));
     match ReplyReader::new(COMMAND_BYTES_MAX).next(&mut encoded).ok().flatten().ok_or_else(unexpected)? {
-        Value::Error(text) => Err(ApiError::Node(String::from_utf8_lossy(&text).into_owned())),
+        Value::Error(text) => Err(ApiError::from_reply(&text)),
         reply => Ok(reply),
     }
 }
@@ -123,7 +123,7 @@ pub(super) fn item(reply: &ReplyBuf) -> Result<Option<Item<'_>>, ApiError> {
     match reply.answer(0) {
         Answer::Item(item) => Ok(Some(item)),
         Answer::Null => Ok(None),
-        Answer::Error(text) => Err(ApiError::Node(String::from_utf8_lossy(text).into_owned())),
+        Answer::Error(text) => Err(ApiError::from_reply(text)),
         Answer::Ok | Answer::Int(_) | Answer::Strange => Err(unexpected()),
     }
 }

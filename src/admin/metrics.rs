@@ -19,8 +19,9 @@ use crate::actors::control::report::Report;
 use crate::actors::runtime::job_metrics::JobMetrics;
 use crate::actors::runtime::latency::{BUCKETS, Histogram, Latencies};
 use crate::actors::runtime::process;
-use crate::actors::strong::{DISK_ERROR, LocalGroup};
+use crate::actors::strong::LocalGroup;
 use crate::base::counters::Counter;
+use crate::base::error::Reason;
 use crate::base::eviction::Eviction;
 use crate::base::id::NodeId;
 use crate::cluster::paths::Path;
@@ -191,7 +192,7 @@ impl Page {
             survey.leader()?.members.iter().filter(|member| member.node == *me).map(|member| member.lag).max()?
         });
         add("group_disk_failed", "1 if a disk error has stopped this replica", &|survey| {
-            Some(survey.errors.get(me).is_some_and(|error| error.starts_with(DISK_ERROR)).into())
+            Some(survey.errors.get(me).is_some_and(|error| error.reason == Reason::ReplicaDiskFailed).into())
         });
     }
 

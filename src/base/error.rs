@@ -1,21 +1,30 @@
 //! Typed request errors and their line format, `KIND message[, applied: no|unknown|yes]`.
 //!
 //! A coordinator sends its replies already encoded, so routers and clients recover the type with
-//! [`RequestError::parse`]. Nodes of different versions compare some messages, so the texts in this file are fixed.
+//! [`RequestError::parse`]. It is the only function that reads an error's text; decisions match on [`Kind`], [`Reason`]
+//! and [`Applied`]. Nodes of different versions recognize the lines that have a reason, so their texts are fixed.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
 
-// Peers and released clients match these three texts exactly. Do not reword them.
+use super::reply;
+
+// Peers and released clients match these texts exactly. Do not reword them.
 
 /// The node is overloaded.
-pub(crate) const BUSY: RequestError<'_> = Kind::Busy.error("the node is overloaded, nothing was done");
+pub(crate) const BUSY: RequestError<'_> =
+    Kind::Busy.error("the node is overloaded, nothing was done").because(Reason::Overloaded);
 /// The node is shutting down.
-pub(crate) const STOPPING: RequestError<'_> = Kind::Shutdown.error("the node is stopping, nothing was done");
+pub(crate) const STOPPING: RequestError<'_> =
+    Kind::Shutdown.error("the node is stopping, nothing was done").because(Reason::Stopping);
 /// The coordinator missed the deadline for starting the request. The sender may retry.
-pub(crate) const LATE: RequestError<'_> = Kind::Timeout.not_applied("the coordinator came too late to begin");
+pub(crate) const LATE: RequestError<'_> =
+    Kind::Timeout.not_applied("the coordinator came too late to begin").because(Reason::Late);
+/// A commit or read arrived after its transaction's locks had expired.
+pub(crate) const LOCK_EXPIRED: RequestError<'_> =
+    Kind::Timeout.not_applied("the transaction's locks have expired").because(Reason::LockExpired);
 
 /// The request was in progress while the node was frozen. Its client may have repeated it elsewhere.
 #[cfg(feature = "server")]
@@ -95,7 +104,7 @@ impl<'a> Kind<'a> {
 
     /// Creates an error whose outcome is implied by its kind.
     pub(crate) const fn error(self, message: &'a str) -> RequestError<'a> {
-        RequestError { kind: self, message, outcome: None }
+        RequestError { kind: self, reason: Reason::Other, message, outcome: None }
     }
 
     /// Creates an error that ends in `applied: no`.
@@ -109,10 +118,35 @@ impl<'a> Kind<'a> {
     }
 }
 
+/// The cause of an error, where a decision needs more than its [`Kind`]. `base::reply` documents the fixed lines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    Overloaded,
+    Stopping,
+    Late,
+    CatchingUp,
+    DiskFull,
+    ReplicaDiskFailed,
+    RepliesTooLarge,
+    RepliesDropped,
+    ReadTooLarge,
+    KeyChanged,
+    LockExpired,
+    /// A request to run again that names no keys.
+    Rerun,
+    NeedsLocks,
+    /// A script or transaction was stopped without effects, because its keys span scopes or slots.
+    CrossSlot,
+    /// A script or transaction was stopped without effects for any other cause.
+    Undone,
+    Other,
+}
+
 /// An error reply. `Display` writes its line, without protocol framing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RequestError<'a> {
     pub(crate) kind: Kind<'a>,
+    pub(crate) reason: Reason,
     pub(crate) message: &'a str,
     /// The outcome, if the line states it. [`Self::applied`] also covers implied outcomes.
     pub(crate) outcome: Option<Applied>,
@@ -129,12 +163,34 @@ impl<'a> RequestError<'a> {
         let (text, outcome) = outcomes.into_iter().find_map(split).unwrap_or((line, None));
         let text = text.utf8_chunks().next().map_or("", |chunk| chunk.valid());
         let (word, message) = text.split_once(' ').unwrap_or((text, ""));
-        Self { kind: Kind::from_word(word), message, outcome }
+        let reason = match str::from_utf8(line).unwrap_or_default() {
+            reply::BUSY => Reason::Overloaded,
+            reply::STOPPING => Reason::Stopping,
+            reply::LATE => Reason::Late,
+            reply::CATCHING_UP => Reason::CatchingUp,
+            reply::DISK_FULL => Reason::DiskFull,
+            reply::REPLIES_TOO_LARGE => Reason::RepliesTooLarge,
+            reply::REPLIES_DROPPED => Reason::RepliesDropped,
+            reply::READ_TOO_LARGE => Reason::ReadTooLarge,
+            reply::KEY_CHANGED => Reason::KeyChanged,
+            reply::LOCK_EXPIRED => Reason::LockExpired,
+            reply::RERUN => Reason::Rerun,
+            reply::NEEDS_LOCKS => Reason::NeedsLocks,
+            _ if text.starts_with(reply::DISK_ERROR) => Reason::ReplicaDiskFailed,
+            _ if !message.ends_with("nothing was done") => Reason::Other,
+            _ if word == "CROSSSLOT" => Reason::CrossSlot,
+            _ => Reason::Undone,
+        };
+        Self { kind: Kind::from_word(word), reason, message, outcome }
     }
 
-    /// Returns the same error with an explicit outcome.
+    const fn because(self, reason: Reason) -> Self {
+        Self { reason, ..self }
+    }
+
+    /// Returns the same error with an explicit outcome. It loses its reason, which implies an outcome.
     pub(crate) const fn with_outcome(self, applied: Applied) -> Self {
-        Self { outcome: Some(applied), ..self }
+        Self { outcome: Some(applied), reason: Reason::Other, ..self }
     }
 
     /// Returns whether the request was applied. Without an explicit outcome, `NOQUORUM` and `TIMEOUT` mean unknown and
@@ -146,7 +202,8 @@ impl<'a> RequestError<'a> {
 
     /// Returns true if a script or transaction was stopped as a whole, without effects.
     pub(crate) fn was_undone(self) -> bool {
-        self.message.ends_with("nothing was done")
+        use Reason::{CrossSlot, Overloaded, RepliesTooLarge, Stopping, Undone};
+        matches!(self.reason, Undone | CrossSlot | Overloaded | Stopping | RepliesTooLarge)
     }
 }
 
@@ -163,6 +220,57 @@ impl fmt::Display for RequestError<'_> {
 impl From<RequestError<'_>> for Cow<'static, str> {
     fn from(error: RequestError<'_>) -> Self {
         error.to_string().into()
+    }
+}
+
+/// A [`RequestError`] that owns its line, and keeps it byte for byte.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{}", String::from_utf8_lossy(.line))]
+pub(crate) struct OwnedError {
+    line: Bytes,
+    /// The lengths of the first word and of the message, which follows it after a space.
+    word_len: usize,
+    message_len: usize,
+    pub(crate) reason: Reason,
+    outcome: Option<Applied>,
+}
+
+impl OwnedError {
+    /// Decodes a line from a peer or from an encoded reply.
+    pub(crate) fn decode(line: Bytes) -> Self {
+        let RequestError { kind, reason, message, outcome } = RequestError::parse(&line);
+        Self { word_len: kind.word().len(), message_len: message.len(), reason, outcome, line }
+    }
+
+    pub(crate) fn get(&self) -> RequestError<'_> {
+        let text = |at, len| self.line.get(at..at + len).and_then(|text| str::from_utf8(text).ok()).unwrap_or_default();
+        let (kind, message) = (Kind::from_word(text(0, self.word_len)), text(self.word_len + 1, self.message_len));
+        RequestError { kind, reason: self.reason, message, outcome: self.outcome }
+    }
+}
+
+impl From<RequestError<'_>> for OwnedError {
+    fn from(error: RequestError<'_>) -> Self {
+        let RequestError { kind, reason, message, outcome } = error;
+        Self {
+            line: error.to_string().into(),
+            word_len: kind.word().len(),
+            message_len: message.len(),
+            reason,
+            outcome,
+        }
+    }
+}
+
+impl From<ErrorText> for OwnedError {
+    fn from(text: ErrorText) -> Self {
+        Self::decode(text.0)
+    }
+}
+
+impl From<OwnedError> for ErrorText {
+    fn from(error: OwnedError) -> Self {
+        Self(error.line)
     }
 }
 
@@ -185,7 +293,6 @@ impl From<String> for ErrorText {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::reply;
 
     #[test]
     fn lines_round_trip() {
@@ -202,6 +309,7 @@ mod tests {
         ] {
             let error = RequestError::parse(line.as_bytes());
             assert_eq!((error.kind, error.applied(), error.to_string().as_str()), (kind, applied, line));
+            assert_eq!((OwnedError::decode(line.into()).get(), OwnedError::from(error).get()), (error, error));
         }
     }
 
@@ -212,7 +320,8 @@ mod tests {
 
     #[test]
     fn typed_errors_match_the_public_lines() {
-        for (error, line) in [(BUSY, reply::BUSY), (STOPPING, reply::STOPPING), (LATE, reply::LATE)] {
+        let lines = [reply::BUSY, reply::STOPPING, reply::LATE, reply::LOCK_EXPIRED];
+        for (error, line) in [BUSY, STOPPING, LATE, LOCK_EXPIRED].into_iter().zip(lines) {
             assert_eq!((error, error.to_string().as_str()), (RequestError::parse(line.as_bytes()), line));
         }
     }

@@ -19,6 +19,27 @@ pub const LATE: &str = "TIMEOUT the coordinator came too late to begin, applied:
 pub(crate) const REPLIES_TOO_LARGE: &str =
     "BUSY the replies to one batch are too large, ask for fewer keys at a time, nothing was done";
 
+/// Replaces a reply of a Raft group that does not fit beside the earlier ones.
+pub(crate) const REPLIES_DROPPED: &str = "ERR the replies to one batch are too large, applied: yes";
+/// The reply to a forwarded read whose value does not fit in the frame beside the earlier replies.
+pub(crate) const READ_TOO_LARGE: &str = "ERR the replies are too large for one answer, applied: no";
+/// The `Answer::Failed` of a node in standby to a read of whole partitions. The requester turns to the next replica.
+pub(crate) const CATCHING_UP: &str = "BUSY the node is catching up, applied: no";
+pub(crate) const DISK_FULL: &str = "MISCONF the disk of this node is full: only writes that remove data are accepted";
+/// The start of the status of a Raft replica whose disk has failed.
+pub(crate) const DISK_ERROR: &str = "disk error";
+
+/// The refusals of a commit whose locks no longer protect it.
+pub(crate) const KEY_CHANGED: &str = "NOQUORUM a locked key was changed through another replica, applied: no";
+pub(crate) const LOCK_EXPIRED: &str = "TIMEOUT the transaction's locks have expired, applied: no";
+
+/// Starts the internal error for an operation that had no effect and must be sent again. A script's inputs and the keys
+/// to declare may follow in Base64. A script cannot forge it, because its errors end at a NUL.
+pub(crate) const RERUN: &str = "RERUN \0";
+/// The internal error for a script that had no effect, because it needs more than its store. It must run again as a
+/// transaction.
+pub(crate) const NEEDS_LOCKS: &str = "RERUN \0!";
+
 /// The error returned when a string would exceed the size limit.
 pub const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::error::{Error, ErrorKind};
-use crate::base::error::LATE;
+use crate::base::error::Reason;
 
 /// Maximum number of attempts. The deadline usually ends a call first.
 pub(super) const ATTEMPTS_MAX: u32 = 64;
@@ -28,7 +28,7 @@ pub(super) fn classify(error: &Error, busy: u32) -> RetryDecision {
     match error.kind() {
         ErrorKind::Shutdown => RetryDecision::Elsewhere,
         ErrorKind::Busy if busy < BUSY_MAX => RetryDecision::Again,
-        ErrorKind::Timeout if error.parsed() == LATE => RetryDecision::Again,
+        ErrorKind::Timeout if error.parsed().reason == Reason::Late => RetryDecision::Again,
         _ => RetryDecision::Final,
     }
 }

@@ -23,18 +23,13 @@ use super::{ErrorText, script_user};
 use crate::base::arena::Arena;
 use crate::base::database;
 use crate::base::op::{Op, OpKind};
+use crate::base::reply::RERUN;
 use crate::base::user::User;
 use crate::protocol::native::{decode_payload, encode_payload};
 use crate::types::collection::pair::{put_bytes, take_bytes, take_varint};
 
 pub(crate) const SOURCE_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) const NAME: &[u8] = b"eval";
-/// Starts the internal error for an operation that had no effect and must be sent again. The [`RunInputs`] and the keys
-/// to declare may follow in Base64. A script cannot forge it, because its errors end at a NUL.
-pub(crate) const RERUN: &str = "RERUN \0";
-/// The internal error for a script that had no effect, because it needs more than its store. It must run again as a
-/// transaction.
-pub(crate) const NEEDS_LOCKS: &str = "RERUN \0!";
 
 /// The positions of two arguments after the name.
 const SHA_AT: usize = 1;

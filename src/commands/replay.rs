@@ -11,17 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::generic::{self, ArgRefs};
 use crate::base::database;
 use crate::base::entry::EntryRef;
-use crate::base::error::{Kind, RequestError};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::Op;
 use crate::protocol::record::{decode, encode};
 
 pub(crate) const NAME: &[u8] = b"trellis.replay";
-
-/// The refusals of a commit whose locks no longer protect it.
-pub(crate) const CHANGED: RequestError<'_> =
-    Kind::NoQuorum.not_applied("a locked key was changed through another replica");
-pub(crate) const LOCK_EXPIRED: RequestError<'_> = Kind::Timeout.not_applied("the transaction's locks have expired");
 
 /// An operation with everything else that its result depends on.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -5,9 +5,9 @@ use std::cell::RefCell;
 
 use super::state::{GLOBALS, REGISTRY, Stack, State, Value};
 use super::{Error, Returned, base, bit, json, json_settings, library, msgpack, pack, redis, reply, strings};
-use crate::base::reply::Wire;
+use crate::base::reply::{RERUN, Wire};
 use crate::commands::ErrorText;
-use crate::commands::eval::{Call, EntryPoint, RERUN};
+use crate::commands::eval::{Call, EntryPoint};
 use crate::commands::libraries::Function;
 use crate::commands::session::REDIS_VERSION;
 

@@ -27,7 +27,7 @@ use crate::base::wall::WallOffset;
 
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// The reply to a write that would add data to a full disk.
-pub(crate) const DISK_FULL: &str = "MISCONF the disk of this node is full: only writes that remove data are accepted";
+pub(crate) const DISK_FULL: &str = crate::base::reply::DISK_FULL;
 /// The access clock runs faster when few keys have a TTL, up to this factor, because each tick visits some of all keys.
 const CLOCK_SPEEDUP_MAX: usize = 32;
 

@@ -4,19 +4,17 @@ use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{ATTEMPTS_MAX, BlobError, Blobs, Hash, Result, retry};
-use crate::actors::scheduler::records::{RecordError, Records};
+use crate::actors::scheduler::records::Records;
+use crate::base::error::{Kind, OwnedError, Reason};
 use crate::jobs::list::{Position, Query, Subject};
 use crate::jobs::op::{SystemOp, SystemReply};
 use crate::protocol::blob::{Name, References, State, Upload, UploadId};
 use crate::protocol::record::{decode, encode};
-use crate::storage::DISK_FULL;
 
-impl From<RecordError> for BlobError {
-    fn from(error: RecordError) -> Self {
-        match error {
-            RecordError::Request(line) if line.starts_with("OOM") || line == DISK_FULL => Self::NoSpace,
-            error => Self::Unavailable(error.to_string()),
-        }
+impl From<OwnedError> for BlobError {
+    fn from(error: OwnedError) -> Self {
+        let is_full = error.get().kind == Kind::OutOfMemory || error.reason == Reason::DiskFull;
+        if is_full { Self::NoSpace } else { Self::Unavailable(error.to_string()) }
     }
 }
 

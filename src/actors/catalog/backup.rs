@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 use super::record;
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::catalog::NoChange;
-use crate::base::error::RequestError;
+use crate::base::error::{ErrorText, OwnedError};
 use crate::commands::functions::Policy;
 use crate::commands::libraries::{Edit, Library};
 use crate::protocol::backup::{CatalogRequest, Page};
@@ -24,14 +24,14 @@ impl Handles {
             CatalogRequest::Read => read(self).await,
             CatalogRequest::Write { catalog, replace } => write(self, catalog, replace).await,
         };
-        result.map(|body| (200, body)).unwrap_or_else(|line| {
-            let status = if RequestError::parse(&line).kind.is_transient() { 503 } else { 409 };
-            (status, json!({ "error": { "message": String::from_utf8_lossy(&line).trim_start_matches("ERR ") } }))
+        result.map(|body| (200, body)).unwrap_or_else(|error| {
+            let status = if error.get().kind.is_transient() { 503 } else { 409 };
+            (status, json!({ "error": { "message": error.to_string().trim_start_matches("ERR ") } }))
         })
     }
 }
 
-async fn read(handles: &Handles) -> Result<Json, Bytes> {
+async fn read(handles: &Handles) -> Result<Json, OwnedError> {
     // An empty change brings this node up to date. A cluster without users or libraries can be saved without a
     // majority.
     let has_entries = |catalog: &Catalog| SECTIONS.iter().any(|(section, _)| catalog.iter(*section).next().is_some());
@@ -46,8 +46,8 @@ async fn read(handles: &Handles) -> Result<Json, Bytes> {
     Ok(body)
 }
 
-async fn write(handles: &Handles, saved: Bytes, replace: bool) -> Result<Json, Bytes> {
-    let saved = Catalog::decode(saved).map_err(|error| format!("ERR {error}"))?;
+async fn write(handles: &Handles, saved: Bytes, replace: bool) -> Result<Json, OwnedError> {
+    let saved = Catalog::decode(saved).map_err(|error| ErrorText::from(format!("ERR {error}")))?;
     let body = Cell::new(Json::Null);
     let edit = |current: &Catalog| {
         let (mut changes, mut counts, mut skipped) = (Vec::new(), json!({}), 0);
@@ -74,8 +74,8 @@ async fn write(handles: &Handles, saved: Bytes, replace: bool) -> Result<Json, B
 }
 
 /// Fails if a restored library defines a function of a library that stays.
-fn check_function_names(current: &Catalog, changes: &[Change]) -> Result<(), Bytes> {
+fn check_function_names(current: &Catalog, changes: &[Change]) -> Result<(), ErrorText> {
     let restored = changes.iter().filter(|change| change.section == Section::Libraries);
     let libraries = restored.filter_map(|change| Library::decode(&change.name, change.value.as_ref()?)).collect();
-    Edit::Restore(libraries, Policy::Replace).changes(current, &|_| false).map(drop).map_err(|error| error.0)
+    Edit::Restore(libraries, Policy::Replace).changes(current, &|_| false).map(drop)
 }

@@ -1,10 +1,8 @@
 //! Carries out a change of the catalog: reads the latest version, decides the next one, and sends it to every member.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, join};
 use tokio::time::{Instant, timeout_at};
 
@@ -12,7 +10,7 @@ use super::members::{ask_all, persist, pull, stored_status};
 use super::record::Record;
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::catalog::NoChange;
-use crate::base::error::{Kind, RequestError};
+use crate::base::error::{ErrorText, Kind, OwnedError, RequestError};
 use crate::base::feature::Feature;
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::catalog::{Catalog, Change, Request, Status};
@@ -27,27 +25,27 @@ const NO_MAJORITY: RequestError<'_> =
     Kind::NoQuorum.not_applied("users, functions and settings need a majority of the members");
 const NOT_STORED: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few members stored the users and functions");
 
-type Edit<'a> = &'a dyn Fn(&Catalog) -> Result<Vec<Change>, Bytes>;
+type Edit<'a> = &'a dyn Fn(&Catalog) -> Result<Vec<Change>, ErrorText>;
 
 impl Handles {
     /// Applies all the changes that `edit` returns for the latest catalog, or none. `edit` may run several times, and
     /// its last result counts. On success a majority has stored them, and every reachable member has applied them.
-    /// Errors are reply lines.
     pub(crate) fn change_catalog<'a>(
         &'a self,
         no_change: NoChange,
         edit: Edit<'a>,
-    ) -> LocalBoxFuture<'a, Result<(), Bytes>> {
+    ) -> LocalBoxFuture<'a, Result<(), OwnedError>> {
         Box::pin(change(self, no_change, edit))
     }
 }
 
-async fn change(handles: &Handles, no_change: NoChange, edit: Edit<'_>) -> Result<(), Bytes> {
+async fn change(handles: &Handles, no_change: NoChange, edit: Edit<'_>) -> Result<(), OwnedError> {
     let deadline = handles.clock.monotonic() + CONTENTION_MAX;
-    let _turn = timeout_at(deadline, handles.catalog().begin_change()).await.map_err(|_| line(CONTENDED))?;
+    let _turn = timeout_at(deadline, handles.catalog().begin_change()).await.map_err(|_| CONTENDED)?;
     let view = handles.view.load_full();
     if let Err(error) = view.require(Feature::Catalog) {
-        return refuse(handles, NoChange::Succeeds, edit, format!("ERR cannot change users or functions: {error}"));
+        let message = format!("cannot change users or functions: {error}");
+        return refuse(handles, NoChange::Succeeds, edit, Kind::Command("ERR").error(&message));
     }
     // The record alone is not enough: its replicas may have restarted without their data.
     let known = pull(handles, &reachable(&view)).await;
@@ -58,7 +56,7 @@ async fn change(handles: &Handles, no_change: NoChange, edit: Edit<'_>) -> Resul
     let is_changed = decide(handles, no_change, edit, bootstrap, deadline).await?;
     // Even without a change, the request may repeat one that did not reach every member.
     let is_stored = spread(handles, &known).await;
-    if is_stored || !is_changed && no_change == NoChange::Succeeds { Ok(()) } else { Err(line(NOT_STORED)) }
+    if is_stored || !is_changed && no_change == NoChange::Succeeds { Ok(()) } else { Err(NOT_STORED.into()) }
 }
 
 /// Stores the edited catalog in the record and installs it in memory. Returns false if the edit changes nothing.
@@ -68,13 +66,12 @@ async fn decide(
     edit: Edit<'_>,
     bootstrap: u64,
     deadline: Instant,
-) -> Result<bool, Bytes> {
+) -> Result<bool, OwnedError> {
     while handles.clock.monotonic() < deadline {
         let record = match Record::read(handles).await {
             Ok(record) => record,
             Err(error) => {
-                let error = error.to_string();
-                let RequestError { kind, message, .. } = RequestError::parse(error.as_bytes());
+                let RequestError { kind, message, .. } = error.get();
                 let message = format!("cannot read the latest users and functions: {message}");
                 return refuse(handles, no_change, edit, kind.not_applied(&message)).map(|()| false);
             }
@@ -84,7 +81,7 @@ async fn decide(
         // An edit that changes nothing, or fails, still depends on the version that it has seen.
         let next = edited.clone().ok().flatten().or_else(|| record.newer.clone());
         let is_decided = match next {
-            Some(next) => record.replace(handles, next).await.map_err(line)?,
+            Some(next) => record.replace(handles, next).await?,
             None => true,
         };
         // An edit may succeed once the catalog's listeners have seen the newer version, which is now installed.
@@ -92,19 +89,24 @@ async fn decide(
             return edited.map(|next| next.is_some());
         }
     }
-    Err(line(CONTENDED))
+    Err(CONTENDED.into())
 }
 
 /// Returns the next version of `catalog`, or `None` if the edit changes nothing.
-fn apply(handles: &Handles, catalog: &Catalog, edit: Edit<'_>, bootstrap: u64) -> Result<Option<Arc<Catalog>>, Bytes> {
+fn apply(
+    handles: &Handles,
+    catalog: &Catalog,
+    edit: Edit<'_>,
+    bootstrap: u64,
+) -> Result<Option<Arc<Catalog>>, OwnedError> {
     let next = catalog.apply(edit(catalog)?, bootstrap, handles.clock.unix_ms());
-    Ok(next.map_err(|error| format!("ERR {error}"))?.map(Arc::new))
+    Ok(next.map_err(|error| ErrorText::from(format!("ERR {error}")))?.map(Arc::new))
 }
 
 /// Fails with `error` unless the edit may succeed on this node's catalog.
-fn refuse(handles: &Handles, no_change: NoChange, edit: Edit<'_>, error: impl Display) -> Result<(), Bytes> {
+fn refuse(handles: &Handles, no_change: NoChange, edit: Edit<'_>, error: RequestError<'_>) -> Result<(), OwnedError> {
     let is_unchanged = apply(handles, &handles.catalog().load(), edit, 0)?.is_none();
-    if is_unchanged && no_change == NoChange::Succeeds { Ok(()) } else { Err(line(error)) }
+    if is_unchanged && no_change == NoChange::Succeeds { Ok(()) } else { Err(error.into()) }
 }
 
 /// Sends this node's catalog to the members that are not `known` to have it. Returns true if a majority has stored it.
@@ -130,8 +132,4 @@ fn reachable(view: &View) -> Vec<PeerIx> {
 
 fn is_majority(view: &View, members: usize) -> bool {
     2 * members > view.current_members().count()
-}
-
-fn line(error: impl Display) -> Bytes {
-    error.to_string().into()
 }

@@ -10,7 +10,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::members::install;
 use crate::actors::connection::handles::Handles;
-use crate::actors::scheduler::records::{RecordError, RecordResult, Records};
+use crate::actors::scheduler::records::{RecordResult, Records};
+use crate::base::error;
 use crate::base::slot::Slot;
 use crate::base::system_key::{self, Kind};
 use crate::jobs::op::SystemOp;
@@ -32,9 +33,10 @@ impl Record {
         let stored = Records(handles).execute(key(), &SystemOp::Get).await?.record;
         let (hash, own) = (stored.as_deref().map(xxh3_128), handles.catalog().load());
         let catalog = stored.filter(|stored| stored != own.encoded()).map(Catalog::decode).transpose();
-        let catalog = catalog.map_err(|error| RecordError::Request(format!("ERR {error}")))?;
+        let catalog: RecordResult<_> =
+            catalog.map_err(|error| error::Kind::Command("ERR").error(&error.to_string()).into());
         let newer =
-            catalog.filter(|catalog| catalog.version().supersedes(own.version(), handles.view.load().bootstrap()));
+            catalog?.filter(|catalog| catalog.version().supersedes(own.version(), handles.view.load().bootstrap()));
         Ok(Self { hash, newer: newer.map(Arc::new) })
     }
 

@@ -5,8 +5,8 @@ use std::fmt::Display;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::actors::scheduler::records::RecordError;
-use crate::base::error::{Applied, Kind, RequestError};
+use crate::actors::scheduler::records::HookError;
+use crate::base::error::{Applied, Kind, OwnedError, RequestError};
 use crate::jobs::endpoint::FieldError;
 
 /// Longest field name that an error repeats.
@@ -70,13 +70,13 @@ impl Error {
     }
 
     /// Converts the error of a read that precedes the request's write.
-    pub(crate) fn before_write(error: RecordError) -> Self {
+    pub(crate) fn before_write(error: OwnedError) -> Self {
         Self::from(error).with_applied(Applied::No)
     }
 
     /// Converts an error that follows the request's write.
-    pub(crate) fn after_write(error: RecordError) -> Self {
-        Self::from(error).with_applied(Applied::Unknown)
+    pub(crate) fn after_write(error: impl Into<Self>) -> Self {
+        error.into().with_applied(Applied::Unknown)
     }
 
     pub(crate) fn into_response(self) -> (u16, String) {
@@ -97,12 +97,15 @@ impl From<RequestError<'_>> for Error {
     }
 }
 
-impl From<RecordError> for Error {
-    fn from(error: RecordError) -> Self {
-        match &error {
-            RecordError::Request(line) => RequestError::parse(line.as_bytes()).into(),
-            RecordError::TooManyHooks => Self::conflict(error),
-        }
+impl From<OwnedError> for Error {
+    fn from(error: OwnedError) -> Self {
+        error.get().into()
+    }
+}
+
+impl From<HookError> for Error {
+    fn from(error: HookError) -> Self {
+        if let HookError::Request(error) = error { error.into() } else { Self::conflict(error) }
     }
 }
 

@@ -31,7 +31,7 @@ impl Groups {
 pub(super) fn describe(id: GroupId, survey: &Survey) -> Value {
     let status = survey.status();
     let members = status.iter().flat_map(|status| &status.members).map(|member| {
-        let error = survey.errors.get(&member.node);
+        let error = survey.errors.get(&member.node).map(ToString::to_string);
         json!({ "node": member.node.as_str(), "voter": member.is_voter, "lag": member.lag, "error": error })
     });
     json!({
@@ -49,6 +49,6 @@ pub(super) fn describe(id: GroupId, survey: &Survey) -> Value {
 pub(super) fn describe_local(group: &LocalGroup, me: &NodeId) -> Value {
     let mut page = describe(group.id, &group.survey);
     page["keyspace"] = json!(group.keyspace);
-    page["error"] = json!(group.survey.errors.get(me));
+    page["error"] = json!(group.survey.errors.get(me).map(ToString::to_string));
     page
 }

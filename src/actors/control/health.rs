@@ -11,7 +11,8 @@ use super::report::Report;
 use crate::actors::blobs::ClusterChunks;
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::overrides::Setting;
-use crate::actors::strong::{DISK_ERROR, LocalGroup, LocalReport};
+use crate::actors::strong::{LocalGroup, LocalReport};
+use crate::base::error::Reason;
 use crate::base::feature::Feature;
 use crate::base::mutex::lock;
 use crate::base::slot::{PARTITIONS, Partition};
@@ -186,8 +187,9 @@ impl Handles {
 
     fn shard_health(&self, groups: &[LocalGroup], replicas: &LocalReport, has_joined: bool) -> Health {
         let problem = |group: &LocalGroup| {
-            let error = group.survey.errors.get(&self.identity.node).filter(|error| error.starts_with(DISK_ERROR));
-            Some(group.problem(&error.cloned().or_else(|| group.outage())?))
+            let error =
+                group.survey.errors.get(&self.identity.node).filter(|it| it.reason == Reason::ReplicaDiskFailed);
+            Some(group.problem(&error.map(ToString::to_string).or_else(|| group.outage())?))
         };
         let forming = self.view.load().rules.is_forming().then(|| "the strong cluster is still forming".to_owned());
         let declared = self.live.keyspaces.lock();

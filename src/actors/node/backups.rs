@@ -5,7 +5,6 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use crate::actors::connection::handles::Handles;
@@ -13,6 +12,7 @@ use crate::actors::connection::local_cli::{LocalCli, cli_program};
 use crate::actors::runtime::catalog::NoChange;
 use crate::actors::runtime::settings::Backups;
 use crate::actors::runtime::wait::wait_until_async;
+use crate::base::error::OwnedError;
 use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
 use crate::disk::Room;
@@ -88,7 +88,7 @@ async fn claim(handles: &Handles, backups: &Backups) -> Option<LastBackup> {
 }
 
 /// Changes nothing if the record is no longer `old`.
-async fn replace(handles: &Handles, old: &LastBackup, new: &LastBackup) -> Result<(), Bytes> {
+async fn replace(handles: &Handles, old: &LastBackup, new: &LastBackup) -> Result<(), OwnedError> {
     let edit = |catalog: &_| Ok(if LastBackup::of(catalog) == *old { vec![new.to_change()] } else { Vec::new() });
     handles.change_catalog(NoChange::Fails, &edit).await
 }

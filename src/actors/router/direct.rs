@@ -13,12 +13,12 @@ use super::context::RouterContext;
 use super::ops::{InOrder, Ops, RequestOptions, call_len, errors};
 use super::transport;
 use crate::base::counters::Counter;
-use crate::base::error::{Kind, RequestError};
+use crate::base::error::{Kind, Reason, RequestError};
 use crate::base::feature::Feature;
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::base::op::Op;
 use crate::base::reply::ReplyKind;
-use crate::commands::eval::{NEEDS_LOCKS, is_keyless, is_script, next_attempt};
+use crate::commands::eval::{is_keyless, is_script, next_attempt};
 use crate::commands::request::Request;
 use crate::commands::steps::{BITOP_TOO_LARGE, bitop_lengths, exceeds_bitop_limit};
 use crate::protocol::resp::encode::ReplyBuf;
@@ -180,10 +180,8 @@ pub(super) async fn rerun_scripts(
 /// Returns true if a script needs other stores. One that started in a strong shard can still read their keys.
 fn needs_locks(router: &RouterContext, op: &Op, error: RequestError<'_>) -> bool {
     let view = router.view.load();
-    let has_left_group =
-        error.kind.word() == "CROSSSLOT" && error.was_undone() && view.keyspaces.group_of(&op.key).is_some();
-    error == RequestError::parse(NEEDS_LOCKS.as_bytes())
-        || has_left_group && is_script(op) && view.supports(Feature::Transactions)
+    let has_left_group = error.reason == Reason::CrossSlot && view.keyspaces.group_of(&op.key).is_some();
+    error.reason == Reason::NeedsLocks || has_left_group && is_script(op) && view.supports(Feature::Transactions)
 }
 
 #[cfg(test)]

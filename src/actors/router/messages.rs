@@ -5,6 +5,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::base::counters::Counters;
+use crate::base::error::OwnedError;
 use crate::base::hlc::UnixMs;
 use crate::base::id::RequestId;
 use crate::base::level::Level;
@@ -94,9 +95,9 @@ pub(crate) struct ClientOptions {
 #[rtype(result = "ReplyBuf")]
 pub(super) struct ClientBatch(pub(super) Batch, pub(super) ClientOptions);
 
-/// Runs a task on the group's leader. The error is a reply line.
+/// Runs a task on the group's leader.
 #[derive(Message)]
-#[rtype(result = "Result<EncodedReplies, String>")]
+#[rtype(result = "Result<EncodedReplies, OwnedError>")]
 pub(crate) struct CallGroup(pub(crate) GroupId, pub(crate) Task);
 
 /// Fetches keys of one shard that this replica has evicted and that clients still read on another.

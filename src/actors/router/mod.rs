@@ -40,7 +40,7 @@ use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::view;
 use crate::actors::store::shards::Local;
 use crate::actors::strong::{GroupClient, Groups};
-use crate::base::error::STOPPING;
+use crate::base::error::{OwnedError, STOPPING};
 use crate::base::eviction::Eviction;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -112,10 +112,10 @@ handlers!(
         Box::pin(self.dispatcher.clone().run(batch, client))
     }
 
-    fn handle(self: &mut Router, CallGroup(group, task): CallGroup) -> ResponseFuture<Result<EncodedReplies, String>> {
-        let router = self.router.clone();
+    fn handle(self: &mut Router, call: CallGroup) -> ResponseFuture<Result<EncodedReplies, OwnedError>> {
+        let (router, CallGroup(group, task)) = (self.router.clone(), call);
         Box::pin(async move {
-            let client = router.groups.get().ok_or_else(|| STOPPING.to_string())?;
+            let client = router.groups.get().ok_or(STOPPING)?;
             client.call(group, task, router.clock.monotonic() + REQUEST_TIMEOUT).await
         })
     }

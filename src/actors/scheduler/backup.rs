@@ -6,12 +6,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 
-use super::records::{RecordError, Records};
+use super::records::{HookError, Records};
 use crate::actors::connection::handles::Handles;
-use crate::actors::router::CallGroup;
+use crate::base::error::{self, OwnedError};
 use crate::base::formats::Formats;
 use crate::base::op::Op;
-use crate::base::reply::{ReplyKind, STOPPING, Wire};
+use crate::base::reply::{ReplyKind, Wire};
 use crate::base::slot::Slot;
 use crate::base::system_key::{self, Kind};
 use crate::jobs::hook;
@@ -35,7 +35,9 @@ enum BackupError {
     #[error("{0}")]
     Refused(String),
     #[error(transparent)]
-    Record(#[from] RecordError),
+    Record(#[from] OwnedError),
+    #[error(transparent)]
+    Hook(#[from] HookError),
 }
 
 impl Handles {
@@ -58,7 +60,7 @@ impl Handles {
             Ok(body) => (200, body),
             Err(error) => {
                 let status = match error {
-                    BackupError::Record(RecordError::Request(_)) => 503,
+                    BackupError::Record(_) | BackupError::Hook(HookError::Request(_)) => 503,
                     BackupError::Refused(_) => 409,
                     _ => 400,
                 };
@@ -72,16 +74,17 @@ async fn call_shard(handles: &Handles, shard: &Shard, task: ShardTask) -> Result
     let group =
         handles.view.load().keyspaces.named(&shard.keyspace).and_then(|rule| rule.groups().nth(shard.number.into()));
     let group = group.ok_or_else(|| BackupError::Refused("the keyspace was dropped".into()))?;
-    let call = handles.routers[group.spread(handles.routers.len())].send(CallGroup(group, Task::Backup(task)));
-    match call.await.unwrap_or_else(|_| Err(STOPPING.into())) {
+    match handles.call_group(group, Task::Backup(task)).await {
         Ok(replies) => Ok(match replies.decode(Wire::Resp3).and_then(|replies| replies.kind(0)) {
             Some(ReplyKind::Int(stored)) => json!({ "stored": stored }),
             _ => json!({ "page": base64::encode(&replies.bytes), "wall_offset_ms": handles.clock.wall_offset() }),
         }),
-        Err(line) if line.starts_with("ERR ") || line.starts_with("OOM ") => {
-            Err(BackupError::Refused(line.trim_start_matches("ERR ").into()))
-        }
-        Err(line) => Err(RecordError::Request(line).into()),
+        Err(error) => Err(match error.get().kind {
+            error::Kind::Command("ERR") | error::Kind::OutOfMemory => {
+                BackupError::Refused(error.to_string().trim_start_matches("ERR ").into())
+            }
+            _ => error.into(),
+        }),
     }
 }
 

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use crate::actors::connection::handles::Handles;
 use crate::actors::router::{Batch, CallGroup};
 use crate::actors::runtime::task::join_all;
-use crate::base::error::{Kind, RequestError, STOPPING};
+use crate::base::error::{Kind, OwnedError, RequestError, STOPPING};
 use crate::base::level::Level;
 use crate::base::op::Op;
 use crate::base::reply::Wire;
@@ -26,7 +26,7 @@ use crate::protocol::native::Ask;
 use crate::protocol::native::frame::Call;
 use crate::protocol::record::{decode, encode};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::strong::call::{HookTask, Task};
+use crate::protocol::strong::call::{EncodedReplies, HookTask, Task};
 
 /// Operations per batch. Larger batches would delay clients' requests.
 const BATCH_MAX: usize = 256;
@@ -37,22 +37,15 @@ const PAGE_BYTES: usize = 8 << 20;
 const COPY_ATTEMPTS: usize = 3;
 const UNREADABLE: RequestError<'_> = Kind::Command("ERR").maybe_applied("unreadable record; upgrade every member");
 
-#[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum RecordError {
-    /// An error line of the router or store, for [`RequestError::parse`].
-    #[error("{0}")]
-    Request(String),
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HookError {
+    #[error(transparent)]
+    Request(#[from] OwnedError),
     #[error("a cluster can have at most {HOOKS_MAX} hooks")]
-    TooManyHooks,
+    TooMany,
 }
 
-impl From<RequestError<'_>> for RecordError {
-    fn from(error: RequestError<'_>) -> Self {
-        Self::Request(error.to_string())
-    }
-}
-
-pub(crate) type RecordResult<T = SystemReply> = Result<T, RecordError>;
+pub(crate) type RecordResult<T = SystemReply> = Result<T, OwnedError>;
 
 /// A page of a listing. It can be short, or even empty, although more follow.
 pub(crate) struct Page<T> {
@@ -63,6 +56,13 @@ pub(crate) struct Page<T> {
 /// Access to the scheduler's records from any thread.
 #[derive(Clone, Copy)]
 pub(crate) struct Records<'a>(pub(crate) &'a Handles);
+
+impl Handles {
+    /// Runs a task on the group's leader.
+    pub(crate) async fn call_group(&self, group: GroupId, task: Task) -> Result<EncodedReplies, OwnedError> {
+        self.routers[group.spread(self.routers.len())].send(CallGroup(group, task)).await.map_err(|_| STOPPING)?
+    }
+}
 
 impl Records<'_> {
     /// Executes operations built by [`SystemOp::on`], in order per key, and returns a result for each.
@@ -100,10 +100,10 @@ impl Records<'_> {
 
     /// Sets or removes a hook and returns whether it existed. On success every coordinator applies the change. After
     /// an error some may, and repeating the call completes it.
-    pub(crate) async fn set_hook(self, id: &str, hook: Option<Hook>) -> RecordResult<bool> {
+    pub(crate) async fn set_hook(self, id: &str, hook: Option<Hook>) -> Result<bool, HookError> {
         let reply = self.execute(hook::table_key(hook::PRIMARY), &SystemOp::SetHook { id: id.into(), hook }).await?;
-        let record = reply.record.ok_or(RecordError::TooManyHooks)?;
-        let table: HookTable = decode(&record).ok_or(UNREADABLE)?;
+        let record = reply.record.ok_or(HookError::TooMany)?;
+        let table: HookTable = decode(&record).ok_or_else(|| OwnedError::from(UNREADABLE))?;
         let copy = SystemOp::CopyHooks(record).on(Bytes::new());
         let mut copies: Vec<Op> = Partition::all().map(|p| Op { key: hook::table_key(p), ..copy.clone() }).collect();
         for _ in 0..COPY_ATTEMPTS {
@@ -114,24 +114,18 @@ impl Records<'_> {
         let keyspaces = self.0.view.load().keyspaces.clone();
         let groups = keyspaces.iter().filter(|keyspace| keyspace.is_active).flat_map(|keyspace| keyspace.groups());
         let calls: Vec<_> = groups.map(|group| self.call_group(group, HookTask::SetTable(table.clone()))).collect();
-        if join_all(calls).await.iter().any(Result::is_err) {
-            return Err(Kind::NoQuorum
-                .maybe_applied("the change did not reach every strong keyspace; repeat it")
-                .into());
-        }
-        match copies.is_empty() {
-            true => Ok(reply.existed),
-            false => Err(Kind::NoQuorum.maybe_applied("the change did not reach every partition; repeat it").into()),
-        }
+        let message = if join_all(calls).await.iter().any(Result::is_err) {
+            "the change did not reach every strong keyspace; repeat it"
+        } else if !copies.is_empty() {
+            "the change did not reach every partition; repeat it"
+        } else {
+            return Ok(reply.existed);
+        };
+        Err(HookError::Request(Kind::NoQuorum.maybe_applied(message).into()))
     }
 
     pub(super) async fn call_group(self, group: GroupId, task: HookTask) -> RecordResult<Vec<(Bytes, Bytes)>> {
-        let router = &self.0.routers[group.spread(self.0.routers.len())];
-        let replies = router
-            .send(CallGroup(group, Task::Hooks(task)))
-            .await
-            .map_err(|_| STOPPING)?
-            .map_err(RecordError::Request)?;
+        let replies = self.0.call_group(group, Task::Hooks(task)).await?;
         read_reply(&replies.decode(Wire::Resp3).ok_or(UNREADABLE)?, 0)
     }
 

@@ -11,7 +11,7 @@ use crate::base::counters::Counter;
 use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::PUBLISH_BYTES_MAX;
-use crate::commands::eval::RERUN;
+use crate::base::reply::RERUN;
 use crate::commands::session::subscriptions::PubSubCommand;
 use crate::commands::store::send;
 use crate::protocol::resp::encode::ReplyBuf;

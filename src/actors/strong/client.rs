@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::state::{Groups, Input};
 use crate::actors::replication::{LinkError, PeerError, Replication, call_peer};
 use crate::actors::runtime::wait::Backoff;
-use crate::base::error::{Applied, FROZEN, Kind};
+use crate::base::error::{Applied, FROZEN, Kind, OwnedError, Reason, RequestError};
 use crate::base::feature::Feature;
 use crate::base::id::{NodeId, RequestId};
 use crate::base::vec_map::VecMap;
@@ -68,9 +68,10 @@ impl Groups {
         // A late attempt is harmless, so the call may fail as soon as the link is silent.
         let call =
             frame::Call::ask(&Ask::Group(&encode_payload(&(group, &**request)))).begun_before(Some(Duration::ZERO));
+        let is_overloaded = |line: &str| RequestError::parse(line.as_bytes()).reason == Reason::Overloaded;
         match call_peer(links, peer, call).await.as_deref().map(frame::decode_answer) {
             Ok(Some(Answer::Reply(reply))) => decode_payload(reply).unwrap_or(GroupResponse::Unknown),
-            Ok(Some(Answer::Failed(crate::base::reply::BUSY))) => GroupResponse::Refused(None),
+            Ok(Some(Answer::Failed(line))) if is_overloaded(line) => GroupResponse::Refused(None),
             Err(PeerError::Link(LinkError::Unreachable | LinkError::Busy)) => GroupResponse::Refused(None),
             _ => GroupResponse::Unknown,
         }
@@ -105,8 +106,7 @@ pub(crate) struct GroupClient {
 }
 
 pub(crate) enum CallError {
-    /// A reply line that says whether the task was applied.
-    Failed(String),
+    Failed(OwnedError),
     /// Nothing was applied, and the rules no longer assign all operations to the group.
     Moved,
 }
@@ -133,11 +133,16 @@ impl GroupClient {
         }
     }
 
-    /// Runs a task on the group's leader. The error is a reply line that says whether the task was applied.
-    pub(crate) async fn call(&self, group: GroupId, task: Task, deadline: Instant) -> Result<EncodedReplies, String> {
+    /// Runs a task on the group's leader. The error says whether the task was applied.
+    pub(crate) async fn call(
+        &self,
+        group: GroupId,
+        task: Task,
+        deadline: Instant,
+    ) -> Result<EncodedReplies, OwnedError> {
         self.try_call(group, task, deadline).await.map_err(|error| match error {
-            CallError::Failed(line) => line,
-            CallError::Moved => Kind::Timeout.not_applied("a keyspace was created or dropped").to_string(),
+            CallError::Failed(error) => error,
+            CallError::Moved => Kind::Timeout.not_applied("a keyspace was created or dropped").into(),
         })
     }
 
@@ -166,13 +171,13 @@ impl GroupClient {
             }
             if self.groups.view.load().keyspaces.is_dropped(group.keyspace) {
                 let error = Kind::NoQuorum.error("the keyspace was dropped").with_outcome(applied);
-                return Err(CallError::Failed(error.to_string()));
+                return Err(CallError::Failed(error.into()));
             }
             if matches!(&*request, GroupRequest::Call(Call { task: Task::Ops { .. }, .. }))
                 && self.groups.clock.was_frozen_during(deadline, self.groups.clock.monotonic())
                 && self.groups.view.load().is_replicated()
             {
-                return Err(CallError::Failed(FROZEN.with_outcome(applied).to_string()));
+                return Err(CallError::Failed(FROZEN.with_outcome(applied).into()));
             }
             if next.is_none() && untried.is_empty() {
                 untried = self.candidates(group);
@@ -185,7 +190,7 @@ impl GroupClient {
                     self.leaders.borrow_mut().insert(group, node);
                     return Ok(replies);
                 }
-                Ok(GroupResponse::Failed(error)) => return Err(CallError::Failed(error)),
+                Ok(GroupResponse::Failed(line)) => return Err(CallError::Failed(OwnedError::decode(line.into()))),
                 Ok(GroupResponse::Refused(leader)) => next = leader.filter(|leader| *leader != node),
                 Ok(GroupResponse::NeedsSources) => (next, omits_sources) = (Some(node), false),
                 _ if writes => {
@@ -205,7 +210,7 @@ impl GroupClient {
             true => "the cluster has no leader that can reach a majority",
             false => "no leader of the strong keyspace can reach a majority",
         });
-        Err(CallError::Failed(error.with_outcome(applied).to_string()))
+        Err(CallError::Failed(error.with_outcome(applied).into()))
     }
 
     /// The request with only the hashes of its scripts, if it has any and goes to a member that keeps their sources.

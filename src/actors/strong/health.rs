@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::state::Groups;
 use crate::actors::ring::GroupChecks;
 use crate::actors::runtime::task::join_all;
+use crate::base::error::OwnedError;
 use crate::base::id::NodeId;
 use crate::cluster::raft::placement::{keeps_voters_without, wanted_nodes};
 use crate::cluster::raft::survey::Survey;
@@ -74,8 +75,8 @@ impl LocalGroup {
     fn not_ready(&self, me: &NodeId) -> Option<String> {
         let survey = &self.survey;
         let is_behind = self.wanted.contains(me) && survey.has_majority() && !survey.is_current(me);
-        let error = survey.errors.get(me).map(String::as_str);
-        error.or(is_behind.then_some("the replica is catching up")).map(|problem| self.problem(problem))
+        let error = survey.errors.get(me).map(OwnedError::to_string);
+        error.as_deref().or(is_behind.then_some("the replica is catching up")).map(|problem| self.problem(problem))
     }
 }
 
@@ -109,8 +110,8 @@ impl Groups {
             match response {
                 Some(GroupResponse::NoReplica) => {}
                 Some(GroupResponse::Status(status)) => drop(survey.replicas.insert(node, *status)),
-                Some(GroupResponse::Failed(error)) => drop(survey.errors.insert(node, error)),
-                _ => drop(survey.errors.insert(node, "the node does not answer".into())),
+                Some(GroupResponse::Failed(line)) => drop(survey.errors.insert(node, OwnedError::decode(line.into()))),
+                _ => drop(survey.errors.insert(node, OwnedError::decode("the node does not answer".into()))),
             }
         }
     }

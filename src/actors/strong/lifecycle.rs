@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use super::loading::{load, replace_files};
 use super::state::{Exit, Group, Groups, Input, LocalReport};
+use crate::base::reply::DISK_ERROR;
 use crate::cluster::raft::placement::Placement;
 use crate::cluster::raft::{Log, Replica, Reset, SetAsideCause, SnapshotOffer, Start};
 use crate::cluster::rules::Mark;
@@ -22,8 +23,6 @@ use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::protocol::strong::log::{HardState, LogBlock};
 use crate::storage::strong::StateMachine;
 
-/// The start of the status of a replica whose disk has failed.
-pub(crate) const DISK_ERROR: &str = "disk error";
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 struct Lifecycle {

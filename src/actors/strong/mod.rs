@@ -31,7 +31,6 @@ use tokio::time::timeout;
 
 pub(crate) use self::client::{CallError, GroupClient};
 pub(crate) use self::health::LocalGroup;
-pub(crate) use self::lifecycle::DISK_ERROR;
 use self::state::{Group, Input};
 pub(crate) use self::state::{Groups, LocalReport, Running};
 use crate::actors::runtime::task::{join_all, spawn};

@@ -1,6 +1,7 @@
 //! Judges the health of a group from the status of its replicas.
 
 use super::trust::is_joint_majority;
+use crate::base::error::OwnedError;
 use crate::base::id::NodeId;
 use crate::base::vec_map::VecMap;
 use crate::protocol::keyspace::ReplicaId;
@@ -13,7 +14,7 @@ const CURRENT_LAG_MAX: u64 = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     pub(crate) replicas: VecMap<NodeId, ReplicaStatus>,
-    pub(crate) errors: VecMap<NodeId, String>,
+    pub(crate) errors: VecMap<NodeId, OwnedError>,
 }
 
 impl Survey {

@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::{Answer, Ask, Forward, Holding, Message, RecordRef, encode_payload, parts};
 use crate::base::entry::{BodyRef, EntryRef};
+use crate::base::error::RequestError;
 use crate::base::limits::{
     CHANNEL_BYTES_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, LARGE_VALUE_BYTES, MEMBERSHIP_BYTES_MAX, VALUE_BYTES_MAX,
 };
@@ -237,6 +238,11 @@ pub fn decode(payload: &[u8]) -> Result<Message<'_>, FrameError> {
         Ok((_, rest)) => Err(FrameError::Malformed(format!("{} bytes left over", rest.len()))),
         Err(error) => Err(FrameError::Malformed(error.to_string())),
     }
+}
+
+/// Returns the error of an `Answer::Failed`.
+pub(crate) fn decode_error(payload: &[u8]) -> Option<RequestError<'_>> {
+    if let Answer::Failed(line) = decode_answer(payload)? { Some(RequestError::parse(line.as_bytes())) } else { None }
 }
 
 /// Decodes the response to an `Ask`. Returns `None` for a malformed frame or another message.

@@ -40,11 +40,6 @@ pub const VERSION: u8 = 5;
 /// Prefix of the `Refused` reason for a cluster name mismatch.
 pub const OTHER_CLUSTER: &str = "another cluster name";
 
-/// The `Answer::Failed` of a node in standby to a read of whole partitions. The requester turns to the next replica.
-pub(crate) const CATCHING_UP: &str = "BUSY the node is catching up, applied: no";
-/// The reply to a forwarded read whose value does not fit in the frame beside the earlier replies.
-pub(crate) const READ_TOO_LARGE: &str = "ERR the replies are too large for one answer, applied: no";
-
 /// One frame. Append-only: postcard numbers the variants, and golden tests hold the numbers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Message<'a> {

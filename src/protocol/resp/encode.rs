@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 
 use super::super::item::{self, Answer, Content};
 use super::value::Value;
-use crate::base::error::{Applied, RequestError};
+use crate::base::error::{Applied, Kind, Reason, RequestError};
 use crate::base::item::{ItemReply, ItemValue};
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink, Wire};
@@ -330,9 +330,15 @@ impl ReplyBuf {
         Some(RequestError::parse(line.trim_ascii_end()))
     }
 
+    /// The reason of the reply at `index`, if it is an error.
+    #[inline]
+    pub(crate) fn reason(&self, index: usize) -> Option<Reason> {
+        self.error(index).map(|error| error.reason)
+    }
+
     /// Returns true if the reply at `index` is a `WRONGTYPE` error.
     pub(crate) fn is_wrong_type(&self, index: usize) -> bool {
-        self.error(index).is_some_and(|error| error.kind.word() == "WRONGTYPE")
+        self.error(index).is_some_and(|error| error.kind == Kind::Command("WRONGTYPE"))
     }
 
     /// Length in bytes of the replies `range`.

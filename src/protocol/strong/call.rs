@@ -7,7 +7,7 @@ use super::listing::KeysTask;
 use crate::base::database::KeyCount;
 use crate::base::id::{NodeId, RequestId};
 use crate::base::op::Op;
-use crate::base::reply::{ReplyKind, Wire};
+use crate::base::reply::{REPLIES_DROPPED, ReplyKind, Wire};
 use crate::protocol::backup::ShardTask;
 use crate::protocol::hook::HookTable;
 use crate::protocol::key_range::{KeyRange, SearchCursor};
@@ -146,8 +146,6 @@ pub(crate) struct MemberStatus {
     /// Log entries that the member lacks. Only the leader knows this.
     pub(crate) lag: Option<u64>,
 }
-
-pub(crate) const REPLIES_DROPPED: &str = "ERR the replies to one batch are too large, applied: yes";
 
 /// Replies in their client's encoding.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::{Mutated, Target, error};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::Op;
-use crate::base::reply::{ReplyRef, ReplySink};
-use crate::commands::replay::{CHANGED, Ending, Found, Replay};
+use crate::base::reply::{KEY_CHANGED, ReplyRef, ReplySink};
+use crate::commands::replay::{Ending, Found, Replay};
 use crate::protocol::record::encode;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::store::Store;
@@ -34,7 +34,7 @@ impl Store {
         mutated: Mutated<'_>,
     ) {
         if !bases.iter().all(|(key, base)| self.restore_base(key, *base, target.now)) {
-            return replies.reply(ReplyRef::Error(CHANGED.into()));
+            return replies.reply(ReplyRef::Error(KEY_CHANGED.into()));
         }
         let mut ignored = ReplyBuf::default();
         if let Ending::Commit = ending {

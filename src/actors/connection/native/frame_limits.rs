@@ -2,8 +2,8 @@
 
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::reply::{ReplyRef, ReplySink};
-use crate::protocol::native::{Holding, READ_TOO_LARGE};
+use crate::base::reply::{READ_TOO_LARGE, ReplyRef, ReplySink};
+use crate::protocol::native::Holding;
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// Bytes reserved per reply for its metadata and a possible replacement error.

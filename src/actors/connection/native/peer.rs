@@ -28,14 +28,13 @@ use crate::base::id::RequestId;
 use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::op::{Op, OpKind, OpRef};
-use crate::base::reply::{BUSY, ReplyRef, ReplySink, Wire};
+use crate::base::reply::{BUSY, CATCHING_UP, ReplyRef, ReplySink, Wire};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PARTITION_SET_BYTES;
 use crate::cluster::quorum_read::abbreviate;
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{
-    Answer, Ask, CATCHING_UP, CachedReply, Forward, Holding, Key, Message, Misdirected, Page, PeerRequest,
-    QuorumReadKey, Replies,
+    Answer, Ask, CachedReply, Forward, Holding, Key, Message, Misdirected, Page, PeerRequest, QuorumReadKey, Replies,
 };
 use crate::protocol::record;
 use crate::protocol::resp::Args;

@@ -12,7 +12,7 @@ use crate::base::mutex::lock;
 use crate::base::rules::Rules;
 use crate::base::user::{DEFAULT_USER, User};
 use crate::commands::{Context, ErrorText, access, acl, rules};
-use crate::protocol::catalog::{Change, Section};
+use crate::protocol::catalog::{Catalog, Change, Section};
 use crate::protocol::resp::value::Value;
 
 const OPEN_DEFAULT: &[u8] = b"on nopass ~* &* +@all";
@@ -114,19 +114,17 @@ async fn set_user(context: &ConnectionContext, name: &[u8], changes: &[Bytes]) -
         let is_unchanged = current.clone().with(changes, rules::check_name)? == current;
         return if is_unchanged { Ok(Value::OK) } else { Err(DEFAULT_IS_FIXED.into()) };
     }
-    let changed = context
-        .handles
-        .change_catalog(NoChange::Fails, &|catalog| {
-            let stored = catalog.get(Section::Users, name);
-            if stored.is_none() && catalog.iter(Section::Users).count() >= USERS_MAX {
-                return Err(format!("ERR a cluster may have at most {USERS_MAX} run-time users").into());
-            }
-            let current = stored.and_then(|text| Rules::from_text(text)).unwrap_or_default();
-            let text = current.with(changes, rules::check_name).map_err(|error| error.0)?.to_text();
-            Ok(vec![Change { section: Section::Users, name: name.to_owned(), value: Some(text.into()) }])
-        })
-        .await;
-    changed.map(|()| Value::OK).map_err(ErrorText)
+    let edit = |catalog: &Catalog| {
+        let stored = catalog.get(Section::Users, name);
+        if stored.is_none() && catalog.iter(Section::Users).count() >= USERS_MAX {
+            return Err(format!("ERR a cluster may have at most {USERS_MAX} run-time users").into());
+        }
+        let current = stored.and_then(|text| Rules::from_text(text)).unwrap_or_default();
+        let text = current.with(changes, rules::check_name)?.to_text();
+        Ok(vec![Change { section: Section::Users, name: name.to_owned(), value: Some(text.into()) }])
+    };
+    context.handles.change_catalog(NoChange::Fails, &edit).await?;
+    Ok(Value::OK)
 }
 
 async fn delete_users(context: &ConnectionContext, names: &[Bytes]) -> Result<Value, ErrorText> {
@@ -140,15 +138,13 @@ async fn delete_users(context: &ConnectionContext, names: &[Bytes]) -> Result<Va
         return Err(defined_in_a_file(user.name()));
     }
     let count = AtomicI64::new(0);
-    let changed = context
-        .handles
-        .change_catalog(NoChange::Fails, &|catalog| {
-            let found = catalog.iter(Section::Users).filter(|(name, _)| is_named(name));
-            let changes: Vec<Change> =
-                found.map(|(name, _)| Change { section: Section::Users, name: name.to_owned(), value: None }).collect();
-            count.store(changes.len() as i64, Ordering::Relaxed);
-            Ok(changes)
-        })
-        .await;
-    changed.map(|()| Value::Int(count.into_inner())).map_err(ErrorText)
+    let edit = |catalog: &Catalog| {
+        let found = catalog.iter(Section::Users).filter(|(name, _)| is_named(name));
+        let changes: Vec<Change> =
+            found.map(|(name, _)| Change { section: Section::Users, name: name.to_owned(), value: None }).collect();
+        count.store(changes.len() as i64, Ordering::Relaxed);
+        Ok(changes)
+    };
+    context.handles.change_catalog(NoChange::Fails, &edit).await?;
+    Ok(Value::Int(count.into_inner()))
 }

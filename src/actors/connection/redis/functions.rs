@@ -90,8 +90,8 @@ pub(super) async fn execute(
         }
         Subcommand::Change(change) => {
             let (edit, handles) = (prepare(context, entry, command, change).await?, &context.handles);
-            let changes = |catalog: &Catalog| edit.changes(catalog, &is_repeat(context)).map_err(|error| error.0);
-            handles.change_catalog(NoChange::Succeeds, &changes).await.map_err(ErrorText)?;
+            let changes = |catalog: &Catalog| edit.changes(catalog, &is_repeat(context));
+            handles.change_catalog(NoChange::Succeeds, &changes).await?;
             handles.services().library_changes.forget(&edit);
             Ok(edit.reply())
         }

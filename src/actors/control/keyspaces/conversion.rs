@@ -19,11 +19,10 @@ use super::requests::{ConversionRequest, HEARTBEAT_EVERY, Request, change_rules,
 use super::values::{Position, newest, read_part};
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::{Error, Result};
-use crate::actors::router::CallGroup;
 use crate::actors::runtime::task::{join_all, try_join_all};
 use crate::base::encoding::Encoding;
 use crate::base::entry::{Body, Entry};
-use crate::base::error::{Applied, RequestError, STOPPING};
+use crate::base::error::Applied;
 use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
 use crate::base::id::NodeId;
@@ -205,9 +204,7 @@ impl<'a> Conversion<'a> {
             by_group.entry(group).or_default().push(op);
         }
         let calls = by_group.into_iter().map(async |(group, ops)| {
-            let router = &self.handles.routers[group.spread(self.handles.routers.len())];
-            let replies = router.send(CallGroup(group, Task::Import(ops))).await.map_err(|_| STOPPING)?;
-            let replies = replies.map_err(|line| Error::from(RequestError::parse(line.as_bytes())))?;
+            let replies = self.handles.call_group(group, Task::Import(ops)).await?;
             let replies = replies.decode(Wire::Resp2).ok_or_else(|| Error::new(500, "internal", "malformed reply"))?;
             (0..replies.replies()).find_map(|n| replies.error(n)).map_or(Ok(()), |error| Err(Error::from(error)))
         });

@@ -14,7 +14,7 @@ use crate::actors::control::error::{Error, Result};
 use crate::actors::replication::call_peer;
 use crate::actors::runtime::task::{join_all, try_join_all};
 use crate::actors::strong::GroupClient;
-use crate::base::error::{RequestError, STOPPING};
+use crate::base::error::STOPPING;
 use crate::base::id::NodeId;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::rules::RuleTable;
@@ -115,8 +115,7 @@ async fn search_group(handles: &Handles, group: GroupId, range: &KeyRange) -> Re
     loop {
         let (task, deadline) =
             (Task::Search { range: range.clone(), from }, handles.clock.monotonic() + REQUEST_TIMEOUT);
-        let reply = client.call(group, task, deadline).await;
-        let reply = reply.map_err(|line| Error::from(RequestError::parse(line.as_bytes())))?;
+        let reply = client.call(group, task, deadline).await?;
         match decode_payload(&reply.bytes).map_err(|error| Error::new(500, "internal", error))? {
             Search::Continue(next) => from = next,
             search => return Ok(matches!(search, Search::Found)),

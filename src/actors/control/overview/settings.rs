@@ -12,7 +12,7 @@ use crate::actors::control::error::error;
 use crate::actors::runtime::catalog::NoChange;
 use crate::actors::runtime::overrides::is_cluster_wide;
 use crate::actors::runtime::wait::wait_until;
-use crate::base::error::RequestError;
+use crate::base::error::{ErrorText, OwnedError};
 use crate::base::feature::Feature;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::commands::session::settings::mutable_names;
@@ -35,9 +35,7 @@ impl Handles {
                     ask(self, RESET, &Vec::from_iter(shared.iter().map(|(name, _)| *name)).join(",")).await;
                     values.retain(|(name, _)| !is_cluster_wide(name));
                 }
-                Err(line) => {
-                    tracing::warn!(error = %String::from_utf8_lossy(&line), "CONFIG SET changes only this node")
-                }
+                Err(error) => tracing::warn!(%error, "CONFIG SET changes only this node"),
             }
         }
         if !values.is_empty() {
@@ -63,16 +61,16 @@ pub(crate) async fn reset_setting(handles: &Handles, name: &str) -> (u16, Value)
     };
     let stored = if is_cluster_wide(name) { store(handles, vec![change(name, None)]).await } else { Ok(()) };
     let page = ask(handles, RESET, name).await;
-    stored.map_or_else(|line| (503, error("unavailable", RequestError::parse(&line).message)), |()| (200, page))
+    stored.map_or_else(|failure| (503, error("unavailable", failure.get().message)), |()| (200, page))
 }
 
 fn change(name: &str, value: Option<Bytes>) -> Change {
     Change { section: Section::Cluster, name: name.to_owned(), value }
 }
 
-async fn store(handles: &Handles, changes: Vec<Change>) -> Result<(), Bytes> {
+async fn store(handles: &Handles, changes: Vec<Change>) -> Result<(), OwnedError> {
     if changes.iter().any(|change| change.value.is_some()) {
-        handles.view.load().require(Feature::Settings).map_err(|error| error.to_string())?;
+        handles.view.load().require(Feature::Settings).map_err(|error| ErrorText::from(error.to_string()))?;
     }
     handles.change_catalog(NoChange::Fails, &|_| Ok(changes.clone())).await
 }

@@ -11,7 +11,7 @@ use crate::actors::router::transport::Attempts;
 use crate::actors::runtime::task::join_all;
 use crate::actors::store::ScannedPage;
 use crate::actors::store::shards::Gone;
-use crate::base::error::{Kind, RequestError};
+use crate::base::error::{Kind, Reason, RequestError};
 use crate::base::hlc::UnixMs;
 use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::slot::Partition;
@@ -19,7 +19,7 @@ use crate::base::vec_map::VecMap;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, CATCHING_UP, Key, Page};
+use crate::protocol::native::{Answer, Ask, Key, Page};
 
 /// A flush that cannot start within this time is dropped, because the client may have received `applied: unknown` and
 /// written new data. Includes the allowed clock skew.
@@ -176,7 +176,7 @@ impl Cluster<'_> {
         };
         let answer = router.clock.timeout_at(options.deadline, router.call(peer, Call::ask(&ask))).await.ok()?;
         // Congestion does not justify failing over to a second coordinator.
-        let is_catching_up = |payload| matches!(frame::decode_answer(payload), Some(Answer::Failed(CATCHING_UP)));
+        let is_catching_up = |payload| frame::decode_error(payload).is_some_and(|it| it.reason == Reason::CatchingUp);
         if answer.as_ref().map_or_else(|error| *error != LinkError::Busy, |payload| is_catching_up(payload)) {
             router.avoid(peer);
         }
@@ -199,9 +199,7 @@ fn decode(query: &Query, answer: Result<Bytes, LinkError>) -> Option<Found> {
         Answer::Keys(keys) => found.keys = own(keys),
         Answer::Scanned(pages) => found.pages = pages.into_iter().map(page).collect(),
         Answer::Done => {}
-        Answer::Failed(error) if RequestError::parse(error.as_bytes()).kind == Kind::NoQuorum => {
-            found.is_unconfirmed = true
-        }
+        Answer::Failed(_) if frame::decode_error(&payload)?.kind == Kind::NoQuorum => found.is_unconfirmed = true,
         _ => return None,
     }
     Some(found)

@@ -16,7 +16,7 @@ use crate::actors::router::ops::{Ops, RequestOptions, errors};
 use crate::actors::runtime::wait::Backoff;
 use crate::actors::store::{Executed, QuorumContext, Restamp, RestampFor, is_partial};
 use crate::base::counters::Counter;
-use crate::base::error::{BUSY, Kind, LATE, RequestError, STOPPING};
+use crate::base::error::{Kind, LATE, Reason, RequestError, STOPPING};
 use crate::base::hlc::Version;
 use crate::base::key_map::KeyMap;
 use crate::base::level::Level;
@@ -116,9 +116,9 @@ impl Quorum<'_> {
         let (counter, refusal) = match error {
             QuorumError::Conflict(_) => (Counter::Timeout, TIMEOUT_BEFORE),
             QuorumError::NoResponse => (Counter::NoQuorum, NO_QUORUM_BEFORE),
-            QuorumError::Rejected(BUSY) => (Counter::Busy, BUSY),
-            QuorumError::Rejected(STOPPING) => (Counter::Shutdown, STOPPING),
-            QuorumError::Rejected(refusal) => (Counter::NoQuorum, *refusal),
+            QuorumError::Rejected(error) if error.reason == Reason::Overloaded => (Counter::Busy, *error),
+            QuorumError::Rejected(error) if error.reason == Reason::Stopping => (Counter::Shutdown, *error),
+            QuorumError::Rejected(error) => (Counter::NoQuorum, *error),
         };
         self.router.count(counter, 1);
         refusal

@@ -20,14 +20,14 @@ use crate::actors::router::context::{NO_QUORUM_BEFORE, RouterContext};
 use crate::actors::store::{Ballot, Held, KeyQuery, MayHaveEvicted, Merge, QuorumRead, Record};
 use crate::base::counters::Counter;
 use crate::base::entry::{Body, Entry};
-use crate::base::error::{BUSY, Kind, RequestError, STOPPING};
+use crate::base::error::{BUSY, Kind, Reason, RequestError, STOPPING};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::id::RequestId;
 use crate::base::key_map::KeyMap;
 use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::outcome::Outcome;
-use crate::base::reply::{self, ReplyKind};
+use crate::base::reply::ReplyKind;
 use crate::base::slot::Partition;
 use crate::base::vec_map::VecMap;
 use crate::cluster::key_replies::KeyReplies;
@@ -316,7 +316,12 @@ impl<'a> Reader<'a> {
                     (holdings, answered, known)
                 }
                 other => {
-                    busy |= matches!(other, Ok(Some(Answer::Failed(reply::BUSY))) | Err(LinkError::Busy));
+                    busy |= match other {
+                        Ok(Some(Answer::Failed(line))) => {
+                            RequestError::parse(line.as_bytes()).reason == Reason::Overloaded
+                        }
+                        other => matches!(other, Err(LinkError::Busy)),
+                    };
                     queried.iter().for_each(|n| keys[*n].replies.evaluate().is_lost(peer));
                     continue;
                 }

@@ -1,6 +1,6 @@
 //! The ways in which a transaction can fail.
 
-use crate::base::error::{Applied, Kind, RequestError};
+use crate::base::error::{Applied, Kind, OwnedError, RequestError};
 use crate::base::level::Level;
 use crate::commands::ErrorText;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -37,14 +37,14 @@ impl From<RequestError<'_>> for Abort {
 }
 
 /// The error of a commit whose `writes` have these replies, if one failed for a reason other than its command.
-pub(super) fn commit_error(replies: &ReplyBuf, mut writes: impl Iterator<Item = usize> + Clone) -> Option<String> {
+pub(super) fn commit_error(replies: &ReplyBuf, mut writes: impl Iterator<Item = usize> + Clone) -> Option<OwnedError> {
     let failure = |n| replies.error(n).filter(|error| error.kind.is_transient());
     let error = writes.clone().find_map(failure)?;
     if writes.all(|n| failure(n).is_some_and(|error| error.applied() == Applied::No)) {
-        return Some(error.to_string());
+        return Some(error.into());
     }
     let message = format!("the commit failed for some keys with {} {}", error.kind.word(), error.message);
-    Some(Kind::NoQuorum.maybe_applied(&message).to_string())
+    Some(Kind::NoQuorum.maybe_applied(&message).into())
 }
 
 #[cfg(test)]
@@ -59,7 +59,7 @@ mod tests {
             for line in lines {
                 if line.is_empty() { replies.reply(ReplyRef::Ok) } else { replies.push_error(line.as_bytes()) }
             }
-            commit_error(&replies, 0..2).map(|line| RequestError::parse(line.as_bytes()).applied())
+            commit_error(&replies, 0..2).map(|error| error.get().applied())
         };
         assert_eq!(error_of(["", "WRONGTYPE not a list"]), None);
         assert_eq!(error_of([BUSY, BUSY]), Some(Applied::No));

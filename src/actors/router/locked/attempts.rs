@@ -12,6 +12,7 @@ use crate::actors::router::context::RouterContext;
 use crate::actors::router::direct;
 use crate::actors::router::ops::RequestOptions;
 use crate::base::counters::Counter;
+use crate::base::error::Reason;
 use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::lock::{LockMode, SlotSet};
@@ -20,7 +21,6 @@ use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::slot::Slot;
 use crate::commands::ErrorText;
 use crate::commands::plan::{Units, as_condition, is_independent, slots_of};
-use crate::commands::replay::LOCK_EXPIRED;
 use crate::commands::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::OUT_OF_MEMORY;
@@ -129,7 +129,7 @@ async fn check_conditions(locks: &Locks<'_>, requests: &[Request]) -> Result<Opt
         return Ok(None);
     }
     let mut replies = direct::send_all(locks.router, conditions, locks.options).await;
-    if (0..replies.replies()).any(|n| replies.error(n) == Some(LOCK_EXPIRED)) {
+    if (0..replies.replies()).any(|n| replies.reason(n) == Some(Reason::LockExpired)) {
         return Err(Abort::Restart);
     } else if (0..replies.replies()).all(|n| replies.kind(n) != Some(ReplyKind::Int(0))) {
         return Ok(ErrorText::check(&replies).map(|()| None)?);

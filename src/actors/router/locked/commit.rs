@@ -14,12 +14,12 @@ use crate::actors::router::spanning::{self, Executor};
 use crate::actors::router::{assemble, cluster_wide, direct};
 use crate::actors::store::scripts::PublishAll;
 use crate::actors::store::shards::remix;
-use crate::base::error::RequestError;
+use crate::base::error::Reason;
 use crate::base::id::RequestId;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::commands::locking::estimate_growth;
 use crate::commands::plan::{self, Planner, Step, Units, as_condition};
-use crate::commands::replay::{CHANGED, Ending, LOCK_EXPIRED};
+use crate::commands::replay::Ending;
 use crate::commands::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
@@ -65,9 +65,9 @@ pub(super) async fn independent(locks: &Locks<'_>, units: &mut Units) -> Result<
     }
     let mut out = ReplyBuf::new(replies.wire());
     for unit in units.ranges() {
-        match commit_error(&replies, unit.clone().filter(|n| writes[*n])).filter(|_| unit.len() > 1) {
-            Some(error) => unit.for_each(|_| out.push_error(error.as_bytes())),
-            None => out.append(&replies, unit),
+        match commit_error(&replies, unit.clone().filter(|n| writes[*n])) {
+            Some(error) if unit.len() > 1 => out.append_all(errors(out.wire(), unit.len(), error.get())),
+            _ => out.append(&replies, unit),
         }
     }
     Ok(out)
@@ -104,11 +104,11 @@ pub(super) async fn after_draft(
     let (router, options) = (locks.router, locks.commit_options());
     let commits = log.steps.into_values().map(|writes| replay(values, writes, Ending::Commit)).collect();
     let committed = direct::send_all(router, commits, options).await;
-    let is_fenced = |n| matches!(committed.error(n), Some(CHANGED | LOCK_EXPIRED));
+    let is_fenced = |n| matches!(committed.reason(n), Some(Reason::KeyChanged | Reason::LockExpired));
     if committed.replies() > 0 && (0..committed.replies()).all(is_fenced) {
         return Err(Abort::Restart);
     } else if let Some(error) = commit_error(&committed, 0..committed.replies()) {
-        return Ok(errors(options.wire, replies.replies(), RequestError::parse(error.as_bytes())));
+        return Ok(errors(options.wire, replies.replies(), error.get()));
     }
     if !log.messages.is_empty() {
         router.local.stores[router.shard].do_send(PublishAll(log.messages));

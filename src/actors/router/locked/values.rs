@@ -11,7 +11,7 @@ use crate::actors::router::ops::RequestOptions;
 use crate::actors::router::{direct, freshness};
 use crate::actors::runtime::task::join_all;
 use crate::actors::store::CopyUnlocked;
-use crate::base::error::{Applied, Kind, RequestError, STOPPING};
+use crate::base::error::{Applied, Kind, Reason, RequestError, STOPPING};
 use crate::base::hlc::Version;
 use crate::base::level::Level;
 use crate::base::lock::LockMode;
@@ -20,7 +20,7 @@ use crate::base::reply::Wire;
 use crate::base::slot::Partition;
 use crate::cluster::view::View;
 use crate::commands::ErrorText;
-use crate::commands::replay::{Ending, Found, LOCK_EXPIRED, Replay};
+use crate::commands::replay::{Ending, Found, Replay};
 use crate::commands::steps::bulk;
 use crate::protocol::keyspace::Mode;
 use crate::protocol::locks::KeyState;
@@ -231,7 +231,7 @@ impl<'a> Values<'a> {
     pub(super) async fn send(&self, ops: Vec<Op>, wire: Wire) -> Result<ReplyBuf, Abort> {
         let replies = direct::send_all(self.locks.router, ops, RequestOptions { wire, ..self.locks.options }).await;
         match (0..replies.replies()).filter_map(|n| replies.error(n)).find(|error| error.kind.is_transient()) {
-            Some(LOCK_EXPIRED) => Err(Abort::Restart),
+            Some(error) if error.reason == Reason::LockExpired => Err(Abort::Restart),
             Some(error) => Err(RequestError { outcome: error.outcome.map(|_| Applied::No), ..error }.into()),
             None => Ok(replies),
         }

@@ -11,7 +11,7 @@ use crate::actors::router::coordinator;
 use crate::actors::router::ops::{Ops, RequestOptions, errors, op_bytes};
 use crate::actors::strong::CallError;
 use crate::base::counters::Counter;
-use crate::base::error::{BUSY, FROZEN, Kind, LATE, RequestError, STOPPING};
+use crate::base::error::{BUSY, FROZEN, Kind, Reason, RequestError, STOPPING};
 use crate::base::id::RequestId;
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::op::{Op, OpRef};
@@ -67,7 +67,7 @@ pub(super) enum Outcome {
 
 /// The positions of the operations that missed their start deadline. A transaction is late as a whole.
 pub(super) fn late(replies: &ReplyBuf) -> impl Iterator<Item = usize> {
-    (0..replies.replies()).filter(|n| replies.error(*n) == Some(LATE))
+    (0..replies.replies()).filter(|n| replies.reason(*n) == Some(Reason::Late))
 }
 
 impl Outcome {
@@ -108,7 +108,7 @@ pub(super) async fn call_group(router: &RouterContext, group: GroupId, ops: Ops,
         Ok(Some(replies)) if replies.replies() == count => replies,
         Ok(_) => errors(wire, count, UNREADABLE),
         Err(CallError::Moved) => return Outcome::NotApplied,
-        Err(CallError::Failed(line)) => errors(wire, count, RequestError::parse(line.as_bytes())),
+        Err(CallError::Failed(error)) => errors(wire, count, error.get()),
     })
 }
 
@@ -201,6 +201,7 @@ fn read(router: &RouterContext, view: &View, peer: PeerIx, payload: &Bytes, want
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::error::LATE;
     use crate::base::level::Level;
     use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
     use crate::base::op::{Comparison, Expiry, ExpiryTime, OpKind, SetReply, When};

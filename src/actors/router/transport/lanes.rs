@@ -18,15 +18,12 @@ use super::retry;
 use crate::actors::router::context::RouterContext;
 use crate::actors::router::ops::RequestOptions;
 use crate::actors::runtime::task::spawn;
-use crate::base::error::{Applied, Kind, RequestError};
+use crate::base::error::{Applied, Kind, Reason};
 use crate::base::level::Level;
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::op::{Op, OpKind, SetReply};
-use crate::base::reply::REPLIES_TOO_LARGE;
 use crate::commands::{generic, lookup};
-use crate::protocol::native::READ_TOO_LARGE;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::strong::call::REPLIES_DROPPED;
 
 /// A lane with this many operations takes no further batch.
 const LANE_OPS_MAX: usize = 256;
@@ -161,12 +158,10 @@ fn may_succeed_alone(to: Destination, class: Option<Class>, replies: &ReplyBuf, 
         replies.error(n).is_some_and(|error| match to {
             // A group's quorum is the same for all its keys.
             Destination::Group(_) => {
-                is_read
-                    && [REPLIES_TOO_LARGE, REPLIES_DROPPED].iter().any(|it| error == RequestError::parse(it.as_bytes()))
+                is_read && matches!(error.reason, Reason::RepliesTooLarge | Reason::RepliesDropped)
             }
             Destination::Shard(_) | Destination::Peer(_) => {
-                error.kind == Kind::NoQuorum && error.applied() == Applied::No
-                    || error == RequestError::parse(READ_TOO_LARGE.as_bytes())
+                error.kind == Kind::NoQuorum && error.applied() == Applied::No || error.reason == Reason::ReadTooLarge
             }
         })
     };
@@ -260,7 +255,7 @@ impl Lanes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::reply::Wire;
+    use crate::base::reply::{READ_TOO_LARGE, Wire};
 
     #[test]
     fn writes_are_repeated_only_if_none_was_applied() {

@@ -6,13 +6,14 @@ mod locate;
 use super::sequence::Sequence;
 use super::{Mutated, Target};
 use crate::base::counters::Counter;
+use crate::base::error::{Reason, RequestError};
 use crate::base::hlc::UnixMs;
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::op::Op;
-use crate::base::reply::{ReplySink, Wire};
+use crate::base::reply::{RERUN, ReplySink, Wire};
 use crate::base::slot::Partition;
 use crate::commands::ErrorText;
-use crate::commands::eval::{Call, RERUN, is_script};
+use crate::commands::eval::{Call, is_script};
 use crate::commands::store::send;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::script::{self, Failure, Host};
@@ -35,7 +36,8 @@ impl Store {
         {
             result = Err(Failure::Stopped(late));
         }
-        let needs_source = call.lacks_source() && matches!(&result, Err(Failure::Stopped(text)) if text.0 == RERUN);
+        let is_rerun = |text: &ErrorText| RequestError::parse(&text.0).reason == Reason::Rerun;
+        let needs_source = call.lacks_source() && matches!(&result, Err(Failure::Stopped(text)) if is_rerun(text));
         let rerun = host.rerun().or_else(|| needs_source.then(|| RERUN.into()));
         let monitored = host.calls.monitor_message();
         let ScriptHost { writes, messages, needs_time, .. } = host;
