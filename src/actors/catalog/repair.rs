@@ -11,7 +11,7 @@ use super::members::{persist, pull};
 use super::record::{self, Record};
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::view::ViewChanged;
-use crate::actors::store::GetKeyState;
+use crate::actors::store::shards::read_store;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 use crate::cluster::view::PeerIx;
@@ -85,8 +85,9 @@ impl Repair {
     async fn check_record(&mut self) {
         let (handles, key) = (&self.handles, record::key());
         let (partition, view) = (Partition::of(&key), handles.view.load_full());
+        let store = handles.local.store_of(partition);
         if view.route(partition).serving.first() == Some(&view.me)
-            && let Ok(KeyState::Present(version)) = handles.local.store_of(partition).send(GetKeyState(key)).await
+            && let Ok(KeyState::Present(version)) = read_store(store, move |core, now| core.inspect(&key, now)).await
             && version != self.record_version
             && let Ok(record) = Record::read(handles).await
         {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use actix::prelude::*;
 use tokio::time::sleep;
 
 use super::handles::Handles;
 use super::{Connections, Service};
 use crate::actors::runtime::task::spawn;
+use crate::actors::runtime::visit::Visit;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::protocol::native::{PeerRequest, decode_payload};
 
@@ -41,24 +41,18 @@ pub(super) async fn step_down(handles: &Handles) -> bool {
         let connections = handles.connection_actors().to_vec();
         spawn(async move {
             sleep(ANNOUNCE_TIME).await;
-            connections.iter().for_each(|actor| actor.do_send(DismissClients));
+            connections.iter().for_each(|actor| actor.do_send(Visit::new(dismiss_clients)));
         });
     }
     has_stepped_down
 }
 
 /// Closes the Redis connections of the main port between two requests.
-#[derive(Message)]
-#[rtype(result = "()")]
-struct DismissClients;
-
-handlers!(
-    fn handle(self: &mut Connections, _: DismissClients) {
-        for entry in self.context.clients.borrow().values() {
-            if entry.service == Service::Main && entry.is_stock_client() && entry.from.is_some() {
-                entry.is_dismissed.set(true);
-                entry.wake();
-            }
+fn dismiss_clients(Connections { context }: &mut Connections) {
+    for entry in context.clients.borrow().values() {
+        if entry.service == Service::Main && entry.is_stock_client() && entry.from.is_some() {
+            entry.is_dismissed.set(true);
+            entry.wake();
         }
     }
-);
+}

@@ -51,6 +51,7 @@ use crate::actors::runtime::latency::Latencies;
 use crate::actors::runtime::query::ask;
 use crate::actors::runtime::rates::RateSampler;
 use crate::actors::runtime::task::spawn;
+use crate::actors::runtime::visit::{Visit, downcast};
 use crate::actors::store::shards::Gone;
 use crate::base::arena::Arena;
 use crate::base::counters::{Counter, Counters};
@@ -509,6 +510,10 @@ impl Actor for Connections {
 }
 
 handlers!(
+    fn handle(self: &mut Connections, Visit(run): Visit<Connections>) -> MessageResult<Visit<Connections>> {
+        MessageResult(run(self))
+    }
+
     fn handle(self: &mut Connections, Accepted(stream, port): Accepted, ctx: &mut Context<Self>) {
         self.handle(Serve(stream, if port == Port::Main { Service::Main } else { Service::Memcached }), ctx);
     }
@@ -595,6 +600,14 @@ handlers!(
 );
 
 impl Handles {
+    /// Calls `run` on each arbiter that serves connections, and returns the results that arrive in time.
+    async fn visit_connections<T: Send + 'static>(
+        &self,
+        run: impl FnOnce(&mut Connections) -> T + Clone + Send + 'static,
+    ) -> Vec<T> {
+        ask(self.connection_actors(), || Visit::new(run.clone())).await.into_iter().map(downcast).collect()
+    }
+
     /// Returns the ID and `CLIENT LIST` line of each client, optionally of one kind, sorted by ID. Skips arbiters that
     /// time out.
     pub async fn clients(&self, kind: Option<ClientKind>) -> Vec<(u64, String)> {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use actix::prelude::*;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use super::handles::Handles;
 use super::{ConnectionState, Connections};
 use crate::actors::runtime::auth::{Authenticator, LoginError};
+use crate::actors::runtime::visit::Visit;
 use crate::actors::runtime::wait::wait_until;
 use crate::base::counters::Counter;
 use crate::base::limits::REQUEST_TIMEOUT;
@@ -24,21 +24,6 @@ use crate::protocol::catalog::Section;
 /// How long a starting node looks for another member before it trusts the users in its data directory.
 const SEARCH_MAX: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-#[derive(Message)]
-#[rtype(result = "()")]
-struct UsersChanged;
-
-handlers!(
-    fn handle(self: &mut Connections, _: UsersChanged) {
-        for entry in self.context.clients.borrow().values() {
-            if !entry.is_changing_users.get() && has_lost_access(entry) {
-                self.context.count(Counter::ConnectionsKilled);
-                entry.task.borrow().iter().for_each(AbortHandle::abort);
-            }
-        }
-    }
-);
 
 /// Returns true if the connection's run-time user was deleted, or may no longer receive what the connection listens to.
 pub(super) fn has_lost_access(entry: &ConnectionState) -> bool {
@@ -66,7 +51,7 @@ impl Handles {
                 tracing::warn!(?user, "the stored rules of a user are unreadable, so it has no access");
             }
             if let Some(connections) = connections.upgrade() {
-                connections.get().into_iter().flatten().for_each(|actor| actor.do_send(UsersChanged));
+                connections.get().into_iter().flatten().for_each(|actor| actor.do_send(Visit::new(close_revoked)));
             }
         }));
     }
@@ -120,5 +105,14 @@ impl Handles {
             let [user] = <[_; 1]>::try_from(runtime_users).ok()?;
             user.rules().is_some_and(|rules| rules.is_enabled()).then_some(user)
         })
+    }
+}
+
+fn close_revoked(Connections { context }: &mut Connections) {
+    for entry in context.clients.borrow().values() {
+        if !entry.is_changing_users.get() && has_lost_access(entry) {
+            context.count(Counter::ConnectionsKilled);
+            entry.task.borrow().iter().for_each(AbortHandle::abort);
+        }
     }
 }

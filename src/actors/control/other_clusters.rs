@@ -16,10 +16,10 @@ use super::error::error;
 use crate::actors::connection::handles::Handles;
 use crate::actors::paths::Dialer;
 use crate::actors::repair::Discover;
-use crate::actors::ring::{ChangeRules, TakeRefusals};
 use crate::actors::runtime::ending::Ending;
 use crate::actors::runtime::other_cluster::OtherCluster;
 use crate::actors::runtime::task::{join_all, spawn_with_result};
+use crate::actors::runtime::visit::visit;
 use crate::actors::runtime::wait::wait_until;
 use crate::base::mutex::lock;
 use crate::cluster::rules::Mark;
@@ -106,7 +106,7 @@ pub(crate) async fn watch_other_clusters(handles: Handles) {
         let page = timeout(handles.clock.allow(SUMMARY_MAX, 10), ask).await.ok()??;
         serde_json::from_value(page).ok().map(|theirs: Summary| (address, theirs))
     };
-    while let Ok(refusing) = handles.ring.send(TakeRefusals).await {
+    while let Ok(refusing) = visit(&handles.ring, |ring| ring.take_refusals()).await {
         for (address, theirs) in join_all(refusing.into_iter().map(&ask)).await.into_iter().flatten() {
             if let Some(ours) = summary(&handles).await.filter(|ours| ours.id != theirs.id) {
                 Box::pin(meet(&handles, &ours, &theirs, address)).await;
@@ -161,7 +161,7 @@ async fn has_stored_nothing(handles: &Handles) -> bool {
 async fn mark(handles: &Handles, mark: Mark) {
     let Some(bootstrap) = handles.view.load().bootstrap() else { return };
     // This fails only while the node stops.
-    let _ = handles.ring.send(ChangeRules(Box::new(move |rules| rules.mark(mark, bootstrap)))).await;
+    let _ = visit(&handles.ring, move |ring| ring.change_rules(|rules| rules.mark(mark, bootstrap))).await;
 }
 
 /// Serves `POST /v1/cluster/form`.

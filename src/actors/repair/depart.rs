@@ -11,19 +11,13 @@ use super::client::RepairAborted;
 use crate::actors::replication::Drain;
 use crate::actors::ring::Depart;
 use crate::actors::runtime::task::{spawn, try_join_all};
+use crate::actors::runtime::visit::Visit;
 use crate::actors::store;
 use crate::actors::store::shards::Local;
 use crate::cluster::view::PeerIx;
 
 /// Timeout for outstanding acknowledgements.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
-
-/// The result of the check.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(super) struct DepartureChecked {
-    is_empty: bool,
-}
 
 impl SyncActor {
     /// Starts the check unless it is already running.
@@ -35,7 +29,12 @@ impl SyncActor {
         let (local, me) = (self.local.clone(), ctx.address());
         spawn(async move {
             let is_empty = is_empty(&local, peers).await.unwrap_or(false);
-            me.do_send(DepartureChecked { is_empty });
+            me.do_send(Visit::new(move |sync: &mut Self| {
+                sync.departing = false;
+                if is_empty {
+                    sync.ring.do_send(Depart);
+                }
+            }));
         });
     }
 }
@@ -50,12 +49,3 @@ async fn is_empty(local: &Local, peers: BTreeSet<PeerIx>) -> Result<bool, Repair
     let drained = try_join_all(local.replications.iter().map(|sender| sender.send(drain()))).await?;
     Ok(drained.iter().all(|drained| *drained == peers))
 }
-
-handlers!(
-    fn handle(self: &mut SyncActor, checked: DepartureChecked) {
-        self.departing = false;
-        if checked.is_empty {
-            self.ring.do_send(Depart);
-        }
-    }
-);

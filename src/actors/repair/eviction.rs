@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::client::RepairAborted;
 use super::session::Session;
-use crate::actors::store::{AskRetention, SetAges, Superseded};
+use crate::actors::store::shards::read_store;
 use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
@@ -12,7 +12,7 @@ use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::watermark::{Watermarks, is_witness};
 use crate::protocol::native::{Answer, Ask, Key, frame};
 use crate::protocol::retention::{Retention, encode_request};
-use crate::storage::Differing;
+use crate::storage::{Differing, Store};
 
 /// Keys per request for their retention. That many of the longest keys fit in a frame.
 const RETENTION_KEYS_MAX: usize = 256;
@@ -59,8 +59,7 @@ impl Session {
     }
 
     async fn retention(&self, partition: Partition, differing: &[Differing]) -> Result<Vec<Retention>, RepairAborted> {
-        let keys = differing.iter().map(|it| it.key.clone()).collect();
-        Ok(self.local.store_of(partition).send(AskRetention(keys)).await?)
+        Ok(self.local.retentions(partition, differing.iter().map(|it| it.key.clone()).collect()).await?)
     }
 
     async fn retention_at_peer(
@@ -97,7 +96,12 @@ impl Session {
         if copies.is_empty() || !self.holds.contains(partition) || !is_witness(&self.view, partition, self.view.me) {
             return Ok(true);
         }
-        let stale = self.local.store_of(partition).send(Superseded(copies)).await?;
+        // The peer's copies that this store's horizon invalidates, each with the flag of `Ask::Discard`.
+        let superseded = move |core: &Store, _| {
+            let stale = copies.iter().filter(|(key, version)| core.supersedes(key, *version));
+            Vec::from_iter(stale.map(|(key, version)| (key.clone(), *version, core.was_deleted(key, *version))))
+        };
+        let stale = read_store(self.local.store_of(partition), superseded).await?;
         if stale.is_empty() {
             return Ok(true);
         }
@@ -143,7 +147,7 @@ impl Session {
             if ages.is_empty() {
                 break;
             }
-            self.local.store_of(partition).send(SetAges(partition, ages)).await?;
+            self.local.set_ages(partition, ages).await?;
         }
         Ok(())
     }

@@ -26,6 +26,7 @@ use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::settings::RuntimeSettings;
 use crate::actors::runtime::task::{join_all, spawn};
 use crate::actors::runtime::view::ViewChanged;
+use crate::actors::runtime::visit;
 use crate::actors::store;
 use crate::actors::store::shards::Local;
 use crate::base::counters::Counters;
@@ -80,28 +81,12 @@ pub struct LockForRepair {
     pub partitions: PartitionSet,
 }
 
-/// Selects the divergent partitions to repair now.
-#[derive(Message)]
-#[rtype(result = "PartitionSet")]
-struct Choose {
-    peer: PeerIx,
-    divergent: PartitionSet,
-}
-
 #[derive(Message)]
 #[rtype(result = "()")]
 struct SessionOver {
     peer: PeerIx,
     compared: Vec<(Partition, Compared)>,
     end: SessionEnd,
-}
-
-/// The partitions that are non-empty, and those with writes above their GC watermark.
-#[derive(Message)]
-#[rtype(result = "()")]
-struct Filled {
-    filled: PartitionSet,
-    unsettled: PartitionSet,
 }
 
 /// Runs repair, rebalancing and tombstone collection for the node.
@@ -191,12 +176,13 @@ impl SyncActor {
             let (stores, me) = (self.local.stores.clone(), ctx.address());
             spawn(async move {
                 let stats = join_all(stores.iter().map(|store| store.send(store::AskStats))).await;
-                let mut all = Filled { filled: PartitionSet::EMPTY, unsettled: PartitionSet::EMPTY };
+                let (mut filled, mut unsettled) = (PartitionSet::EMPTY, PartitionSet::EMPTY);
                 for own in stats.into_iter().flatten() {
-                    all.filled = all.filled.union(&own.filled);
-                    all.unsettled = all.unsettled.union(&own.unsettled);
+                    (filled, unsettled) = (filled.union(&own.filled), unsettled.union(&own.unsettled));
                 }
-                me.do_send(all);
+                me.do_send(visit::Visit::new(move |sync: &mut Self| {
+                    (sync.filled, sync.unsettled) = (filled, unsettled)
+                }));
             });
         }
         self.watch_disk();
@@ -281,6 +267,10 @@ impl Actor for SyncActor {
 }
 
 handlers!(
+    fn handle(self: &mut SyncActor, message: visit::Visit<SyncActor>) -> MessageResult<visit::Visit<SyncActor>> {
+        MessageResult(message.0(self))
+    }
+
     fn handle(self: &mut SyncActor, ViewChanged(view): ViewChanged) {
         self.planner.view_changed(&view, self.clock.unix_ms());
         // A partition that this node no longer owns, or no longer holds, has to be copied again.
@@ -314,19 +304,10 @@ handlers!(
         ctx.run_later(Duration::from_millis(REST_MS_MIN), Self::run_planner);
     }
 
-    fn handle(self: &mut SyncActor, Choose { peer, divergent }: Choose) -> MessageResult<Choose> {
-        MessageResult(self.planner.choose(&self.view, peer, &divergent, self.clock.unix_ms()))
-    }
-
     fn handle(self: &mut SyncActor, visit: LockForRepair) -> MessageResult<LockForRepair> {
         let partitions = if self.repair_delay().is_some() { PartitionSet::EMPTY } else { visit.partitions };
         let partitions = partitions.difference(&self.awaited());
         MessageResult(self.planner.visited(&self.view, &visit.node, partitions, self.clock.unix_ms()))
-    }
-
-    fn handle(self: &mut SyncActor, held: Filled) {
-        self.filled = held.filled;
-        self.unsettled = held.unsettled;
     }
 
     fn handle(self: &mut SyncActor, _: AskStats) -> MessageResult<AskStats> {

@@ -8,7 +8,8 @@ use actix::prelude::*;
 use super::SyncActor;
 use super::client::RepairClient;
 use crate::actors::runtime::task::{join_all, try_join_all};
-use crate::actors::store::{AdvanceWatermark, NeedingGc};
+use crate::actors::store::AdvanceWatermark;
+use crate::actors::store::shards::read_store;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 use crate::base::vec_map::VecMap;
@@ -43,7 +44,8 @@ impl SyncActor {
         });
         let up_to = quorum_up_to(self.clock.unix_ms());
         if std::mem::replace(&mut self.gc.attempted, up_to) != up_to {
-            let shards = join_all(self.local.stores.iter().map(|store| store.send(NeedingGc)));
+            let needing_gc = |store| read_store(store, |core, _| Vec::from_iter(core.needing_gc()));
+            let shards = join_all(self.local.stores.iter().map(needing_gc));
             ctx.spawn(shards.into_actor(self).map(|shards, sync, ctx| {
                 sync.start_gc(shards.into_iter().flatten().flatten().collect(), ctx);
             }));

@@ -14,12 +14,13 @@ use actix::prelude::*;
 use futures_util::StreamExt;
 use tokio::sync::Semaphore;
 
+use super::SyncActor;
 use super::client::{RepairAborted, RepairClient};
 use super::reconcile::Reconciler;
 use super::stream::Streams;
 use super::window::Window;
-use super::{Choose, SyncActor};
 use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::visit::visit;
 use crate::actors::store::shards::{Local, remix};
 use crate::actors::store::{self, AskFingerprints, AskRangeDigests};
 use crate::base::counters::Counter;
@@ -150,7 +151,9 @@ impl Session {
             return Ok(());
         }
         let ready = divergent.difference(&self.awaited.difference(&self.streamed()));
-        let chosen = self.me.0.send(Choose { peer: self.client.peer(), divergent: ready }).await?;
+        let peer = self.client.peer();
+        let choose = move |sync: &mut SyncActor| sync.planner.choose(&sync.view, peer, &ready, sync.clock.unix_ms());
+        let chosen = visit(&self.me.0, choose).await?;
         found.end.put_off = divergent.difference(&chosen);
         found.end.failed = chosen;
         found.end.refused = chosen.is_empty();
@@ -294,7 +297,7 @@ impl Session {
         }
         outcome.add(self.walk(&reconciler, agreed).await?);
         if !outcome.incomplete && is_first_copy {
-            store.send(store::RaiseHorizon(partition, rules.peer_horizon())).await?;
+            self.local.raise_horizon(partition, rules.peer_horizon()).await?;
             if outcome.differing > 0 {
                 self.copy_ages(partition).await?;
             }

@@ -11,6 +11,7 @@ use super::SyncActor;
 use super::client::RepairAborted;
 use crate::actors::replication::{Drain, Replication, call_peer_within};
 use crate::actors::runtime::task::{join_all, spawn, try_join_all};
+use crate::actors::runtime::visit::visit;
 use crate::actors::store;
 use crate::actors::store::shards::Local;
 use crate::base::counters::Counter;
@@ -49,11 +50,6 @@ pub struct CommitWatermark {
     /// The new watermark.
     pub up_to: Version,
 }
-
-/// Checks the partitions again after queued divergence reports have been handled.
-#[derive(Message)]
-#[rtype(result = "PartitionSet")]
-struct Recheck(RoutedPartitions);
 
 /// A running round.
 struct Round {
@@ -193,12 +189,9 @@ handlers!(
                 return PartitionSet::EMPTY;
             };
             // The senders reported any lost writes before they replied.
-            me.send(Recheck(acknowledged)).await.unwrap_or(PartitionSet::EMPTY)
+            // Check again, after the queued divergence reports have been handled.
+            visit(&me, move |sync| set(&sync.in_sync(&acknowledged))).await.unwrap_or(PartitionSet::EMPTY)
         })
-    }
-
-    fn handle(self: &mut SyncActor, Recheck(partitions): Recheck) -> MessageResult<Recheck> {
-        MessageResult(set(&self.in_sync(&partitions)))
     }
 
     fn handle(self: &mut SyncActor, CommitWatermark { partitions, up_to }: CommitWatermark) {

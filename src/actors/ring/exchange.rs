@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::RingActor;
 use crate::actors::paths::Dialer;
 use crate::base::id::NodeId;
 use crate::base::limits::MEMBERSHIP_BYTES_MAX;
@@ -22,10 +23,12 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The addresses that [`TakeRefusals`] returns at most.
 const REFUSING_MAX: usize = 8;
 
-/// Returns the addresses with which an exchange was refused since the last call.
-#[derive(actix::Message)]
-#[rtype(result = "Vec<SocketAddr>")]
-pub(crate) struct TakeRefusals;
+impl RingActor {
+    /// Returns the addresses with which an exchange was refused since the last call.
+    pub(crate) fn take_refusals(&mut self) -> Vec<SocketAddr> {
+        std::mem::take(&mut self.refusals.addresses)
+    }
+}
 
 /// Tracks refused exchanges. Unlike timeouts, these persist until the configuration changes.
 #[derive(Debug, Default)]
@@ -61,10 +64,6 @@ impl Refusals {
         if self.addresses.len() < REFUSING_MAX && !self.addresses.contains(&from) {
             self.addresses.push(from);
         }
-    }
-
-    pub(super) fn take_addresses(&mut self) -> Vec<SocketAddr> {
-        std::mem::take(&mut self.addresses)
     }
 
     /// Describes the last unresolved refusal.

@@ -21,7 +21,6 @@ use actix::prelude::*;
 use tokio::sync::Notify;
 
 use self::exchange::Refusals;
-pub(crate) use self::exchange::TakeRefusals;
 pub(crate) use self::exchange::{decode_tables, feature_table, known_incarnation};
 pub(crate) use self::features::learn_features;
 pub(crate) use self::forming::{Forming, SeedsResolved};
@@ -31,13 +30,13 @@ pub(crate) use self::leave::SetBlobState;
 pub use self::leave::{Depart, Leave, Reshare, Stay};
 pub(crate) use self::persist::extended_record;
 pub use self::persist::{PersistTo, read_membership, record};
-pub(crate) use self::rules::ChangeRules;
 use crate::actors::paths::Dialer;
 use crate::actors::runtime::blob_state::BlobState;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::task::spawn;
 use crate::actors::runtime::view::{SharedView, ViewChanged};
+use crate::actors::runtime::visit::Visit;
 use crate::base::counters::{Counter, Counters};
 use crate::base::feature::Features;
 use crate::base::hlc::UnixMs;
@@ -542,8 +541,8 @@ handlers!(
         self.digest = Some(recipient);
     }
 
-    fn handle(self: &mut RingActor, _: TakeRefusals) -> MessageResult<TakeRefusals> {
-        MessageResult(self.refusals.take_addresses())
+    fn handle(self: &mut RingActor, Visit(run): Visit<RingActor>) -> MessageResult<Visit<RingActor>> {
+        MessageResult(run(self))
     }
 
     fn handle(self: &mut RingActor, _: AskStats) -> MessageResult<AskStats> {

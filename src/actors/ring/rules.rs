@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use actix::prelude::*;
-
 use super::RingActor;
 use crate::base::feature::Feature;
 use crate::base::formats::Formats;
@@ -15,13 +13,6 @@ use crate::protocol::keyspace::Mode;
 
 const SEPARATE_CLUSTERS: &str =
     "the nodes have formed separate clusters, and one has strong keys; `trellis-cli status` says how to keep either";
-
-/// Changes the rules. The answer follows the new view, and the queueing of its disk write.
-pub(crate) struct ChangeRules<T>(pub(crate) Box<dyn FnOnce(&mut RuleTable) -> T + Send>);
-
-impl<T: 'static> Message for ChangeRules<T> {
-    type Result = T;
-}
 
 impl RingActor {
     /// Call this before a claim. The first claim of a strong cluster comes with its rule, so no node serves without it.
@@ -88,18 +79,15 @@ impl RingActor {
         self.rules = Arc::new(merged);
         true
     }
-}
 
-impl<T: 'static> Handler<ChangeRules<T>> for RingActor {
-    type Result = MessageResult<ChangeRules<T>>;
-
-    fn handle(&mut self, ChangeRules(change): ChangeRules<T>, _: &mut Self::Context) -> Self::Result {
+    /// Changes the rules. On return, the new view is published and its disk write is queued.
+    pub(crate) fn change_rules<T>(&mut self, change: impl FnOnce(&mut RuleTable) -> T) -> T {
         let mut rules = RuleTable::clone(&self.rules);
         let result = change(&mut rules);
         if self.merge_rules(&rules) {
             self.merge_features(&FeatureTable::default());
             self.publish(false);
         }
-        MessageResult(result)
+        result
     }
 }

@@ -29,4 +29,5 @@ pub mod settings;
 pub(crate) mod task;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod view;
+pub(crate) mod visit;
 pub(crate) mod wait;

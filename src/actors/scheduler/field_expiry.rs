@@ -11,7 +11,6 @@ use bytes::Bytes;
 use crate::actors::connection::handles::Handles;
 use crate::actors::router::Batch;
 use crate::actors::runtime::task::join_all;
-use crate::actors::store::field_expiry::FindExpiredFields;
 use crate::base::level::Level;
 use crate::base::reply::Wire;
 use crate::commands::hash::expiry::purge_op;
@@ -31,7 +30,7 @@ async fn run_shard(handles: &Handles, shard: usize) -> Result<(), MailboxError> 
     loop {
         let (mut next, mut has_backlog) = (Some(Cursor::default()), false);
         while let Some(cursor) = next {
-            let found = handles.local.stores[shard].send(FindExpiredFields(cursor)).await?;
+            let found = handles.local.expired_fields(shard, cursor).await?;
             if !found.keys.is_empty() {
                 has_backlog |= purge(handles, shard, &found.keys).await? && found.is_full();
             }

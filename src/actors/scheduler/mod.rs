@@ -31,7 +31,7 @@ use self::writer::Writer;
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::task::spawn;
 use crate::actors::runtime::wait::wait_until;
-use crate::actors::store::jobs::{PollJobs, role};
+use crate::actors::store::jobs::role;
 use crate::actors::store::shards::Gone;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
@@ -120,7 +120,7 @@ async fn poll(shared: Rc<Shared>) -> Result<(), Gone> {
 
         let slots = Arc::new(shared.slots.borrow().clone());
         let (mut due, mut next) = (BTreeMap::<String, Vec<DueJob>>::new(), UnixMs::MAX);
-        for (routes, time) in handles.local.ask_all(|| PollJobs(slots.clone(), new_job.clone())).await? {
+        for (routes, time) in handles.local.poll_jobs(slots, new_job.clone()).await? {
             routes.into_iter().for_each(|(route, jobs)| due.entry(route).or_default().extend(jobs));
             next = next.min(time);
         }

@@ -8,7 +8,6 @@ use tokio::time::sleep;
 
 use super::records::Records;
 use crate::actors::connection::handles::Handles;
-use crate::actors::store::jobs::{ApplyRetention, FinishedRoutes};
 use crate::actors::store::shards::Gone;
 use crate::jobs::op::SystemOp;
 use crate::jobs::route::{self, Route};
@@ -22,12 +21,10 @@ const PAUSE_PER_ROUTE: Duration = Duration::from_millis(10);
 /// Runs until the stores stop.
 pub(super) async fn run(handles: Handles) -> Result<(), Gone> {
     loop {
-        let routes: BTreeSet<String> = handles.local.ask_all(|| FinishedRoutes).await?.into_iter().flatten().collect();
+        let routes = handles.local.finished_routes().await?;
         let pause = PAUSE_MIN + PAUSE_PER_ROUTE * routes.len() as u32;
         let policies = Arc::new(read_policies(&handles, routes).await);
-        while !policies.is_empty() && handles.local.ask_all(|| ApplyRetention(policies.clone())).await?.contains(&true)
-        {
-        }
+        while !policies.is_empty() && handles.local.apply_retention(policies.clone()).await? {}
         sleep(pause).await;
     }
 }

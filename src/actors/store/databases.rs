@@ -8,21 +8,9 @@ use super::cold::NeedsValues;
 use super::outbound::Outbound;
 use super::persistence::{FallibleReply, Persistence};
 use super::{DeferredReply, Executed, Flush, Keys, StoreActor};
-use crate::base::database::KeyCount;
 use crate::base::formats::Formats;
-use crate::cluster::partition_set::PartitionSet;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::WalkCursor;
-
-/// The size of a database in these partitions.
-#[derive(Message)]
-#[rtype(result = "KeyCount")]
-pub(super) struct CountIn(pub(super) u8, pub(super) PartitionSet);
-
-/// A stored key of a database, picked by a random number.
-#[derive(Message)]
-#[rtype(result = "Option<Bytes>")]
-pub(super) struct RandomKeyIn(pub(super) u8, pub(super) PartitionSet, pub(super) u64);
 
 /// One step of `KEYS`. Returns the stored keys, and the next step.
 #[derive(Message)]
@@ -41,15 +29,6 @@ handlers!(
         self.clock.note_progress(started);
         let (found, next) = self.core.keys_from(|p| keys.partitions.contains(p), &keys.pattern, from, now);
         MessageResult((found, next.map(|from| KeysFrom { keys, from, started: Some(started) })))
-    }
-
-    fn handle(self: &mut StoreActor, CountIn(database, partitions): CountIn) -> MessageResult<CountIn> {
-        let own = self.core.partitions().filter(|p| partitions.contains(*p));
-        MessageResult(own.map(|partition| self.core.count_in(database, partition)).sum())
-    }
-
-    fn handle(self: &mut StoreActor, RandomKeyIn(database, partitions, draw): RandomKeyIn) -> Option<Bytes> {
-        self.core.random_key_in(database, |p| partitions.contains(p), draw, self.clock.unix_ms())
     }
 
     fn handle(self: &mut StoreActor, flush: Flush) -> DeferredReply<Flush> {

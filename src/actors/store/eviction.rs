@@ -6,8 +6,10 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 
+use super::shards::{Local, read_store};
 use super::{Merge, Merged, StoreActor};
 use crate::actors::replication::notify_peer;
+use crate::actors::runtime::visit::{Visited, visit};
 use crate::base::entry::{Body, Entry};
 use crate::base::eviction::Policy;
 use crate::base::feature::Feature;
@@ -25,16 +27,6 @@ pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Leaves time for requests between the steps of [`MakeRoom`].
 const MAKE_ROOM_PAUSE: Duration = Duration::from_millis(1);
 
-/// Selects the copies of a peer that this store's horizon invalidates. The flag is that of [`Discard::deleted`].
-#[derive(Message)]
-#[rtype(result = "Vec<(Bytes, Version, bool)>")]
-pub(crate) struct Superseded(pub(crate) Vec<(Bytes, Version)>);
-
-/// Asks for the retention of each key.
-#[derive(Message)]
-#[rtype(result = "Vec<Retention>")]
-pub(crate) struct AskRetention(pub(crate) Vec<Bytes>);
-
 /// Changes the memory limit, which is 0 for none, and the policy.
 #[derive(Message)]
 #[rtype(result = "()")]
@@ -49,35 +41,10 @@ pub(crate) struct Discard {
     pub(crate) deleted: bool,
 }
 
-/// Adopts the horizon of the replica from which a partition was copied.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct RaiseHorizon(pub(crate) Partition, pub(crate) Version);
-
 /// Evicts or offloads, because another part of the node has taken it above its memory limit.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct MakeRoom;
-
-/// Asks which partitions need a later GC watermark to stay within the tombstone bound.
-#[derive(Message)]
-#[rtype(result = "Vec<Partition>")]
-pub(crate) struct NeedingGc;
-
-/// Keys that were read on another replica. Returns those that should be fetched.
-#[derive(Message)]
-#[rtype(result = "Vec<Bytes>")]
-pub(crate) struct ApplyReads(pub(crate) Vec<Bytes>);
-
-/// Asks for one page of the ages of a partition's entries.
-#[derive(Message)]
-#[rtype(result = "Vec<u64>")]
-pub(crate) struct Ages(pub(crate) Partition, pub(crate) u16);
-
-/// Applies a peer's reply to [`Ages`].
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct SetAges(pub(crate) Partition, pub(crate) Vec<u64>);
 
 /// A merge that does not age the other entries. Returns `None` if the node is stopping.
 #[derive(Message)]
@@ -130,16 +97,28 @@ impl StoreActor {
     }
 }
 
+impl Local {
+    /// Adopts the horizon of the replica from which a partition was copied.
+    pub(crate) fn raise_horizon(&self, partition: Partition, version: Version) -> Visited<StoreActor, ()> {
+        visit(self.store_of(partition), move |store| store.core.raise_horizon(partition, version))
+    }
+
+    /// Applies a peer's reply to `Ask::Ages`.
+    pub(crate) fn set_ages(&self, partition: Partition, ages: Vec<u64>) -> Visited<StoreActor, ()> {
+        visit(self.store_of(partition), move |store| store.core.set_ages(partition, ages))
+    }
+
+    /// Applies the reads of another replica, and returns the keys that should be fetched.
+    pub(crate) fn apply_reads(&self, shard: usize, keys: Vec<Bytes>) -> Visited<StoreActor, Vec<Bytes>> {
+        visit(&self.stores[shard], |store| keys.into_iter().filter(|key| store.core.apply_read(key)).collect())
+    }
+
+    pub(crate) fn retentions(&self, partition: Partition, keys: Vec<Bytes>) -> Visited<StoreActor, Vec<Retention>> {
+        read_store(self.store_of(partition), move |core, _| keys.iter().map(|key| core.retention(key)).collect())
+    }
+}
+
 handlers!(
-    fn handle(self: &mut StoreActor, Superseded(keys): Superseded) -> Vec<(Bytes, Version, bool)> {
-        let stale = keys.iter().filter(|(key, version)| self.core.supersedes(key, *version));
-        stale.map(|(key, version)| (key.clone(), *version, self.core.was_deleted(key, *version))).collect()
-    }
-
-    fn handle(self: &mut StoreActor, AskRetention(keys): AskRetention) -> Vec<Retention> {
-        keys.iter().map(|key| self.core.retention(key)).collect()
-    }
-
     fn handle(self: &mut StoreActor, SetPolicy(bytes_max, policy): SetPolicy) {
         self.core.set_policy(bytes_max, policy);
     }
@@ -148,27 +127,6 @@ handlers!(
         for (key, version) in keys {
             if deleted { self.core.purge_stale(&key, version) } else { self.core.discard(&key, version) }
         }
-    }
-
-    fn handle(self: &mut StoreActor, RaiseHorizon(partition, version): RaiseHorizon) {
-        self.core.raise_horizon(partition, version);
-    }
-
-    fn handle(self: &mut StoreActor, _: NeedingGc) -> Vec<Partition> {
-        self.core.needing_gc().collect()
-    }
-
-    fn handle(self: &mut StoreActor, ApplyReads(mut keys): ApplyReads) -> Vec<Bytes> {
-        keys.retain(|key| self.core.apply_read(key));
-        keys
-    }
-
-    fn handle(self: &mut StoreActor, Ages(partition, page): Ages) -> Vec<u64> {
-        self.core.ages(partition, usize::from(page))
-    }
-
-    fn handle(self: &mut StoreActor, SetAges(partition, ages): SetAges) {
-        self.core.set_ages(partition, ages);
     }
 
     fn handle(self: &mut StoreActor, _: MakeRoom, ctx: &mut Context<Self>) {

@@ -1,13 +1,14 @@
-//! The store actor's messages for the scheduler, and the reporting of expired keys.
+//! The stores' operations for the scheduler, and the reporting of expired keys.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use actix::prelude::*;
+use actix::MailboxError;
 use tokio::sync::Notify;
 
 use super::shards::{Gone, Local};
 use super::{Outbound, StoreActor};
+use crate::actors::runtime::visit::visit;
 use crate::base::hlc::UnixMs;
 use crate::base::level::Level;
 use crate::base::slot::Partition;
@@ -17,39 +18,10 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::Role;
 use crate::storage::jobs::finished::Policies;
 use crate::storage::jobs::{DueJob, DuePolicy, JobStats};
+use crate::storage::values::field_expiry::{Cursor, ExpiredFields};
 
 /// Wakes the scheduler once, for a job that is due before the given time.
 pub(super) struct Alarm(UnixMs, Arc<Notify>);
-
-/// Selects due jobs, as `Store::due_jobs` does, and sets the alarm.
-pub(crate) struct PollJobs<P>(pub(crate) Arc<P>, pub(crate) Arc<Notify>);
-
-impl<P> Message for PollJobs<P> {
-    type Result = (Vec<(String, Vec<DueJob>)>, UnixMs);
-}
-
-#[derive(Message)]
-#[rtype(result = "BTreeSet<Position>")]
-struct ListJobs(Query);
-
-#[derive(Message)]
-#[rtype(result = "JobStats")]
-struct CountJobs;
-
-/// Counts the jobs of one collection, or of all, by state.
-#[derive(Message)]
-#[rtype(result = "[u64; 4]")]
-struct CountStates(Option<String>);
-
-/// Asks for the routes that have finished jobs.
-#[derive(Message)]
-#[rtype(result = "BTreeSet<String>")]
-pub(crate) struct FinishedRoutes;
-
-/// See `Store::apply_retention`.
-#[derive(Message)]
-#[rtype(result = "bool")]
-pub(crate) struct ApplyRetention(pub(crate) Arc<Policies>);
 
 /// This node's current part in a partition.
 pub(crate) fn role(view: &View, partition: Partition) -> Role {
@@ -94,6 +66,11 @@ impl StoreActor {
         }
     }
 
+    fn coordinates(&self) -> impl Fn(Partition) -> bool + use<> {
+        let view = self.view.load();
+        move |partition| view.route(partition).serving.first() == Some(&view.me)
+    }
+
     fn report_expiries(&mut self, now: UnixMs) {
         let (view, mut out) = (self.view.load(), Outbound::default());
         self.core.watch_expiries(|key| view.route(Partition::of(key)).serving.first() == Some(&view.me));
@@ -102,55 +79,59 @@ impl StoreActor {
     }
 }
 
-impl<P: DuePolicy + 'static> Handler<PollJobs<P>> for StoreActor {
-    type Result = MessageResult<PollJobs<P>>;
-
-    fn handle(&mut self, PollJobs(policy, wake): PollJobs<P>, _: &mut Self::Context) -> Self::Result {
-        let (jobs, next) = self.core.due_jobs(&*policy, self.clock.unix_ms());
-        self.scheduler_alarm = Some(Alarm(next, wake));
-        MessageResult((jobs, next))
-    }
-}
-
-handlers!(
-    fn handle(self: &mut StoreActor, ListJobs(query): ListJobs) -> MessageResult<ListJobs> {
-        MessageResult(self.core.list_jobs(&query))
-    }
-
-    fn handle(self: &mut StoreActor, _: FinishedRoutes) -> MessageResult<FinishedRoutes> {
-        MessageResult(self.core.routes_with_finished_jobs())
-    }
-
-    fn handle(self: &mut StoreActor, ApplyRetention(policies): ApplyRetention) -> bool {
-        self.core.apply_retention(&policies, self.clock.unix_ms())
-    }
-
-    fn handle(self: &mut StoreActor, _: CountJobs) -> MessageResult<CountJobs> {
-        let view = self.view.load();
-        MessageResult(self.core.job_stats(|p| view.route(p).serving.first() == Some(&view.me), self.clock.unix_ms()))
-    }
-
-    fn handle(self: &mut StoreActor, CountStates(collection): CountStates) -> MessageResult<CountStates> {
-        let view = self.view.load();
-        MessageResult(self.core.count_jobs(|p| view.route(p).serving.first() == Some(&view.me), collection))
-    }
-);
-
 impl Local {
+    /// Selects each store's due jobs, as `Store::due_jobs` does, and sets its alarm.
+    pub(crate) async fn poll_jobs(
+        &self,
+        policy: Arc<impl DuePolicy + Send + Sync + 'static>,
+        wake: Arc<Notify>,
+    ) -> Result<Vec<(Vec<(String, Vec<DueJob>)>, UnixMs)>, Gone> {
+        self.visit_all(move |store| {
+            let (jobs, next) = store.core.due_jobs(&*policy, store.clock.unix_ms());
+            store.scheduler_alarm = Some(Alarm(next, wake));
+            (jobs, next)
+        })
+        .await
+    }
+
+    /// The routes that have finished jobs.
+    pub(crate) async fn finished_routes(&self) -> Result<BTreeSet<String>, Gone> {
+        Ok(self.visit_all(|store| store.core.routes_with_finished_jobs()).await?.into_iter().flatten().collect())
+    }
+
+    /// See `Store::apply_retention`.
+    pub(crate) async fn apply_retention(&self, policies: Arc<Policies>) -> Result<bool, Gone> {
+        let apply = move |store: &mut StoreActor| store.core.apply_retention(&policies, store.clock.unix_ms());
+        Ok(self.visit_all(apply).await?.contains(&true))
+    }
+
+    /// Continues a search for expired hash fields in the partitions that this node coordinates.
+    pub(crate) async fn expired_fields(&self, shard: usize, from: Cursor) -> Result<ExpiredFields, MailboxError> {
+        let search = move |store: &mut StoreActor| {
+            let view = store.view.load();
+            store.core.expired_fields(from, |p| role(&view, p) == Role::Coordinator, store.clock.unix_ms())
+        };
+        visit(&self.stores[shard], search).await
+    }
+
     /// One page of the jobs or routes on this node.
     pub(crate) async fn list_jobs(&self, query: &Query) -> Result<Vec<Position>, Gone> {
-        let all: BTreeSet<Position> = self.ask_all(|| ListJobs(query.clone())).await?.into_iter().flatten().collect();
+        let asked = query.clone();
+        let all =
+            BTreeSet::from_iter(self.visit_all(move |store| store.core.list_jobs(&asked)).await?.into_iter().flatten());
         Ok(all.into_iter().take(query.limit).collect())
     }
 
     /// Counts the jobs that this node coordinates, so that the sum over all nodes counts each job once.
     pub(crate) async fn job_stats(&self) -> Result<JobStats, Gone> {
-        Ok(self.ask_all(|| CountJobs).await?.into_iter().fold(JobStats::default(), JobStats::merged))
+        let count = |store: &mut StoreActor| store.core.job_stats(store.coordinates(), store.clock.unix_ms());
+        Ok(self.visit_all(count).await?.into_iter().fold(JobStats::default(), JobStats::merged))
     }
 
     /// Like [`Self::job_stats`], but only by state, and optionally for one collection.
     pub(crate) async fn count_jobs(&self, collection: Option<&str>) -> Result<[u64; 4], Gone> {
-        let stores = self.ask_all(|| CountStates(collection.map(str::to_owned))).await?;
+        let collection = collection.map(str::to_owned);
+        let stores = self.visit_all(|store| store.core.count_jobs(store.coordinates(), collection)).await?;
         Ok(std::array::from_fn(|state| stores.iter().map(|counts| counts[state]).sum()))
     }
 }

@@ -1,22 +1,9 @@
 //! Checks that a range is empty, and keeps leaderless writes out of pending and strong keyspaces.
 
-use actix::prelude::*;
-
 use super::StoreActor;
 use crate::base::op::Op;
 use crate::commands::eval::is_script;
 use crate::commands::generic::other_stored_keys;
-use crate::protocol::key_range::{KeyRange, Search, SearchCursor};
-
-#[derive(Message)]
-#[rtype(result = "Search")]
-pub(crate) struct SearchRange(pub(crate) KeyRange, pub(crate) SearchCursor);
-
-handlers!(
-    fn handle(self: &mut StoreActor, SearchRange(range, from): SearchRange) -> MessageResult<SearchRange> {
-        MessageResult(self.core.search(&range, from, self.clock.unix_ms()))
-    }
-);
 
 impl StoreActor {
     /// Returns true if the operations were routed by outdated rules.

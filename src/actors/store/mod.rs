@@ -10,16 +10,14 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 pub(crate) use self::immutable::ExecuteDecided;
-pub(crate) use self::key_range::SearchRange;
-pub(crate) use self::key_state::GetKeyState;
 pub(crate) use self::local_reads::{ReadReplica, ReplicaReplies};
 pub(crate) use self::locks::{CopyUnlocked, RestampFor};
 pub(crate) use self::node_locks::lock_in_order;
 pub(crate) use self::quorum::ExecuteLeased;
-pub(crate) use self::repair::SliceKeys;
 use crate::actors::replication::{Replicate, Replication};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::view::{SharedView, ViewChanged};
+use crate::actors::runtime::visit::Visit;
 use crate::base::arena::Arena;
 use crate::base::counters::{Counter, Counters};
 use crate::base::error::{FROZEN, Kind, LOCK_EXPIRED, RequestError};
@@ -40,7 +38,6 @@ use crate::storage::{Applied, KeyLocation, Leases, PREFETCH_BATCH, RecentRequest
 mod atomic;
 mod blocking;
 mod bootstrap;
-pub(crate) mod causal;
 mod cold;
 mod cold_gc;
 pub(crate) mod conversion;
@@ -49,13 +46,11 @@ mod defrag;
 mod events;
 mod eviction;
 mod execute;
-pub(crate) mod field_expiry;
 pub(crate) mod group_events;
 mod immutable;
 mod invalidations;
 pub(crate) mod jobs;
 mod key_range;
-mod key_state;
 mod local_reads;
 mod locks;
 mod merge;
@@ -82,10 +77,7 @@ use defrag::Defrag;
 pub use defrag::enable_defrag;
 pub(crate) use defrag::purge_free_pages;
 pub use events::{EventSink, KeyspaceEvents, Notify};
-pub(crate) use eviction::{
-    Ages, ApplyReads, AskRetention, Backfill, Discard, MakeRoom, NeedingGc, RaiseHorizon, SetAges, SetPolicy,
-    Superseded,
-};
+pub(crate) use eviction::{Backfill, Discard, MakeRoom, SetPolicy};
 pub(crate) use merge_frame::MergeFrame;
 pub use messages::*;
 use outbound::Outbound;
@@ -283,6 +275,10 @@ impl Actor for StoreActor {
 }
 
 handlers!(
+    fn handle(self: &mut StoreActor, Visit(run): Visit<StoreActor>) -> MessageResult<Visit<StoreActor>> {
+        MessageResult(run(self))
+    }
+
     fn handle(self: &mut StoreActor, batch: Execute, ctx: &mut Context<Self>) -> DeferredReply<Execute> {
         self.fetch_and_execute(batch, ctx)
     }

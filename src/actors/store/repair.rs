@@ -1,7 +1,6 @@
 //! The store actor's handlers for anti-entropy repair and GC watermarks.
 
 use actix::prelude::*;
-use bytes::Bytes;
 
 use super::{
     AdvanceWatermark, AskFingerprints, AskRangeDigests, DeferredReply, Digests, Drop, MarkStale, Match, Outbound,
@@ -40,10 +39,6 @@ handlers!(
         MessageResult(self.core.unmatched(ask.partition, ask.scope, &ask.ranges, ask.within, &ask.prints, now))
     }
 
-    fn handle(self: &mut StoreActor, ask: SliceKeys) -> MessageResult<SliceKeys> {
-        MessageResult(self.core.slice_keys(ask.partition, ask.from, ask.count, self.clock.unix_ms()))
-    }
-
     fn handle(self: &mut StoreActor, Drop(partitions): Drop) {
         self.transfers.cancel(partitions);
         for partition in self.core.partitions().filter(|p| partitions.contains(*p)).collect::<Vec<_>>() {
@@ -76,15 +71,6 @@ handlers!(
         stale_partitions.for_each(|partition| self.core.mark_stale(partition, now));
     }
 );
-
-/// Lists the keys of one slice of a partition, and the position of the next.
-#[derive(Message)]
-#[rtype(result = "(Vec<Bytes>, Option<u64>)")]
-pub(crate) struct SliceKeys {
-    pub(crate) partition: Partition,
-    pub(crate) from: u64,
-    pub(crate) count: usize,
-}
 
 handlers!(
     fn handle(self: &mut StoreActor, outlive: PurgeStale, ctx: &mut Context<Self>) -> DeferredReply<PurgeStale> {

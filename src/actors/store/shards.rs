@@ -5,11 +5,11 @@ use std::time::Duration;
 use actix::{Addr, Message};
 use bytes::Bytes;
 
-use super::conversion::DropStaleCopies;
-use super::databases::{CountIn, FlushIn, KeysFrom, RandomKeyIn};
+use super::databases::{FlushIn, KeysFrom};
 use crate::actors::replication::{AwaitReplicas, HandOver, Replication};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::task::try_join_all;
+use crate::actors::runtime::visit::{Visited, visit};
 use crate::actors::store::{self, ScannedPage, StoreActor, within_scan_bytes};
 use crate::base::database::{DATABASES, KeyCount};
 use crate::base::entry::Entry;
@@ -20,6 +20,7 @@ use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::{PartitionDigest, roots};
+use crate::storage::Store;
 
 /// Keys per shard that one step of `FLUSHDB` examines.
 const FLUSH_STEP_KEYS: usize = 8_192;
@@ -56,6 +57,14 @@ pub(crate) fn remix(draw: u64) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&draw.to_le_bytes())
 }
 
+/// Calls `read` on the store's thread, with its data and the time.
+pub(crate) fn read_store<T: Send + 'static>(
+    store: &Addr<StoreActor>,
+    read: impl FnOnce(&Store, UnixMs) -> T + Send + 'static,
+) -> Visited<StoreActor, T> {
+    visit(store, |actor| read(&actor.core, actor.clock.unix_ms()))
+}
+
 /// Addresses of the actors of every data arbiter, by shard.
 #[derive(Clone)]
 pub struct Local {
@@ -85,6 +94,21 @@ impl Local {
         Ok(try_join_all(self.stores.iter().map(|store| store.send(ask()))).await?)
     }
 
+    pub(super) async fn visit_all<T: Send + 'static>(
+        &self,
+        run: impl FnOnce(&mut StoreActor) -> T + Clone + Send + 'static,
+    ) -> Result<Vec<T>, Gone> {
+        Ok(try_join_all(self.stores.iter().map(|store| visit(store, run.clone()))).await?)
+    }
+
+    /// The size of a database in these partitions, by shard.
+    async fn sizes_in(&self, database: u8, partitions: PartitionSet) -> Result<Vec<KeyCount>, Gone> {
+        self.visit_all(move |StoreActor { core, .. }| {
+            core.partitions().filter(|p| partitions.contains(*p)).map(|p| core.count_in(database, p)).sum()
+        })
+        .await
+    }
+
     /// Live keys in these partitions.
     pub async fn count(&self, partitions: PartitionSet) -> Result<u64, Gone> {
         Ok(self.ask_all(|| store::Count(partitions)).await?.into_iter().sum())
@@ -93,12 +117,16 @@ impl Local {
     /// Live keys of one database in these partitions.
     pub(crate) async fn count_in(&self, database: u8, partitions: PartitionSet) -> Result<u64, Gone> {
         self.drop_stale_copies().await?;
-        Ok(self.ask_all(|| CountIn(database, partitions)).await?.iter().map(|count| count.keys as u64).sum())
+        Ok(self.sizes_in(database, partitions).await?.iter().map(|count| count.keys as u64).sum())
     }
 
     /// Removes the leaderless copies of converted keys, if any are left.
     pub(crate) async fn drop_stale_copies(&self) -> Result<(), Gone> {
-        while self.ask_all(|| DropStaleCopies).await?.contains(&true) {
+        let step = |store: &mut StoreActor| {
+            store.core.set_keyspaces(store.view.load().keyspaces.clone(), store.clock.unix_ms());
+            store.core.drop_stale_copies()
+        };
+        while self.visit_all(step).await?.contains(&true) {
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -106,7 +134,7 @@ impl Local {
 
     /// The size of each database on this node.
     pub(crate) async fn database_sizes(&self) -> Result<Vec<KeyCount>, Gone> {
-        let sizes = (0..DATABASES).map(|database| self.ask_all(move || CountIn(database, PartitionSet::FULL)));
+        let sizes = (0..DATABASES).map(|database| self.sizes_in(database, PartitionSet::FULL));
         Ok(try_join_all(sizes).await?.into_iter().map(|shards| shards.into_iter().sum()).collect())
     }
 
@@ -188,12 +216,14 @@ impl Local {
         draw: u64,
     ) -> Result<Option<Bytes>, Gone> {
         self.drop_stale_copies().await?;
-        let counts = self.ask_all(|| CountIn(database, partitions)).await?;
+        let counts = self.sizes_in(database, partitions).await?;
         let counts: Vec<u64> = counts.iter().map(|count| count.keys as u64).collect();
         let first = weighted(&counts, draw);
         // Fall back to other shards, because all keys of the chosen one may have expired.
         for store in self.stores[first..].iter().chain(&self.stores[..first]) {
-            if let Some(key) = store.send(RandomKeyIn(database, partitions, remix(draw))).await? {
+            let pick =
+                move |core: &Store, now| core.random_key_in(database, |p| partitions.contains(p), remix(draw), now);
+            if let Some(key) = read_store(store, pick).await? {
                 return Ok(Some(key));
             }
         }

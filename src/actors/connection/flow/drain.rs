@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use actix::prelude::*;
 use tokio::io::AsyncReadExt;
 use tokio::time::{sleep, timeout};
 
@@ -82,24 +81,18 @@ pub(in crate::actors) async fn wait_for_ops(handles: &Handles, interval: Duratio
 
 async fn wait_for_clients(handles: &Handles) {
     let are_gone = async || {
-        ask(handles.connection_actors(), || WakeClients).await.iter().all(|open| *open == 0)
+        handles.visit_connections(wake_clients).await.iter().all(|open| *open == 0)
             && Arc::strong_count(&handles.services().drain.http_requests) == 1
     };
     let _ = timeout(CLOSE_MAX, wait_until_async(POLL_EVERY, &|| Box::pin(are_gone()))).await;
 }
 
 /// Makes RESP and memcached connections check whether they should close. Returns how many are open.
-#[derive(Message)]
-#[rtype(result = "usize")]
-struct WakeClients;
-
-handlers!(
-    fn handle(self: &mut Connections, _: WakeClients) -> usize {
-        let clients = self.context.clients.borrow();
-        clients.values().for_each(|entry| entry.wake());
-        clients.values().filter(|entry| entry.is_stock_client()).count()
-    }
-);
+fn wake_clients(Connections { context }: &mut Connections) -> usize {
+    let clients = context.clients.borrow();
+    clients.values().for_each(|entry| entry.wake());
+    clients.values().filter(|entry| entry.is_stock_client()).count()
+}
 
 /// Returns true if the connection must close instead of starting another request. Native clients get `SHUTDOWN`
 /// instead, which they retry on another node.

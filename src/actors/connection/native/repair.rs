@@ -6,10 +6,8 @@ use bytes::Bytes;
 use crate::actors::connection::{ConnectionContext, Failed, local_reads};
 use crate::actors::repair::LockForRepair;
 use crate::actors::router::Refill;
-use crate::actors::store::shards::Local;
-use crate::actors::store::{
-    Ages, ApplyReads, AskRangeDigests, AskRetention, Discard, Match, Peek, ReadChunk, ReleaseTokens, SliceKeys,
-};
+use crate::actors::store::shards::{Local, read_store};
+use crate::actors::store::{AskRangeDigests, Discard, Match, Peek, ReadChunk, ReleaseTokens};
 use crate::base::hlc::Version;
 use crate::base::limits::{CLOCK_AHEAD_MAX, DISTANT_SLICE_ENTRIES_MAX, SYNC_ENTRIES_PER_FRAME};
 use crate::base::slot::{PARTITIONS, Partition};
@@ -50,7 +48,8 @@ pub(super) async fn answer(
         Ask::Reads(keys) => reads(context, &keys, payload).await.map(|()| reply(Answer::Done))?,
         Ask::Ages { partition, page } => {
             let partition = checked(partition)?;
-            reply(Answer::Counts(local.store_of(partition).send(Ages(partition, page)).await?));
+            let ages = read_store(local.store_of(partition), move |core, _| core.ages(partition, page.into()));
+            reply(Answer::Counts(ages.await?));
         }
         Ask::Delivered(node) => {
             let partitions = local_reads::delivered(&context.handles, node).await.unwrap_or_default();
@@ -132,7 +131,7 @@ async fn slice(
     reply: &impl Fn(Answer<'_>),
 ) -> Result<(), Failed> {
     let (store, count) = (local.store_of(partition), count.clamp(1, DISTANT_SLICE_ENTRIES_MAX).into());
-    let (keys, next) = store.send(SliceKeys { partition, from, count }).await?;
+    let (keys, next) = read_store(store, move |core, now| core.slice_keys(partition, from, count, now)).await?;
     let held = store.send(Peek(keys.clone())).await?.map_err(|_| UNREAD)?;
     let next = keys.get(held.len()).map(|unread| position(unread)).or(next);
     let mut entries = Vec::with_capacity(held.len());
@@ -160,7 +159,7 @@ async fn reads(context: &ConnectionContext, keys: &[Key<'_>], payload: &Bytes) -
         shards[local.shard_of(Partition::of(key))].push(payload.slice_ref(key));
     }
     for (shard, keys) in shards.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()) {
-        let keys = local.stores[shard].send(ApplyReads(keys)).await?;
+        let keys = local.apply_reads(shard, keys).await?;
         if !keys.is_empty() {
             context.handles.routers[shard].do_send(Refill { shard, keys });
         }
@@ -179,7 +178,7 @@ async fn retentions(local: &Local, keys: &[Key<'_>], payload: &Bytes) -> Result<
     let partition = partition.filter(|first| keys.iter().all(|key| Partition::of(key.0) == *first));
     let partition = partition.ok_or(Failed("ERR the keys must have one partition"))?;
     let keys = keys.iter().map(|key| payload.slice_ref(key.0)).collect();
-    let found = local.store_of(partition).send(AskRetention(keys)).await?;
+    let found = local.retentions(partition, keys).await?;
     Ok(Answer::Counts(found.into_iter().map(|retention| retention as u64).collect()))
 }
 

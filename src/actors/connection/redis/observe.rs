@@ -7,38 +7,16 @@ use actix::prelude::*;
 use bytes::Bytes;
 
 use crate::actors::connection::handles::Handles;
-use crate::actors::connection::{ConnectionContext, ConnectionState, Connections};
+use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::actors::runtime::latency::{BUCKETS, Histogram, Latencies};
-use crate::actors::runtime::query::ask;
 use crate::actors::runtime::settings::Baseline;
 use crate::commands::session::slowlog::{CapturedArgs, SlowEntry, SlowLogCommand, newest};
 use crate::protocol::resp::value::Value;
 
-/// Requests the slow log of one arbiter.
-#[derive(Message)]
-#[rtype(result = "Vec<SlowEntry>")]
-struct GetSlowLog;
-
-/// Clears the slow log of one arbiter.
-#[derive(Message)]
-#[rtype(result = "()")]
-struct ClearSlowLog;
-
-handlers!(
-    fn handle(self: &mut Connections, _: GetSlowLog) -> Vec<SlowEntry> {
-        self.context.slow.borrow().entries()
-    }
-
-    fn handle(self: &mut Connections, _: ClearSlowLog) {
-        self.context.slow.borrow_mut().clear();
-    }
-);
-
 impl Handles {
     /// The node's slow log, newest first.
     pub(crate) async fn slow_log(&self) -> Vec<SlowEntry> {
-        let mut entries: Vec<SlowEntry> =
-            ask(self.connection_actors(), || GetSlowLog).await.into_iter().flatten().collect();
+        let mut entries = self.visit_connections(|actor| actor.context.slow.borrow().entries()).await.concat();
         entries.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.id));
         entries.truncate(self.live.slowlog_len());
         entries
@@ -76,7 +54,7 @@ pub(super) async fn slow_log(context: &ConnectionContext, request: SlowLogComman
         SlowLogCommand::Entries(count) => newest(context.handles.slow_log().await, usize::MAX, count),
         SlowLogCommand::Len => Value::Int(context.handles.slow_log().await.len() as i64),
         SlowLogCommand::Reset => {
-            ask(context.handles.connection_actors(), || ClearSlowLog).await;
+            context.handles.visit_connections(|actor| actor.context.slow.borrow_mut().clear()).await;
             Value::OK
         }
     }
@@ -115,7 +93,7 @@ fn distribution(histogram: &Histogram) -> Value {
 
 /// Resets the statistics reported by `INFO`.
 pub(super) async fn reset_statistics(context: &ConnectionContext) -> Value {
-    super::statistics::reset(context).await;
+    context.handles.visit_connections(|actor| drop(actor.context.errors.take())).await;
     let report = context.handles.report().await;
     context.handles.live.reset_statistics(Baseline {
         counters: report.counters,

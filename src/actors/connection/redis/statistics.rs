@@ -8,7 +8,6 @@ use bytes::Bytes;
 use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{ConnectionContext, ConnectionState, Connections};
 use crate::actors::runtime::latency::Latencies;
-use crate::actors::runtime::query::ask;
 use crate::actors::runtime::rates::RateSampler;
 use crate::base::counters::Counter;
 use crate::base::limits::REQUEST_TIMEOUT;
@@ -83,32 +82,6 @@ pub(super) fn count_parse_error(context: &ConnectionContext, error: &ParseError)
     *counts.entry(command.name).or_default() += 1;
 }
 
-#[derive(Message)]
-#[rtype(result = "ErrorCounts")]
-struct GetErrors {
-    resets: bool,
-}
-
-handlers!(
-    fn handle(self: &mut Connections, GetErrors { resets }: GetErrors) -> MessageResult<GetErrors> {
-        MessageResult(if resets { self.context.errors.take() } else { self.context.errors.borrow().clone() })
-    }
-);
-
-pub(in crate::actors::connection) async fn reset(context: &ConnectionContext) {
-    ask(context.handles.connection_actors(), || GetErrors { resets: true }).await;
-}
-
-#[derive(Message)]
-#[rtype(result = "usize")]
-struct CountSubscribers;
-
-handlers!(
-    fn handle(self: &mut Connections, _: CountSubscribers) -> usize {
-        self.context.clients.borrow().values().filter(|entry| entry.session.borrow().is_subscribed()).count()
-    }
-);
-
 pub(in crate::actors::connection) fn sample_rates(context: &ConnectionContext, sampler: &mut RateSampler) {
     let totals = [context.counters.borrow().count(Counter::Commands), context.bytes_in.get(), context.bytes_out.get()];
     sampler.sample(context.handles.clock.uptime(), totals, &context.handles.services().rates);
@@ -150,20 +123,10 @@ async fn collect(context: &ConnectionContext) -> (InfoFacts, Details, Latencies)
     (report.info(&context.handles), details, report.connections.latencies)
 }
 
-#[derive(Message)]
-#[rtype(result = "()")]
-struct PurgeMemory;
-
-handlers!(
-    fn handle(self: &mut Connections, _: PurgeMemory) {
-        crate::actors::store::purge_free_pages();
-    }
-);
-
 /// Answers `MEMORY STATS`, `DOCTOR` or `PURGE`.
 pub(super) async fn memory(context: &ConnectionContext, command: &Command) -> Value {
     if command.word() == "purge" {
-        ask(context.handles.connection_actors(), || PurgeMemory).await;
+        context.handles.visit_connections(|_| crate::actors::store::purge_free_pages()).await;
         return Value::OK;
     }
     let (facts, details, _) = collect(context).await;
@@ -191,8 +154,11 @@ pub(in crate::actors::connection) async fn info(
     if let Some(groups) = handles.groups() {
         groups.add_to_info(&mut facts, &mut details.databases).await;
     }
-    details.pubsub_clients = ask(context.handles.connection_actors(), || CountSubscribers).await.into_iter().sum();
-    let errors = ask(context.handles.connection_actors(), || GetErrors { resets: false }).await;
+    let subscribers = |Connections { context }: &mut Connections| {
+        context.clients.borrow().values().filter(|entry| entry.session.borrow().is_subscribed()).count()
+    };
+    details.pubsub_clients = handles.visit_connections(subscribers).await.into_iter().sum();
+    let errors = handles.visit_connections(|actor| actor.context.errors.borrow().clone()).await;
     let errors = errors.into_iter().fold(ErrorCounts::default(), ErrorCounts::merge);
     let standard = info::render_all(&facts, &details, sections);
     let mut parts = Vec::from_iter((!standard.is_empty()).then_some(standard));

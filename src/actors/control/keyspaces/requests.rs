@@ -11,9 +11,10 @@ use tokio::time::timeout;
 use crate::actors::connection::flow::drain::wait_for_ops;
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::Error;
-use crate::actors::ring::ChangeRules;
-use crate::actors::store::conversion::{BeginRound, NextKeys};
-use crate::actors::store::{GetKeyState, ReadChunk, SearchRange};
+use crate::actors::runtime::visit::visit;
+use crate::actors::store::ReadChunk;
+use crate::actors::store::conversion::keys_to_copy;
+use crate::actors::store::shards::read_store;
 use crate::base::entry::Entry;
 use crate::base::error;
 use crate::base::eviction::Eviction;
@@ -120,14 +121,17 @@ impl Handles {
                 let store = self.local.store_of(Partition::of(&key));
                 Ok(encode_payload(&match group.zip(self.groups()) {
                     Some((group, groups)) => groups.key_state(group, key).await,
-                    None => store.send(GetKeyState(key)).await.ok(),
+                    None => read_store(store, move |core, now| core.inspect(&key, now)).await.ok(),
                 }))
             }
             Request::Capacity => Ok(encode_payload(&capacity(self).await.ok_or(STOPPING)?)),
             Request::Values(request) => answer_values(self, request).await,
             Request::Conversion(request) => answer_conversion(self, request).await,
             Request::Search { range, store, from } => Ok(encode_payload(&match self.local.stores.get(store) {
-                Some(store) => Some(store.send(SearchRange(range, from)).await.map_err(|_| STOPPING)?),
+                Some(store) => {
+                    let found = read_store(store, move |core, now| core.search(&range, from, now));
+                    Some(found.await.map_err(|_| STOPPING)?)
+                }
                 None => None,
             })),
         }
@@ -158,12 +162,11 @@ async fn answer_conversion(handles: &Handles, request: ConversionRequest) -> Res
             }
         }
         ConversionRequest::BeginRound { rule, range, round } => {
-            let begun = local.ask_all(|| BeginRound { rule, range: range.clone(), round }).await;
-            let is_complete = !begun.map_err(|_| STOPPING)?.contains(&false);
+            let is_complete = local.begin_round(rule, range, round).await.map_err(|_| STOPPING)?;
             return if is_complete { Ok(encode_payload(&local.stores.len())) } else { Err(MISSED_CHANGES) };
         }
         ConversionRequest::NextKeys { rule, store, page } => {
-            let keys = local.stores.get(store).ok_or(MISSED_CHANGES)?.send(NextKeys { rule, page }).await;
+            let keys = keys_to_copy(local.stores.get(store).ok_or(MISSED_CHANGES)?, rule, page).await;
             return keys.map_err(|_| STOPPING)?.map(|keys| encode_payload(&keys)).ok_or(MISSED_CHANGES);
         }
         ConversionRequest::PauseClients => {
@@ -197,7 +200,7 @@ pub(super) async fn change_rules<T: Send + 'static>(
     handles: &Handles,
     change: impl FnOnce(&mut RuleTable) -> T + Send + 'static,
 ) -> Result<T, Error> {
-    Ok(handles.ring.send(ChangeRules(Box::new(change))).await.map_err(|_| error::STOPPING)?)
+    Ok(visit(&handles.ring, |ring| ring.change_rules(change)).await.map_err(|_| error::STOPPING)?)
 }
 
 pub(super) fn members(handles: &Handles) -> BTreeSet<NodeId> {

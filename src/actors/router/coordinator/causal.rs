@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use super::quorum_read::{Reader, queries};
 use crate::actors::router::context::RouterContext;
-use crate::actors::store::causal::FindBehind;
+use crate::actors::store::shards::read_store;
 use crate::base::level::Level;
 use crate::base::op::Op;
 use crate::commands::causal;
 use crate::protocol::causal::set::Context;
+use crate::storage::Store;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -21,7 +22,9 @@ pub(super) async fn catch_up(router: &Rc<RouterContext>, shard: usize, ops: &[Op
         if keys.is_empty() {
             return;
         }
-        keys = router.local.stores[shard].send(FindBehind(keys)).await.unwrap_or_default();
+        // Keep the keys whose context covers a write that this store lacks.
+        let behind = |core: &Store, _| keys.into_iter().filter(|(key, context)| core.is_behind(key, context)).collect();
+        keys = read_store(&router.local.stores[shard], behind).await.unwrap_or_default();
         let view = router.view.load_full();
         let read =
             Reader::new(router, &view, shard, level).run(queries(keys.iter().map(|(key, _)| key.clone()), false));

@@ -7,14 +7,12 @@ mod table;
 
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use actix::prelude::*;
 use bytes::Bytes;
 
 use self::poller::Poller;
 use self::table::Table;
 use super::mailbox::{Mailbox, StaleKeys};
 use crate::actors::connection::{ConnectionContext, ConnectionState, Connections};
-use crate::actors::runtime::query::ask;
 use crate::base::database;
 use crate::base::mutex::lock;
 use crate::base::op::{Op, OpKind, SetReply};
@@ -56,21 +54,6 @@ pub(in crate::actors::connection) struct TrackingClient {
     _poller: Arc<Poller>,
 }
 
-/// Finds the mailbox of the client with this ID and user name.
-#[derive(Message)]
-#[rtype(result = "Option<Weak<Mailbox>>")]
-struct FindMailbox(i64, String);
-
-handlers!(
-    fn handle(self: &mut Connections, FindMailbox(id, user): FindMailbox) -> Option<Weak<Mailbox>> {
-        let clients = self.context.clients.borrow();
-        // A connection to the Sentinel port may have the user's name without its restrictions.
-        let entry = clients.get(&id.try_into().ok()?).filter(|entry| !entry.is_sentinel())?;
-        let entry = Some(entry).filter(|entry| entry.session.borrow().login().name() == user)?;
-        Mailbox::of(entry).as_ref().map(Arc::downgrade)
-    }
-);
-
 /// Executes `CLIENT TRACKING`.
 pub(in crate::actors::connection) async fn switch(
     context: &ConnectionContext,
@@ -84,10 +67,8 @@ pub(in crate::actors::connection) async fn switch(
     let mailbox = Mailbox::of(entry).ok_or("ERR CLIENT TRACKING needs a Redis connection")?;
     let mut redirect = None;
     if let Some(id) = options.redirect {
-        let found = ask(context.handles.connection_actors(), || {
-            FindMailbox(id, entry.session.borrow().login().name().to_owned())
-        })
-        .await;
+        let user = entry.session.borrow().login().name().to_owned();
+        let found = context.handles.visit_connections(move |actor| find_mailbox(actor, id, &user)).await;
         redirect =
             Some(found.into_iter().flatten().next().ok_or("ERR The client ID you want redirect to does not exist")?);
     }
@@ -273,4 +254,13 @@ pub(in crate::actors::connection) fn deliver(
             out.push_value(&Value::Array(vec![Value::bulk("message"), Value::bulk("__redis__:invalidate"), keys]));
         }
     }
+}
+
+/// Finds the mailbox of the client with this ID and user name.
+fn find_mailbox(Connections { context }: &mut Connections, id: i64, user: &str) -> Option<Weak<Mailbox>> {
+    let clients = context.clients.borrow();
+    // A connection to the Sentinel port may have the user's name without its restrictions.
+    let entry = clients.get(&id.try_into().ok()?).filter(|entry| !entry.is_sentinel())?;
+    let entry = Some(entry).filter(|entry| entry.session.borrow().login().name() == user)?;
+    Mailbox::of(entry).as_ref().map(Arc::downgrade)
 }
