@@ -19,7 +19,7 @@ const REPLY_NOT_CACHED: &str =
 impl StoreActor {
     /// Executes `batch` in order. Skipped operations reply with null.
     pub(super) fn execute_atomic(&mut self, batch: &Execute, now: UnixMs, replies: &mut ReplyBuf, out: &mut Outbound) {
-        if batch.requests.iter().flatten().any(|request| self.earlier_result(batch, request, now).is_some()) {
+        if batch.request_ids().any(|request| self.earlier_result(batch, request, now).is_some()) {
             return self.replay_replies(batch, now, replies);
         }
         if self.core.is_disk_full {

@@ -87,22 +87,6 @@ pub(crate) struct RestampFor {
     pub(crate) to: oneshot::Sender<Executed>,
 }
 
-impl Execute {
-    /// The transaction that the batch belongs to. Its ID follows those of the operations, because this released type
-    /// cannot gain a field.
-    pub(crate) fn holder(&self) -> Option<RequestId> {
-        *self.requests.get(self.ops.len())?
-    }
-
-    pub(crate) fn with_holder(mut self, holder: Option<RequestId>) -> Self {
-        if holder.is_some() {
-            self.requests.resize(self.ops.len(), None);
-            self.requests.push(holder);
-        }
-        self
-    }
-}
-
 handlers!(
     fn handle(self: &mut StoreActor, mut lock: Lock) {
         let Acquire { holder, mode, slots, waits, .. } = &mut lock.request;

@@ -53,6 +53,25 @@ impl Execute {
     pub(crate) fn at_one(ops: Vec<Op>, together: bool, wire: Wire, deadline: Instant) -> Self {
         Self { ops, requests: Vec::new(), together, wire, level: Level::One, deadline, start_by: None, grounds: None }
     }
+
+    /// The IDs of the operations, without that of the [`Self::holder`].
+    pub(super) fn request_ids(&self) -> impl Iterator<Item = &RequestId> {
+        self.requests.iter().take(self.ops.len()).flatten()
+    }
+
+    /// The transaction that the batch belongs to. Its ID follows those of the operations, because this released type
+    /// cannot gain a field.
+    pub(crate) fn holder(&self) -> Option<RequestId> {
+        *self.requests.get(self.ops.len())?
+    }
+
+    pub(crate) fn with_holder(mut self, holder: Option<RequestId>) -> Self {
+        if holder.is_some() {
+            self.requests.resize(self.ops.len(), None);
+            self.requests.push(holder);
+        }
+        self
+    }
 }
 
 /// An [`Execute`] at `one` that returns only the replies. It runs even if the receiver is dropped.

@@ -44,7 +44,7 @@ impl StoreActor {
             !quorum.settled.contains_key(request) && self.recent.recall(*request, now).is_some_and(Outcome::has_changed)
         };
         in_time
-            && !batch.requests.iter().flatten().any(done_since)
+            && !batch.request_ids().any(done_since)
             && batch.ops.iter().enumerate().all(|(n, op)| {
                 if n % PREFETCH_BATCH == 0 {
                     self.leases.prefetch(batch.ops[n..].iter().take(PREFETCH_BATCH).map(|op| &op.key[..]));

@@ -10,6 +10,7 @@ use super::script_members::{self as members, RUNNING_FUNCTION, require_all_write
 use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::actors::runtime::catalog::NoChange;
 use crate::actors::runtime::task::spawn_blocking;
+use crate::actors::runtime::wait::wait_until;
 use crate::commands::eval::Script;
 use crate::commands::functions::{Change, Policy, Subcommand};
 use crate::commands::libraries::{Edit, Libraries, Library, Running, already_exists, parse_header};
@@ -21,7 +22,7 @@ use crate::protocol::resp::value::Value;
 use crate::script::timer::Kind;
 
 /// How long, and in which steps, a node that has just met other members waits for their libraries.
-const CATCH_UP_STEPS_MAX: usize = 200;
+const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 const CATCH_UP_STEP: Duration = Duration::from_millis(10);
 
 /// The libraries as a transaction's later commands see them, before its changes are stored.
@@ -41,12 +42,8 @@ fn current(context: &ConnectionContext) -> Rc<Libraries> {
 
 /// Like [`current`], but does not report a library as missing only because the node has just started.
 pub(super) async fn caught_up(context: &ConnectionContext) -> Rc<Libraries> {
-    for _ in 0..CATCH_UP_STEPS_MAX {
-        if context.handles.catalog().uncompared(&context.handles.view.load()).is_empty() {
-            break;
-        }
-        tokio::time::sleep(CATCH_UP_STEP).await;
-    }
+    let has_compared = || context.handles.catalog().uncompared(&context.handles.view.load()).is_empty();
+    let _ = tokio::time::timeout(CATCH_UP_MAX, wait_until(CATCH_UP_STEP, &has_compared)).await;
     current(context)
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{ConnectionState, Connections};
-use crate::actors::replication::CallPeer;
+use crate::actors::replication::notify_peer;
 use crate::actors::store::{UpdateWaits, WakeWaits};
 use crate::base::mutex::lock;
 use crate::base::vec_map::VecMap;
@@ -191,7 +191,7 @@ fn send(handles: &Handles, peer: PeerIx, event: WaitEvent, waits: &[Wait]) {
             receive(handles, peer, event, waits);
         } else if view.may_answer(peer) {
             let message = encode(&WaitMessage { sender: handles.identity.node.to_string(), event, waits });
-            handles.local.replications[0].do_send(CallPeer { peer, call: Call::ask(&Ask::Waiters(&message)) });
+            notify_peer(&handles.local.replications[0], peer, Call::ask(&Ask::Waiters(&message)));
         }
     }
 }
