@@ -105,18 +105,14 @@ async fn admit(handles: &Handles, authenticator: &Arc<Authenticator>, request: &
     let user = authenticate(handles, authenticator, request.peer_addr(), request.headers().get(AUTHORIZATION)).await?;
     request.extensions_mut().insert(user.clone());
     let from = request.peer_addr().map_or_else(String::new, |address| address.to_string());
+    let action = || format!("{} {}", request.method(), request.path());
     authorize(&user, request).map_err(|_| {
         handles.note(Counter::Denied);
-        authenticator.audit_refusal(
-            &handles.clock,
-            &from,
-            user.name().as_bytes(),
-            &format!("{} {}", request.method(), request.path()),
-        );
+        authenticator.audit_refusal(&handles.clock, &from, user.name().as_bytes(), &action());
         Error::forbidden()
     })?;
     if is_audited(request) {
-        authenticator.audit_action(&from, user.name(), &format!("{} {}", request.method(), request.path()));
+        authenticator.audit_action(&from, user.name(), &action());
     }
     Ok(())
 }

@@ -19,6 +19,10 @@ pub struct Op {
 }
 
 impl Op {
+    pub(crate) fn borrowed(&self) -> OpRef<'_> {
+        OpRef { key: &self.key, act: self.act, value: &self.value }
+    }
+
     /// An operation that takes no value.
     pub fn new(key: Bytes, act: OpKind) -> Self {
         Self { key, act, value: Bytes::new() }

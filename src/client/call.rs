@@ -16,11 +16,11 @@ use super::reply::Reply;
 use super::retry::{self, RetryDecision};
 use super::routes::{Address, Table};
 use crate::base::level::Level;
-use crate::base::op::{Op, OpRef};
+use crate::base::op::Op;
 use crate::base::reply::Wire;
 use crate::base::slot::Partition;
 use crate::base::vec_map::VecMap;
-use crate::protocol::native::frame::{self, Call, OP_OVERHEAD_BYTES};
+use crate::protocol::native::frame::{self, Call, op_bytes};
 use crate::protocol::native::{Forward, Message, Misdirected, Replies};
 
 /// Maximum size of one request, unless a single operation is larger.
@@ -203,11 +203,6 @@ fn all_final(part: &[Pending], replies: &[Result<Reply, Error>]) -> bool {
     part.iter().zip(replies).map(verdict).all(|verdict| verdict == RetryDecision::Final)
 }
 
-/// Returns an upper bound on the encoded size of an operation.
-pub(super) fn op_bytes(op: &Op) -> usize {
-    op.key.len() + op.value.len() + OP_OVERHEAD_BYTES
-}
-
 /// Returns true if `op` fits in a request that already holds `count` operations and `bytes` bytes.
 fn fits(count: usize, bytes: usize, op: &Op) -> bool {
     count == 0 || count < REQUEST_OPS_MAX && bytes + op_bytes(op) <= REQUEST_BYTES_TARGET
@@ -250,7 +245,7 @@ async fn send(
         together: false,
         retry: part.iter().any(|pending| pending.is_unknown),
         begun_ms,
-        ops: part.iter().map(|pending| (pending.sequence, borrow(&pending.op))).collect(),
+        ops: part.iter().map(|pending| (pending.sequence, pending.op.borrowed())).collect(),
     };
     let call = if is_relay { Call::relay(&forward) } else { Call::forward(&forward) };
     match tokio::time::timeout_at(options.deadline, link.ask(permit, &call)).await {
@@ -273,10 +268,6 @@ async fn send(
         }
         Err(_) => AttemptOutcome::Unknown { until: options.deadline },
     }
-}
-
-fn borrow(op: &Op) -> OpRef<'_> {
-    OpRef { key: &op.key, act: op.act, value: &op.value }
 }
 
 /// Decodes the replies in a response frame.

@@ -101,6 +101,7 @@ pub use crate::base::level::Level;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::op::{Op, OpKind};
 use crate::commands::restore;
+use crate::protocol::native::frame::op_bytes;
 use crate::protocol::native::{Answer, Ask};
 pub use crate::protocol::resp::value::Value;
 pub use error::{Applied, Error, ErrorKind};
@@ -199,7 +200,7 @@ impl Client {
         let (begun, deadline) = (clock::now(), self.deadline(overrides));
         let value_bytes_max = self.inner.table().value_bytes_max;
         ops.iter().try_for_each(|op| check(op, value_bytes_max))?;
-        let bytes = ops.iter().map(call::op_bytes).sum();
+        let bytes = ops.iter().map(op_bytes).sum();
         let _permit = self.inner.reserve(ops.len(), bytes, deadline).await?;
         let level = overrides.level.or(self.inner.options.consistency);
         Ok(call::execute(&self.inner, ops, CallOptions { level, begun, deadline }).await)

@@ -191,8 +191,7 @@ impl KeyRead {
 
     /// Returns true if enough replicas are not known to be down.
     pub fn may_be_met(&self, is_down: impl Fn(PeerIx) -> bool) -> bool {
-        let up = |set: &[PeerIx]| set.iter().filter(|peer| !is_down(**peer)).count();
-        self.required.sets.iter().all(|(set, needed)| up(set) >= *needed)
+        self.required.is_met_by(&|peer| !is_down(*peer))
     }
 
     /// Returns true if a retry may get more answers.

@@ -36,11 +36,8 @@ fn cut_off(view: &View, now: Moment) -> BTreeSet<PeerIx> {
 /// Why the node cannot serve its default `level`, or a strong keyspace that other members may be serving.
 pub(crate) fn not_ready(view: &View, level: Level, now: Moment) -> Option<String> {
     let cut_off = cut_off(view, now);
-    let is_reachable = |peer: &&PeerIx| view.may_answer(**peer) && !cut_off.contains(peer);
-    let fails = |partition: &Partition| {
-        let required = view.route(*partition).required(level);
-        required.sets.iter().any(|(set, needed)| set.iter().filter(is_reachable).count() < *needed)
-    };
+    let is_reachable = |peer: &PeerIx| view.may_answer(*peer) && !cut_off.contains(peer);
+    let fails = |partition: &Partition| !view.route(*partition).required(level).is_met_by(&is_reachable);
     // In a large cluster, every node loses the same few partitions. They must not all become unready.
     let failing = if level == Level::One { 0 } else { Partition::all().filter(fails).count() };
     if 2 * failing > usize::from(PARTITIONS) {

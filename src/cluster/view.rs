@@ -103,6 +103,11 @@ pub struct Required {
 }
 
 impl Required {
+    /// Returns true if every set has enough members that count.
+    pub(crate) fn is_met_by(&self, counts: &dyn Fn(&PeerIx) -> bool) -> bool {
+        self.sets.iter().all(|(set, needed)| set.iter().filter(|peer| counts(peer)).count() >= *needed)
+    }
+
     /// Requires only `peer`.
     pub fn one_of(peer: PeerIx) -> Self {
         let mut sets = SmallVec::new();

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use super::elements::{ScanOptions, check_inputs, check_reply_size, sample, sample_count, scan_cursor, scan_header};
 use super::properties::{Class, Proof, Span};
+use super::sequence::store_result;
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, SYNTAX, is};
 use crate::base::notify::Classes;
@@ -300,13 +301,7 @@ fn store(
     for member in &members {
         dict::put(&mut result.edit(None), member, &[]);
     }
-    let existed = tx.get(Access::Update).is_some();
-    tx.put_collection(&result, None)?;
-    if !members.is_empty() {
-        tx.notify(Classes::SET, event);
-    } else if existed {
-        tx.notify(Classes::GENERIC, "del");
-    }
+    store_result(tx, &result, Classes::SET, event)?;
     out.int(members.len());
     Ok(())
 }

@@ -64,10 +64,7 @@ impl Blobs {
             .filter(|(_, reply)| **reply == ChunkReply::Done)
             .map(|(peer, _)| peer)
             .collect();
-        let sets = route.required(Level::Quorum).sets;
-        if !stored.is_empty()
-            && sets.iter().all(|(set, needed)| set.iter().filter(|peer| stored.contains(peer)).count() >= *needed)
-        {
+        if !stored.is_empty() && route.required(Level::Quorum).is_met_by(&|peer| stored.contains(peer)) {
             Ok(())
         } else if replies.contains(&ChunkReply::NoSpace) {
             Err(BlobError::NoSpace)

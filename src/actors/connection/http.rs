@@ -14,7 +14,7 @@ use crate::base::counters::Counter;
 use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::op::Op;
-use crate::base::reply::{BUSY, ReplyRef, ReplySink, STOPPING, Wire};
+use crate::base::reply::{BUSY, STOPPING, Wire};
 use crate::base::slot::Partition;
 use crate::commands::request::{ClusterOp, Request};
 use crate::protocol::resp::encode::ReplyBuf;
@@ -73,9 +73,7 @@ async fn execute(context: Rc<ConnectionContext>, call: Call, started: Instant) -
     context.count(Counter::Commands);
     let deadline = started + REQUEST_TIMEOUT;
     if let Err(text) = pause::wait_out_until(&context, writes, deadline).await {
-        let mut replies = ReplyBuf::new(wire);
-        replies.reply(ReplyRef::Error(text.into()));
-        return replies;
+        return ReplyBuf::errors(wire, 1, text);
     }
     if context.is_stopping() {
         return context.refusals(Counter::Shutdown, STOPPING, 1, wire);

@@ -132,14 +132,14 @@ pub(super) async fn finish<D: StreamDecoder>(
     entry: &ConnectionState,
     mut stream: Stream,
     mut state: IoState<D>,
-) {
+) -> io::Result<()> {
     state.buf = BytesMut::new();
     while state.out.has_remaining() {
         state.account();
         note_wait(context, entry, &mut state);
-        match stream.write_buf(&mut state.out).await {
-            Ok(written) if written > 0 => note_written(context, entry, &mut state, written),
-            _ => return,
+        match stream.write_buf(&mut state.out).await? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            written => note_written(context, entry, &mut state, written),
         }
     }
     // Shutdown can block, because TLS may still buffer the last replies.
@@ -148,6 +148,7 @@ pub(super) async fn finish<D: StreamDecoder>(
     if context.handles.services().drain.is_closing() || entry.is_dismissed.get() {
         drain::linger(&mut stream).await;
     }
+    Ok(())
 }
 
 /// The event that ended a wait for I/O.

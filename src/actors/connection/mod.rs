@@ -445,7 +445,7 @@ async fn serve(context: Rc<ConnectionContext>, entry: Rc<ConnectionState>, mut s
         Ok(_) if buf[0] == paths::MARKER => {
             _ = tokio::time::timeout(HELLO_MAX, pass_to_paths(&context, stream, buf)).await
         }
-        Ok(_) if entry.permit.set_role(Role::Client) => redis::serve(&context, &entry, stream, buf).await,
+        Ok(_) if entry.permit.set_role(Role::Client) => _ = redis::serve(&context, &entry, stream, buf).await,
         Ok(_) => refuse(&context, stream, Service::Main).await,
     }
 }
@@ -536,8 +536,8 @@ handlers!(
             match service {
                 Service::Main | Service::Replica | Service::Backup => serve(context, served, stream).await,
                 _ if !served.permit.set_role(Role::Client) => refuse(&context, stream, service).await,
-                Service::Memcached => memcached::serve(&context, &served, stream).await,
-                Service::Sentinel => redis::serve(&context, &served, stream, BytesMut::new()).await,
+                Service::Memcached => _ = memcached::serve(&context, &served, stream).await,
+                Service::Sentinel => _ = redis::serve(&context, &served, stream, BytesMut::new()).await,
             }
             drop(registration);
         });

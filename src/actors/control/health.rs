@@ -28,6 +28,7 @@ use crate::protocol::catalog::Section;
 const LATE_MS: u64 = 3_600_000;
 
 /// The answers of one kind of data, or of all.
+#[derive(Default)]
 pub(crate) struct Health {
     /// Why the node should get no traffic.
     pub(crate) not_ready: Option<String>,
@@ -145,9 +146,8 @@ impl Handles {
         Health {
             not_ready: reach::not_ready(view, self.settings.consistency, self.clock.uptime()),
             not_safe_to_stop: reach::not_safe_to_stop(view),
-            lacking: PartitionSet::EMPTY,
-            lacking_shards: 0,
             problems: [reach::problems(view, self.clock.uptime()), clocks].concat(),
+            ..Health::default()
         }
     }
 
@@ -158,15 +158,13 @@ impl Handles {
         let is_unconfirmed = has_users && view.is_replicated() && !catalog.has_compared();
         Health {
             not_ready: (!has_caught_up).then(|| "users and function libraries are still being copied".to_owned()),
-            not_safe_to_stop: None,
-            lacking: PartitionSet::EMPTY,
-            lacking_shards: 0,
             problems: catalog
                 .disk_error()
                 .map(|error| format!("disk: cannot write users and functions: {error}"))
                 .into_iter()
                 .chain(is_unconfirmed.then(|| "users may be out of date: no other member can be reached".to_owned()))
                 .collect(),
+            ..Health::default()
         }
     }
 
@@ -180,8 +178,8 @@ impl Handles {
             not_ready: report.not_ready().or(disk_error.clone().filter(|_| refuses_writes)),
             not_safe_to_stop: report.not_safe_to_stop(),
             lacking: report.view.lacking_copies(),
-            lacking_shards: 0,
             problems: disk_error.into_iter().collect(),
+            ..Health::default()
         }
     }
 
@@ -199,7 +197,6 @@ impl Handles {
                 .or_else(|| replicas.disk_error.as_ref().map(|error| format!("disk: {error}")))
                 .or_else(|| self.groups().filter(|_| has_joined)?.not_ready(groups)),
             not_safe_to_stop: groups.iter().find_map(|group| group.not_safe_to_stop(&self.identity.node)),
-            lacking: PartitionSet::EMPTY,
             lacking_shards: groups.iter().filter(|group| group.behind().is_some()).count(),
             problems: groups
                 .iter()
@@ -208,6 +205,7 @@ impl Handles {
                 .chain(declared.differences.iter().cloned())
                 .chain(mode_problem(self))
                 .collect(),
+            ..Health::default()
         }
     }
 
@@ -235,11 +233,11 @@ impl Handles {
                 .flat_map(|status| &status.partitions)
                 .map(|p| Partition(p % PARTITIONS))
                 .collect(),
-            lacking_shards: 0,
             problems: lost
                 .into_iter()
                 .chain(lacks_room.then(|| "disk: too little space for blobs".to_owned()))
                 .collect(),
+            ..Health::default()
         }
     }
 }

@@ -127,10 +127,8 @@ pub(super) async fn forward(handles: &Handles, peer: PeerIx, request: PeerReques
         Err(error) => return (503, unknown(&error.to_string())),
     };
     match frame::decode_answer(&payload) {
-        Some(Answer::Admin { status, body }) => match serde_json::from_slice(body) {
-            Ok(body) => (status, body),
-            Err(_) => (503, unknown("invalid response from the member")),
-        },
+        Some(Answer::Admin { status, body }) if let Ok(body) = serde_json::from_slice(body) => (status, body),
+        Some(Answer::Admin { .. }) => (503, unknown("invalid response from the member")),
         _ => (503, unknown("unexpected reply from the member")),
     }
 }

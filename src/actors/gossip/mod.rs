@@ -241,8 +241,7 @@ impl GossipActor {
     /// Authenticates and unseals a datagram. Returns `None` if it is rejected.
     fn opened(&mut self, from: SocketAddr, bytes: Vec<u8>) -> Option<Vec<u8>> {
         let (Some(seals), Some(guard)) = (&mut self.seals, &self.identity.guard) else { return Some(bytes) };
-        let opened = seals.open(&guard.keys(), self.clock.unix_ms(), &bytes);
-        let refused = match opened {
+        let refused = match seals.open(&guard.keys(), self.clock.unix_ms(), &bytes) {
             Ok(bytes) => return Some(bytes),
             Err(refused) => refused,
         };

@@ -44,11 +44,8 @@ pub(super) async fn identify(
 async fn advertised(config: &Config, net: Net, bound: SocketAddr) -> Result<(String, SocketAddr), StartError> {
     let Some(advertise) = &config.advertise else { return Ok((bound.to_string(), bound)) };
     let name = format!("{}:{}", advertise.host, advertise.port.unwrap_or(bound.port()));
-    match net.resolve_for(bound, &name).await {
-        Ok(found) => match found.first() {
-            Some(address) => Ok((name, *address)),
-            None => Err(StartError::Advertise { name, error: io::ErrorKind::NotFound.into() }),
-        },
+    match net.resolve_for(bound, &name).await.and_then(|found| Ok(*found.first().ok_or(io::ErrorKind::NotFound)?)) {
+        Ok(address) => Ok((name, address)),
         Err(error) => Err(StartError::Advertise { name, error }),
     }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use actix::prelude::*;
 
-use super::channel::PeerChannel;
 use super::channel::{self};
 use super::missed::LacksWrites;
 use super::{AwaitReplicas, Diverged, Drain, Replication, WATCH_EVERY};
@@ -41,7 +40,6 @@ impl Replication {
 handlers!(
     fn handle(self: &mut Replication, wait: AwaitReplicas, ctx: &mut Context<Self>) -> ResponseFuture<usize> {
         // Collect the peers whose acknowledgements count for each partition.
-        let mut waits = Vec::new();
         let mut routes: Vec<Vec<PeerIx>> = wait
             .partitions
             .iter()
@@ -52,9 +50,8 @@ handlers!(
             .collect();
         routes.sort_unstable();
         routes.dedup();
-        for peer in routes.iter().flatten().copied().collect::<BTreeSet<PeerIx>>() {
-            waits.push(self.delivered(peer, wait.partitions, ctx));
-        }
+        let peers: BTreeSet<PeerIx> = routes.iter().flatten().copied().collect();
+        let waits = Vec::from_iter(peers.into_iter().map(|peer| self.delivered(peer, wait.partitions, ctx)));
         Box::pin(channel::count_drained(routes, waits, wait.replicas, self.clock.monotonic() + wait.timeout))
     }
 );
@@ -79,17 +76,14 @@ handlers!(
         let mut waits = Vec::new();
         for peer in drain.peers {
             // A peer without a channel has no outstanding writes.
-            let channel = self
-                .channels
-                .entry(peer)
-                .or_insert_with(|| PeerChannel::new(self.outbox_bytes_max, self.clock.round_trip));
-            let partitions = channel.take_diverged();
+
+            let partitions = self.entry(peer).take_diverged();
             if let Some(recipient) = self.diverged.as_ref().filter(|_| !partitions.is_empty()) {
                 recipient.do_send(Diverged { peer, partitions });
             }
             // A peer with pending hints lacks writes even if its outbox is empty.
             if self.hints.pending_for(peer) == 0 {
-                waits.push((peer, channel.drained()));
+                waits.push((peer, self.entry(peer).drained()));
             }
         }
         let deadline = self.clock.monotonic() + drain.timeout;

@@ -389,12 +389,7 @@ handlers!(
             Some(channel) => channel.call(&call.call, now),
             None => Err(LinkError::Unreachable),
         };
-        Box::pin(async move {
-            match answer {
-                Ok(answer) => answer.await.unwrap_or(Err(LinkError::Broken { within: REQUEST_TIMEOUT })),
-                Err(error) => Err(error),
-            }
-        })
+        Box::pin(async move { answer?.await.unwrap_or(Err(LinkError::Broken { within: REQUEST_TIMEOUT })) })
     }
 
     fn handle(self: &mut Replication, SendToPeer { peer, call, checks_link }: SendToPeer, ctx: &mut Context<Self>) {
@@ -415,12 +410,9 @@ handlers!(
             self.break_link(link.peer, "clock drift; reconnecting to measure the offset");
         }
     }
-);
 
-impl Handler<view::ViewChanged> for Replication {
-    type Result = ();
-
-    fn handle(&mut self, view::ViewChanged(view): view::ViewChanged, ctx: &mut Self::Context) {
+    fn handle(self: &mut Replication, changed: view::ViewChanged, ctx: &mut Context<Self>) {
+        let view = changed.0;
         let incarnation_of = |view: &View, peer| view.peer(peer).map(|p: &Peer| (p.member.incarnation, p.address));
         let is_down = |peer| view.peer(peer).is_none_or(|p| p.liveness == Liveness::Down);
         let is_gone =
@@ -449,9 +441,7 @@ impl Handler<view::ViewChanged> for Replication {
             self.watch(ctx);
         }
     }
-}
 
-handlers!(
     fn handle(self: &mut Replication, to: ReportTo) {
         self.diverged = Some(to.diverged);
         self.probes = Some(to.doubts);

@@ -98,9 +98,7 @@ impl RingActor {
             let _ = self.membership.leave(&self.config.me.id);
         }
     }
-}
 
-impl RingActor {
     /// Tells every other member that this node is gone.
     fn announce_departure(&mut self, ctx: &mut Context<Self>) {
         let others: Vec<_> = self.view.load().others().filter_map(|(_, peer)| peer.address).collect();

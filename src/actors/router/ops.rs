@@ -10,8 +10,8 @@ use crate::base::id::RequestId;
 use crate::base::level::Level;
 use crate::base::limits::BATCH_OPS_MAX;
 use crate::base::op::Op;
-use crate::base::reply::{ReplyRef, ReplySink, Wire};
-use crate::protocol::native::frame::OP_OVERHEAD_BYTES;
+use crate::base::reply::Wire;
+use crate::protocol::native::frame::op_bytes;
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// Bytes of one call, unless a single operation is larger.
@@ -77,11 +77,6 @@ pub(super) fn call_len<'a>(ops: impl IntoIterator<Item = &'a Op>) -> usize {
     ops.into_iter().take(CALL_OPS_MAX).enumerate().take_while(fits).count()
 }
 
-/// Returns an upper bound on an operation's encoded size.
-pub(super) fn op_bytes(op: &Op) -> usize {
-    op.key.len() + op.value.len() + OP_OVERHEAD_BYTES
-}
-
 /// The reply format, consistency level and deadlines of a request. See also [`ClientOptions`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestOptions {
@@ -105,12 +100,7 @@ impl RequestOptions {
 
 /// A reply buffer with the same error for each of `count` operations.
 pub(super) fn errors(wire: Wire, count: usize, error: RequestError<'_>) -> ReplyBuf {
-    let line = error.to_string();
-    let mut replies = ReplyBuf::new(wire);
-    for _ in 0..count {
-        replies.reply(ReplyRef::Error(line.clone().into()));
-    }
-    replies
+    ReplyBuf::errors(wire, count, &error.to_string())
 }
 
 /// Collects the replies to parts of a batch. A later reply replaces an earlier one with the same index.

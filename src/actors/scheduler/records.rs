@@ -179,13 +179,7 @@ impl Records<'_> {
         let pages =
             join_all(members.map(|peer| async move { Some((peer, self.positions_on(peer, query).await?)) })).await;
         let (answered, pages): (BTreeSet<PeerIx>, Vec<Vec<Position>>) = pages.into_iter().flatten().unzip();
-        let has_quorum = |partition: Partition| {
-            let required = view.route(partition).required(Level::Quorum);
-            required
-                .sets
-                .iter()
-                .all(|(set, needed)| set.iter().filter(|peer| answered.contains(peer)).count() >= *needed)
-        };
+        let has_quorum = |p| view.route(p).required(Level::Quorum).is_met_by(&|peer| answered.contains(peer));
         if !Partition::all().all(has_quorum) {
             return Err(Kind::NoQuorum.not_applied("too few replicas answered").into());
         }

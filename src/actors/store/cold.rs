@@ -19,7 +19,6 @@ use crate::base::encoding::{CollectionType, Encoding};
 use crate::base::entry::Entry;
 use crate::base::hlc::Version;
 use crate::base::limits::BATCH_REPLY_BYTES_MAX;
-use crate::base::reply::{ReplyRef, ReplySink};
 use crate::commands::generic;
 use crate::disk::ColdStore;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -51,7 +50,9 @@ pub trait NeedsValues: Dispatch + Message<Result: FallibleReply> + Send + 'stati
     const IS_MERGE: bool = false;
 
     /// The keys whose values must be in memory.
-    fn keys(&self) -> impl Iterator<Item = &Bytes>;
+    fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        std::iter::empty()
+    }
     /// Further such keys, which the message does not hold in stored form.
     fn other_keys(&self) -> impl Iterator<Item = Bytes> {
         std::iter::empty()
@@ -80,9 +81,7 @@ impl NeedsValues for Execute {
     }
 
     fn refused(&self, why: &'static str) -> Executed {
-        let mut replies = ReplyBuf::with_room(self.wire, self.ops.len());
-        self.ops.iter().for_each(|_| replies.reply(ReplyRef::Error(why.into())));
-        Executed { replies, ..Executed::default() }
+        Executed { replies: ReplyBuf::errors(self.wire, self.ops.len(), why), ..Executed::default() }
     }
 }
 
@@ -150,10 +149,6 @@ impl NeedsValues for Merge {
 }
 
 impl NeedsValues for Flush {
-    fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        std::iter::empty()
-    }
-
     fn refused(&self, _: &'static str) -> Executed {
         unreachable!("the message needs no offloaded values")
     }

@@ -48,10 +48,6 @@ handlers!(
 pub(super) struct FlushIn(pub(super) Option<u8>, pub(super) Flush);
 
 impl NeedsValues for FlushIn {
-    fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        std::iter::empty()
-    }
-
     fn refused(&self, text: &'static str) -> Executed {
         self.1.refused(text)
     }

@@ -26,10 +26,7 @@ pub(super) struct Alarm(UnixMs, Arc<Notify>);
 /// This node's current part in a partition.
 pub(crate) fn role(view: &View, partition: Partition) -> Role {
     let route = view.route(partition);
-    let has_quorum = || {
-        let required = route.required(Level::Quorum);
-        required.sets.iter().all(|(set, needed)| set.iter().filter(|peer| view.is_alive(**peer)).count() >= *needed)
-    };
+    let has_quorum = || route.required(Level::Quorum).is_met_by(&|peer| view.is_alive(*peer));
     if !route.replicas().any(|peer| peer == view.me) {
         Role::None
     } else if !route.holders.contains(&view.me) || view.standby.yields(view.me, route) || !has_quorum() {

@@ -3,6 +3,7 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
@@ -220,11 +221,6 @@ impl StoreActor {
         Executed { replies, commit: committed, written, read, late: false }
     }
 
-    fn schedule_tick(&self, ctx: &mut Context<Self>) {
-        let pause = std::time::Duration::from_millis(TICK_EVERY_MS);
-        ctx.run_later(pause, |actor, ctx| actor.tick(ctx));
-    }
-
     fn tick(&mut self, ctx: &mut Context<Self>) {
         self.core.wall = self.clock.wall_offset();
         let tick = self.core.tick(self.clock.unix_ms());
@@ -238,13 +234,10 @@ impl StoreActor {
         self.offload();
         self.collect_cold_garbage(now, ctx);
         let defrag = self.defrag.tick(&mut self.core, now);
-        match tick.next.into_iter().chain(page).chain(defrag).chain(self.core.has_expiries(now).then_some(now)).min() {
-            Some(at) if at < now + TICK_EVERY_MS => {
-                let pause = std::time::Duration::from_millis(at.saturating_sub(now).max(1));
-                ctx.run_later(pause, |actor, ctx| actor.tick(ctx));
-            }
-            _ => self.schedule_tick(ctx),
-        }
+        let next =
+            tick.next.into_iter().chain(page).chain(defrag).chain(self.core.has_expiries(now).then_some(now)).min();
+        let pause_ms = next.map_or(TICK_EVERY_MS, |at| at.saturating_sub(now).clamp(1, TICK_EVERY_MS));
+        ctx.run_later(Duration::from_millis(pause_ms), Self::tick);
     }
 }
 
@@ -270,7 +263,7 @@ impl Actor for StoreActor {
             self.apply_view(&self.view.load_full());
         }
         self.announce_chunks();
-        self.schedule_tick(ctx);
+        ctx.run_later(Duration::from_millis(TICK_EVERY_MS), Self::tick);
     }
 }
 

@@ -23,7 +23,6 @@ use crate::actors::runtime::task::spawn;
 use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
 use crate::base::op::Op;
-use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::disk::{ColdStore, Disk, PersistCallback, PersistError, Room};
 use crate::protocol::change_batch::ChangeBatch;
@@ -210,8 +209,7 @@ pub trait FallibleReply: Send + 'static {
 
 impl FallibleReply for Executed {
     fn in_doubt(self) -> Self {
-        let mut replies = ReplyBuf::new(self.replies.wire());
-        (0..self.replies.replies()).for_each(|_| replies.reply(ReplyRef::Error(IN_DOUBT.into())));
+        let replies = ReplyBuf::errors(self.replies.wire(), self.replies.replies(), IN_DOUBT);
         // The dropped sender signals a missed consistency level to callers that ignore the replies.
         let (_, commit) = oneshot::channel();
         Self { replies, commit: Some(commit), late: self.late, ..Self::default() }

@@ -70,9 +70,7 @@ handlers!(
         let stale_partitions = self.core.partitions().filter(|partition| partitions.contains(*partition));
         stale_partitions.for_each(|partition| self.core.mark_stale(partition, now));
     }
-);
 
-handlers!(
     fn handle(self: &mut StoreActor, outlive: PurgeStale, ctx: &mut Context<Self>) -> DeferredReply<PurgeStale> {
         let PurgeStale { keys, news } = match self.with_values(outlive, ctx) {
             Ok(outlive) => outlive,

@@ -11,7 +11,7 @@ use crate::base::error::RequestError;
 use crate::base::limits::{
     CHANNEL_BYTES_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, LARGE_VALUE_BYTES, MEMBERSHIP_BYTES_MAX, VALUE_BYTES_MAX,
 };
-use crate::base::op::OpRef;
+use crate::base::op::{Op, OpRef};
 use crate::protocol::binary;
 use crate::protocol::locks::LockRequest;
 
@@ -238,6 +238,11 @@ pub fn decode(payload: &[u8]) -> Result<Message<'_>, FrameError> {
         Ok((_, rest)) => Err(FrameError::Malformed(format!("{} bytes left over", rest.len()))),
         Err(error) => Err(FrameError::Malformed(error.to_string())),
     }
+}
+
+/// Returns an upper bound on an operation's encoded size.
+pub(crate) fn op_bytes(op: &Op) -> usize {
+    op.key.len() + op.value.len() + OP_OVERHEAD_BYTES
 }
 
 /// Returns the error of an `Answer::Failed`.

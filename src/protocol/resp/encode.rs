@@ -206,6 +206,13 @@ impl ReplyBuf {
         self.close(ReplyKind::Error);
     }
 
+    /// The same error for each of `count` operations.
+    pub(crate) fn errors(wire: Wire, count: usize, line: &str) -> Self {
+        let mut replies = Self::new(wire);
+        (0..count).for_each(|_| replies.push_error(line.as_bytes()));
+        replies
+    }
+
     /// Appends a reply another node has encoded for the same wire. Large ones are shared, not copied.
     pub fn push_encoded(&mut self, encoded: Bytes, kind: ReplyKind) {
         if encoded.len() < LARGE_VALUE_BYTES {

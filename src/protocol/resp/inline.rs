@@ -38,8 +38,7 @@ fn argument(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), UnbalancedQuotes> {
         match rest {
             [] => return Ok((arg, rest)),
             [b' ' | b'\n' | b'\r' | b'\t' | 0, after @ ..] => return Ok((arg, after)),
-            [b'"', after @ ..] => return double_quoted(after, arg),
-            [b'\'', after @ ..] => return single_quoted(after, arg),
+            [quote @ (b'"' | b'\''), after @ ..] => return quoted(*quote, after, arg),
             [byte, after @ ..] => {
                 arg.push(*byte);
                 rest = after;
@@ -48,28 +47,18 @@ fn argument(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), UnbalancedQuotes> {
     }
 }
 
-fn double_quoted(mut rest: &[u8], mut arg: Vec<u8>) -> Result<(Vec<u8>, &[u8]), UnbalancedQuotes> {
+/// Between single quotes, only the quote itself can be escaped.
+fn quoted(quote: u8, mut rest: &[u8], mut arg: Vec<u8>) -> Result<(Vec<u8>, &[u8]), UnbalancedQuotes> {
     loop {
         let (byte, after) = match rest {
             [] => return Err(UnbalancedQuotes),
-            [b'"', after @ ..] => return closed(arg, after),
+            [byte, after @ ..] if *byte == quote => return closed(arg, after),
+            [b'\\', escaped, after @ ..] if *escaped == quote => (quote, after),
+            [byte, after @ ..] if quote == b'\'' => (*byte, after),
             [b'\\', b'x', high, low, after @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
                 (hex(*high) << 4 | hex(*low), after)
             }
             [b'\\', escaped, after @ ..] => (unescaped(*escaped), after),
-            [byte, after @ ..] => (*byte, after),
-        };
-        arg.push(byte);
-        rest = after;
-    }
-}
-
-fn single_quoted(mut rest: &[u8], mut arg: Vec<u8>) -> Result<(Vec<u8>, &[u8]), UnbalancedQuotes> {
-    loop {
-        let (byte, after) = match rest {
-            [] => return Err(UnbalancedQuotes),
-            [b'\\', b'\'', after @ ..] => (b'\'', after),
-            [b'\'', after @ ..] => return closed(arg, after),
             [byte, after @ ..] => (*byte, after),
         };
         arg.push(byte);

@@ -43,15 +43,11 @@ pub(super) async fn serve(
     entry: &ConnectionState,
     mut stream: Stream,
     mut state: IoState<Decoder>,
-) {
-    while execute_buffered(context, entry, &mut state).await {
-        match wait_for_io(context, entry, &mut stream, &mut state).await {
-            Ok(true) => {}
-            Ok(false) => break,
-            Err(_) => return,
-        }
-    }
-    finish(context, entry, stream, state).await;
+) -> std::io::Result<()> {
+    while execute_buffered(context, entry, &mut state).await
+        && wait_for_io(context, entry, &mut stream, &mut state).await?
+    {}
+    finish(context, entry, stream, state).await
 }
 
 /// Executes the complete commands in the buffer. Returns false if the connection must close.

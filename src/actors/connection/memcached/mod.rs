@@ -70,15 +70,17 @@ impl PendingBatch {
 }
 
 /// Serves the connection until the client disconnects, sends `quit` or violates the protocol.
-pub(super) async fn serve(context: &Rc<ConnectionContext>, entry: &Rc<ConnectionState>, mut stream: Stream) {
-    let Some(settings) = &context.handles.settings.memcached else { return };
+pub(super) async fn serve(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    mut stream: Stream,
+) -> std::io::Result<()> {
+    let Some(settings) = &context.handles.settings.memcached else { return Ok(()) };
     let decoder = Decoder::new(settings.item_bytes_max);
     let mut state = IoState::new(context, entry, decoder, BytesMut::new(), ReplyBuf::new(Wire::Item)).await;
     while state.buf.is_empty() {
-        match wait_for_io(context, entry, &mut stream, &mut state).await {
-            Ok(true) => {}
-            Ok(false) => return finish(context, entry, stream, state).await,
-            Err(_) => return,
+        if !wait_for_io(context, entry, &mut stream, &mut state).await? {
+            return finish(context, entry, stream, state).await;
         }
     }
     // The first byte selects the protocol for the whole connection.
@@ -86,14 +88,10 @@ pub(super) async fn serve(context: &Rc<ConnectionContext>, entry: &Rc<Connection
         let state = state.with_decoder(BinaryDecoder::new(settings.item_bytes_max));
         return Box::pin(binary::serve(context, entry, stream, state)).await;
     }
-    while execute_buffered(context, entry, &mut state).await {
-        match wait_for_io(context, entry, &mut stream, &mut state).await {
-            Ok(true) => {}
-            Ok(false) => break,
-            Err(_) => return,
-        }
-    }
-    finish(context, entry, stream, state).await;
+    while execute_buffered(context, entry, &mut state).await
+        && wait_for_io(context, entry, &mut stream, &mut state).await?
+    {}
+    finish(context, entry, stream, state).await
 }
 
 /// Executes the complete commands in the buffer. Returns false if the connection must close.

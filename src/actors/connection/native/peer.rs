@@ -28,7 +28,7 @@ use crate::base::id::RequestId;
 use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::op::{Op, OpKind, OpRef};
-use crate::base::reply::{BUSY, CATCHING_UP, ReplyRef, ReplySink, Wire};
+use crate::base::reply::{BUSY, CATCHING_UP, Wire};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PARTITION_SET_BYTES;
 use crate::cluster::quorum_read::abbreviate;
@@ -127,18 +127,12 @@ pub(super) fn handle_frame(
 fn refuse(work: &InFlightFrame, message: &Message<'_>, text: &str) -> Result<(), FrameError> {
     match message {
         Message::Forward { id, forward, .. } | Message::Relay { id, forward, .. } => {
-            send_forwarded(work, *id, Ok(errors(text, forward.ops.len(), forward.wire)));
+            send_forwarded(work, *id, Ok(ReplyBuf::errors(forward.wire, forward.ops.len(), text)));
         }
         Message::Ask { id, .. } => send(work, &Message::Answer { id: *id, answer: Answer::Failed(text) }),
         _ => return Err(FrameError::PeersOnly),
     }
     Ok(())
-}
-
-fn errors(text: &str, count: usize, wire: Wire) -> ReplyBuf {
-    let mut errors = ReplyBuf::new(wire);
-    (0..count).for_each(|_| errors.reply(ReplyRef::Error(text.to_owned().into())));
-    errors
 }
 
 /// Acquires an admission permit if the query needs one.
@@ -217,7 +211,7 @@ async fn coordinate(
     bytes: usize,
 ) -> Result<ReplyBuf, Misdirected> {
     let (count, wire) = (batch.ops.len(), batch.wire);
-    let refused = |text: &str| Ok(errors(text, count, wire));
+    let refused = |text: &str| Ok(ReplyBuf::errors(wire, count, text));
     if count == 0 {
         return Ok(ReplyBuf::new(wire));
     }

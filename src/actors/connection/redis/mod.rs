@@ -43,7 +43,7 @@ pub(super) async fn serve(
     entry: &Rc<ConnectionState>,
     mut stream: Stream,
     buf: BytesMut,
-) {
+) -> std::io::Result<()> {
     entry.subscriber.allow();
     let mut decoder = Decoder::new(context.handles.settings.value_bytes_max);
     if entry.is_sentinel() {
@@ -53,15 +53,11 @@ pub(super) async fn serve(
     let out = ReplyBuf::new(entry.session.borrow().wire());
     let mut state = IoState::new(context, entry, decoder, buf, out).await;
     let mut unchecked = None;
-    while process_input(context, entry, &mut stream, &mut state, &mut unchecked).await {
-        match wait_for_io(context, entry, &mut stream, &mut state).await {
-            Ok(true) => {}
-            Ok(false) => break,
-            Err(_) => return,
-        }
-    }
+    while process_input(context, entry, &mut stream, &mut state, &mut unchecked).await
+        && wait_for_io(context, entry, &mut stream, &mut state).await?
+    {}
     state.decoder = Decoder::new(0);
-    finish(context, entry, stream, state).await;
+    finish(context, entry, stream, state).await
 }
 
 /// Executes the complete commands in the buffer. Returns false if the connection must close.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use actix::prelude::*;
 use bytes::Bytes;
 
 use crate::actors::connection::handles::Handles;

@@ -213,10 +213,7 @@ impl<'a> Locks<'a> {
     /// transactions at `quorum` therefore share a replica. Asks for a restart if more replicas should be reachable.
     fn check_coverage(&self, view: &View, slots: &SlotSet, granted: &[PeerIx]) -> Result<(), Abort> {
         let is_met = |route: &Route, counts: &dyn Fn(&PeerIx) -> bool| {
-            let has_quorums = || {
-                let sets = route.required(self.options.level).sets;
-                sets.iter().all(|(set, needed)| set.iter().filter(|peer| counts(peer)).count() >= *needed)
-            };
+            let has_quorums = || route.required(self.options.level).is_met_by(counts);
             route.serving.iter().any(counts) && (self.options.level == Level::One || has_quorums())
         };
         // A flush deletes what it can reach, and reports the rest.

@@ -8,19 +8,18 @@ use tokio::time::Instant;
 use crate::actors::replication::{ClockDrifted, LinkError};
 use crate::actors::router::context::RouterContext;
 use crate::actors::router::coordinator;
-use crate::actors::router::ops::{Ops, RequestOptions, errors, op_bytes};
+use crate::actors::router::ops::{Ops, RequestOptions, errors};
 use crate::actors::strong::CallError;
 use crate::base::counters::Counter;
 use crate::base::error::{BUSY, FROZEN, Kind, Reason, RequestError, STOPPING};
 use crate::base::id::RequestId;
 use crate::base::limits::FRAME_BYTES_MAX;
-use crate::base::op::{Op, OpRef};
 use crate::base::reply::Wire;
 use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
 use crate::commands::generic;
 use crate::protocol::keyspace::GroupId;
-use crate::protocol::native::frame::{self, Call};
+use crate::protocol::native::frame::{self, Call, op_bytes};
 use crate::protocol::native::{Forward, Message as Native, Replies};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::Task;
@@ -134,7 +133,7 @@ pub(super) async fn forward(
         together: ops.atomic,
         retry: ops.retry,
         begun_ms: ops.begun_ms,
-        ops: ops.ops.iter().zip(&ops.requests).map(|(op, request)| (sequence(request), borrow(op))).collect(),
+        ops: ops.ops.iter().zip(&ops.requests).map(|(op, request)| (sequence(request), op.borrowed())).collect(),
     };
     forward.push_holder(options.holder);
     router.count(Counter::OpsForwarded, ops.ops.len() as u64);
@@ -171,10 +170,6 @@ pub(super) async fn forward(
     }
 }
 
-fn borrow(op: &Op) -> OpRef<'_> {
-    OpRef { key: &op.key, act: op.act, value: &op.value }
-}
-
 /// Decodes the replies from a response frame.
 fn read(router: &RouterContext, view: &View, peer: PeerIx, payload: &Bytes, wanted: usize, wire: Wire) -> Outcome {
     // The attempt has finished, but its outcome is unknown.
@@ -204,7 +199,7 @@ mod tests {
     use crate::base::error::LATE;
     use crate::base::level::Level;
     use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-    use crate::base::op::{Comparison, Expiry, ExpiryTime, OpKind, SetReply, When};
+    use crate::base::op::{Comparison, Expiry, ExpiryTime, Op, OpKind, SetReply, When};
     use crate::base::reply::{ReplyRef, ReplySink};
 
     const EMPTY: Forward<'_> = Forward {
@@ -244,7 +239,7 @@ mod tests {
         for act in [until, compared, OpKind::IncrFloat, OpKind::GetRange { start: i64::MIN, end: i64::MIN }] {
             let op = Op { act, ..set(300) };
             let call = |ops| Call::forward(&Forward { ops, ..EMPTY }).bytes();
-            assert!(call(vec![(u64::MAX, borrow(&op))]) - call(Vec::new()) <= op_bytes(&op));
+            assert!(call(vec![(u64::MAX, op.borrowed())]) - call(Vec::new()) <= op_bytes(&op));
         }
     }
 
