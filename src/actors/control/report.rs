@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use futures_util::future::OptionFuture;
 
 use crate::actors::connection::handles::Handles;
+use crate::actors::connection::redis::script_node::local_facts;
 use crate::actors::connection::{self, ConnectionStats};
 use crate::actors::pubsub::{self, BrokerStats};
 use crate::actors::repair::{self, SyncStats};
@@ -17,7 +18,7 @@ use crate::base::counters::{Counter, Counters};
 use crate::base::slot::Partition;
 use crate::cluster::membership::MemberState;
 use crate::cluster::safety::{Own, not_safe_to_stop};
-use crate::cluster::view::{Liveness, View};
+use crate::cluster::view::View;
 use crate::commands::session::info::InfoFacts;
 use crate::disk::Status;
 
@@ -160,27 +161,13 @@ impl Report {
         let (live, baseline) = (&handles.live, handles.live.baseline());
         let counters = self.counters.since(&baseline.counters);
         let count = |counter| counters.count(counter);
-        let alive = self.view.peers().filter(|(_, peer)| peer.liveness == Liveness::Alive).count() as u64;
-        let process = crate::actors::runtime::process::usage();
         InfoFacts {
-            trellis_version: env!("CARGO_PKG_VERSION").into(),
             trellis_node_id: handles.identity.node.to_string(),
-            trellis_members_alive: alive,
-            trellis_ring_epoch: self.view.epoch,
-            os: std::env::consts::OS.into(),
-            process_id: std::process::id(),
             tcp_port: handles.settings.port,
-            server_time_us: handles.clock.wall_us(),
             uptime_s: self.uptime_ms / 1000,
-            config_file: String::new(),
             connected_clients: self.connections.clients as u64,
             maxclients: handles.settings.connections_max as u64,
             used_memory: self.store.memory_bytes as u64,
-            used_memory_rss: process.resident_bytes,
-            used_memory_rss_peak: process.resident_bytes_max,
-            total_system_memory: process.system_bytes,
-            maxmemory: live.memory_bytes_max(),
-            maxmemory_policy: live.effective_policy().redis_name(),
             total_connections_received: count(Counter::ConnectionsAccepted),
             total_commands_processed: count(Counter::Commands),
             instantaneous_ops_per_sec: handles.services().rates.get()[0],
@@ -195,12 +182,11 @@ impl Report {
             pubsub_patterns: self.hub.patterns as u64,
             pubsub_shard_channels: self.hub.shard_channels as u64,
             total_error_replies: count(Counter::CommandErrors),
-            used_cpu_sys: process.cpu_system_s,
-            used_cpu_user: process.cpu_user_s,
             aof_enabled: self.disk.is_some(),
             aof_last_write_ok: self.disk.as_ref().is_none_or(|disk| disk.error.is_none()),
             keys: self.store.keys as u64,
             expires: self.store.with_deadline as u64,
+            ..local_facts(handles.clock, &self.view, live)
         }
     }
 }

@@ -8,7 +8,6 @@ use crate::actors::store::shards::read_store;
 use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
-use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::watermark::{Watermarks, is_witness};
 use crate::protocol::native::{Answer, Ask, Key, frame};
 use crate::protocol::retention::{Retention, encode_request};
@@ -126,12 +125,6 @@ impl Session {
             && self.view.owned().contains(partition)
             && !self.view.route(partition).holders.contains(&self.view.me)
             && !self.copied.borrow().contains(partition)
-    }
-
-    /// The partitions for which [`Self::is_first_copy`] holds. They are repaired even if their digests are equal,
-    /// because entries loaded from disk are evicted in the wrong order until they have their ages.
-    pub(super) fn first_copies(&self, among: PartitionSet) -> PartitionSet {
-        among.iter().filter(|partition| self.is_first_copy(*partition)).collect()
     }
 
     /// Adopts the peer's eviction order of a partition.

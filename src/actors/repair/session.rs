@@ -101,11 +101,7 @@ struct Found {
 }
 
 impl Found {
-    fn equal(&mut self, partition: Partition) {
-        self.differing(partition, Compared::default());
-    }
-
-    fn differing(&mut self, partition: Partition, outcome: Compared) {
+    fn add(&mut self, partition: Partition, outcome: Compared) {
         self.compared.push((partition, outcome));
         self.end.failed.remove(partition);
     }
@@ -133,7 +129,7 @@ impl Session {
     }
 
     async fn repair(&self, partitions: PartitionSet, found: &mut Found) -> Result<(), RepairAborted> {
-        let first_copies = self.first_copies(partitions);
+        let first_copies: PartitionSet = partitions.iter().filter(|partition| self.is_first_copy(*partition)).collect();
         let mut divergent = partitions;
         for width in WIDTHS {
             if !divergent.is_empty() && (width == WIDTHS[0] || divergent.count() > 1) {
@@ -145,7 +141,7 @@ impl Session {
         divergent = divergent.union(&first_copies);
         for partition in partitions.difference(&divergent).iter() {
             self.client.count(Counter::SyncsEqual, 1);
-            found.equal(partition);
+            found.add(partition, Compared::default());
         }
         if divergent.is_empty() {
             return Ok(());
@@ -176,7 +172,7 @@ impl Session {
         let (equal, differ): (Vec<Pair>, Vec<Pair>) =
             pairs.into_iter().partition(|pair| pair.is_equal() && !self.is_first_copy(pair.partition));
         self.client.count(Counter::SyncsEqual, equal.len());
-        equal.iter().for_each(|pair| found.equal(pair.partition));
+        equal.iter().for_each(|pair| found.add(pair.partition, Compared::default()));
         let sessions = differ.into_iter().map(async |pair| {
             self.client.count(Counter::SyncsDifferent, 1);
             self.compare(pair).await.map(|outcome| (pair.partition, outcome))
@@ -185,7 +181,7 @@ impl Session {
         let mut sessions = futures_util::stream::iter(sessions).buffer_unordered(at_once);
         while let Some(compared) = sessions.next().await {
             let (partition, outcome) = compared?;
-            found.differing(partition, outcome);
+            found.add(partition, outcome);
         }
         Ok(())
     }
@@ -357,8 +353,7 @@ impl Session {
         let count = ours.sums.len() / SUM_BYTES;
         let (depth, numbers) = (ranges.depth(), ranges.numbers()[..count].to_vec());
         let sums = RangeDigests { partition: partition.0, scope, depth, ranges: numbers, sums: &ours.sums };
-        let (compared, divergent, _) = self.ask_divergent(&Ask::Sums(sums)).await?;
-        let mut divergent = divergent;
+        let (compared, mut divergent, _) = self.ask_divergent(&Ask::Sums(sums)).await?;
         divergent.retain(|at| depth > 4 || at % 2 == 0 || !injected_bug!(SkippedLeaves));
         walk.compared(ranges, compared.min(count), &divergent, ours.entries / count.max(1))?;
         Ok(())

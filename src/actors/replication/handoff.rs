@@ -192,11 +192,9 @@ impl RecordBatch {
 
 /// Delivers one page, in several parts if its values are large.
 async fn run(page: Page, peer: PeerIx, store: Recipient<Peek>, me: Addr<Replication>, view: Arc<View>) {
-    let number = page.number;
-    let (handed_over, failed_hints) = (Vec::new(), Vec::new());
     let (mut hints, gone): (Vec<Hint>, Vec<Hint>) =
         page.hints.into_iter().partition(|hint| is_replica(&view, peer, Partition::of(&hint.key)));
-    let mut result = PageDone { peer, number, handed_over, failed_hints, gone };
+    let mut result = PageDone { peer, number: page.number, handed_over: Vec::new(), failed_hints: Vec::new(), gone };
     let mut batch = RecordBatch::default();
     'page: while !hints.is_empty() {
         // This fails only when the node is stopping.

@@ -244,11 +244,7 @@ impl StoreActor {
         self.has_fetched_values = true;
         message.dispatch(self, ctx).deliver(respond);
         self.has_fetched_values = false;
-        let may_stay = self
-            .persistence
-            .as_ref()
-            .and_then(|persistence| persistence.cold.as_ref())
-            .is_some_and(ColdStore::keeps_up);
+        let may_stay = self.cold_store().is_some_and(ColdStore::keeps_up);
         warm.iter().for_each(|(key, version)| self.core.unload_value(key, *version, may_stay));
         self.offload();
     }
@@ -277,8 +273,7 @@ impl StoreActor {
         wanted.extend(immutable.filter_map(|key| Some((key.clone(), self.core.is_cold(key)?))));
         wanted.sort_unstable();
         wanted.dedup();
-        let from = self.persistence.as_ref().and_then(|persistence| persistence.cold.clone());
-        let Some(from) = from.filter(|_| !wanted.is_empty()) else { return Ok(message) };
+        let (Some(from), false) = (self.cold_store().cloned(), wanted.is_empty()) else { return Ok(message) };
         let bytes = wanted.iter().map(|(key, _)| self.core.value_bytes(key)).sum();
         let is_alone = self.fetched_bytes == 0 && wanted.len() == 1;
         if self.fetched_bytes + bytes > FETCHED_BYTES_MAX && !is_alone {

@@ -106,7 +106,7 @@ impl StoreActor {
         }
     }
 
-    fn cold_store(&self) -> Option<&ColdStore> {
+    pub(super) fn cold_store(&self) -> Option<&ColdStore> {
         self.persistence.as_ref()?.cold.as_ref()
     }
 

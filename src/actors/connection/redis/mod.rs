@@ -12,7 +12,7 @@ pub(super) mod recent_changes;
 mod save;
 pub(super) mod script_cache;
 pub(super) mod script_members;
-pub(super) mod script_node;
+pub(crate) mod script_node;
 mod scripts;
 mod sentinel;
 mod session;

@@ -8,7 +8,7 @@ use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::process;
 use crate::actors::runtime::settings::RuntimeSettings;
 use crate::actors::runtime::view::SharedView;
-use crate::cluster::view::Liveness;
+use crate::cluster::view::{Liveness, View};
 use crate::commands::session::info::{self, Details, InfoFacts, Sections};
 use crate::script::timer::Node;
 
@@ -43,29 +43,37 @@ pub(in crate::actors::connection) fn install(handles: &Handles) {
     let _ = handles.live.scripts.node.set(Box::new(node));
 }
 
+/// The fields of `INFO` that need no answer from an actor.
+pub(crate) fn local_facts(clock: Clock, view: &View, live: &RuntimeSettings) -> InfoFacts {
+    let process = process::usage();
+    InfoFacts {
+        trellis_version: env!("CARGO_PKG_VERSION").into(),
+        trellis_members_alive: view.peers().filter(|(_, peer)| peer.liveness == Liveness::Alive).count() as u64,
+        trellis_ring_epoch: view.epoch,
+        os: std::env::consts::OS.into(),
+        process_id: std::process::id(),
+        server_time_us: clock.wall_us(),
+        used_memory_rss: process.resident_bytes,
+        used_memory_rss_peak: process.resident_bytes_max,
+        total_system_memory: process.system_bytes,
+        maxmemory: live.memory_bytes_max(),
+        maxmemory_policy: live.effective_policy().redis_name(),
+        used_cpu_sys: process.cpu_system_s,
+        used_cpu_user: process.cpu_user_s,
+        ..InfoFacts::default()
+    }
+}
+
 impl Node for ScriptNode {
     fn info(&self, sections: Sections) -> String {
         let Some(live) = self.live.upgrade() else { return String::new() };
-        let (view, memory, process) = (self.view.load(), live.memory.total(), process::usage());
+        let (view, memory) = (self.view.load(), live.memory.total());
         let facts = InfoFacts {
-            trellis_version: env!("CARGO_PKG_VERSION").into(),
             trellis_node_id: self.node_id.clone(),
-            trellis_members_alive: view.peers().filter(|(_, peer)| peer.liveness == Liveness::Alive).count() as u64,
-            trellis_ring_epoch: view.epoch,
-            os: std::env::consts::OS.into(),
-            process_id: std::process::id(),
             tcp_port: self.port,
-            server_time_us: self.clock.wall_us(),
             uptime_s: self.clock.uptime().as_secs(),
             used_memory: memory.bytes as u64,
-            used_memory_rss: process.resident_bytes,
-            used_memory_rss_peak: process.resident_bytes_max,
-            total_system_memory: process.system_bytes,
-            maxmemory: live.memory_bytes_max(),
-            maxmemory_policy: live.effective_policy().redis_name(),
-            used_cpu_sys: process.cpu_system_s,
-            used_cpu_user: process.cpu_user_s,
-            ..InfoFacts::default()
+            ..local_facts(self.clock, &view, &live)
         };
         let details = Details {
             run_id: self.run_id.clone(),

@@ -96,13 +96,8 @@ pub(super) fn page(cursor: u64, keys: &[Bytes], out: &mut ReplyBuf) {
 
 async fn count(cluster: Cluster<'_>, database: u8) -> Result<u64, RequestError<'static>> {
     let strong: Vec<u64> = Selection::of(cluster, Some(database)).ask(KeysTask::Count).await?;
-    Ok(cluster
-        .ask(PartitionSet::FULL, &Query::Count(database))
-        .await?
-        .iter()
-        .map(|found| found.count)
-        .chain(strong)
-        .sum())
+    let found = cluster.ask(PartitionSet::FULL, &Query::Count(database)).await?;
+    Ok(found.iter().map(|found| found.count).chain(strong).sum())
 }
 
 /// The stored keys that match an encoded [`KeyQuery`].
