@@ -281,7 +281,7 @@ impl View {
         self.common_features = of_members.fold(Features::supported(), Features::intersection);
         self.features = table;
         self.granted_round_trip = self.peers().filter_map(|(ix, _)| self.round_trip_of(ix)).max().unwrap_or_default();
-        let own = self.round_trip_of(self.me).filter(|_| self.supports(Feature::Paths));
+        let own = if self.supports(Feature::Paths) { self.round_trip_of(self.me) } else { None };
         self.assumed_round_trip = own.unwrap_or_default();
     }
 

@@ -154,9 +154,9 @@ pub(super) fn permitted(context: &ConnectionContext, entry: &ConnectionState, pa
     }
     let (command, request) = match &parsed {
         Ok((command, request)) => (*command, Some(request)),
-        Err(error) => match error.command.filter(|_| error.is_late) {
-            Some(command) => (command, None),
-            None => return parsed,
+        Err(error) => match error.command {
+            Some(command) if error.is_late => (command, None),
+            _ => return parsed,
         },
     };
     let denial = entry.session.borrow().login().check_access(command, request);
@@ -241,7 +241,8 @@ pub(super) const MEMBERS_ONLY: Answer<'static> = Answer::Failed("ERR request res
 pub(super) fn restricted(entry: &ConnectionState, parsed: Incoming) -> Incoming {
     let command = match &parsed {
         Ok((command, _)) => Some(*command),
-        Err(error) => error.command.filter(|_| error.is_late),
+        Err(error) if error.is_late => error.command,
+        Err(_) => None,
     };
     match command.and_then(|command| entry.session.borrow().refuses(command)) {
         Some(refusal) => Err(refusal),

@@ -175,7 +175,7 @@ impl Handles {
         let disk_error =
             report.disk.as_ref().and_then(|disk| disk.error.as_ref()).map(|error| format!("disk: {error}"));
         Health {
-            not_ready: report.not_ready().or(disk_error.clone().filter(|_| refuses_writes)),
+            not_ready: report.not_ready().or(if refuses_writes { disk_error.clone() } else { None }),
             not_safe_to_stop: report.not_safe_to_stop(),
             lacking: report.view.lacking_copies(),
             problems: disk_error.into_iter().collect(),
@@ -195,7 +195,7 @@ impl Handles {
             not_ready: forming
                 .or(declared.missing.clone())
                 .or_else(|| replicas.disk_error.as_ref().map(|error| format!("disk: {error}")))
-                .or_else(|| self.groups().filter(|_| has_joined)?.not_ready(groups)),
+                .or_else(|| if has_joined { self.groups()?.not_ready(groups) } else { None }),
             not_safe_to_stop: groups.iter().find_map(|group| group.not_safe_to_stop(&self.identity.node)),
             lacking_shards: groups.iter().filter(|group| group.behind().is_some()).count(),
             problems: groups
@@ -227,7 +227,7 @@ impl Handles {
         Health {
             not_ready: (!has_caught_up.load(Ordering::Relaxed) && !is_ignored)
                 .then(|| format!("{} blob chunks are still being copied", chunks.own.missing)),
-            not_safe_to_stop: not_safe_to_stop.filter(|_| !is_ignored),
+            not_safe_to_stop: if is_ignored { None } else { not_safe_to_stop },
             lacking: chunks
                 .statuses()
                 .flat_map(|status| &status.partitions)

@@ -233,7 +233,7 @@ handlers!(
         let PageDone { peer, number, handed_over, failed_hints, gone } = result;
         // Retry entries lost with a link. Rejected entries would be rejected again.
         let is_open = self.channels.get(&peer).is_some_and(|channel| channel.is_open());
-        let given_up: Vec<Hint> = gone.into_iter().chain(failed_hints.into_iter().filter(|_| is_open)).collect();
+        let given_up: Vec<Hint> = if is_open { gone.into_iter().chain(failed_hints).collect() } else { gone };
         self.hints.finish_page(peer, number, &handed_over, &given_up);
         self.leave_to_repair(given_up.iter().map(|hint| (peer, Partition::of(&hint.key))).collect());
         self.notify_waiters();

@@ -207,7 +207,7 @@ impl StoreActor {
             lacks_event_memory: self.core.lacks_event_memory(key),
             must_be_read: false,
         };
-        (state, version.filter(|_| copies).and_then(|_| self.core.copy_value(key)))
+        (state, if copies && version.is_some() { self.core.copy_value(key) } else { None })
     }
 
     fn release(&mut self, holder: RequestId) {

@@ -182,7 +182,7 @@ impl Lanes {
         options: RequestOptions,
     ) -> ReplyBuf {
         self.batches.update(|batches| batches + 1);
-        let class = Class::of_all(&ops).filter(|_| self.are_shared);
+        let class = if self.are_shared { Class::of_all(&ops) } else { None };
         let (waiter, finished) = oneshot::channel();
         let (waiter, mut parts) = (Rc::new(waiter), SmallVec::<[Part; 3]>::new());
         let mut part_of = SmallVec::<[u16; 32]>::with_capacity(ops.len());

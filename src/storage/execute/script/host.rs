@@ -128,7 +128,7 @@ impl<'a> ScriptHost<'a> {
         let inputs = call.inputs.unwrap_or_else(|| RunInputs { seed: store.execution.rng().random(), time_us: None });
         let context = Context { now: target.now, value_bytes_max: store.value_bytes_max };
         // The first check may come only after a slow command has used up the lease.
-        let clock = store.scripts.clock.as_ref().filter(|_| store.scripts.needs_quorum);
+        let clock = if store.scripts.needs_quorum { store.scripts.clock.as_ref() } else { None };
         Self {
             started_ms: clock.map(|clock| clock() / 1_000),
             initial_bytes: store.memory_bytes() + store.data.undo.bytes,
