@@ -10,8 +10,7 @@ use bytes::Bytes;
 use super::observers::hooks::{EXPIRIES_MAX, EXPIRY_TAKEOVER_MS, Expiry, Hooks, Role};
 use super::observers::invalidated::Invalidated;
 use super::observers::watch_log::WatchLog;
-use super::store::{OUT_OF_MEMORY, Store};
-use super::table::KeyLocation;
+use super::store::{OUT_OF_MEMORY, Store, Target};
 use super::table::packed::PackedRef;
 use super::write::Mutated;
 use crate::base::counters::Counter;
@@ -22,10 +21,10 @@ use crate::base::item::ItemOpKind;
 use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::slot::Partition;
-use crate::commands::dispatch;
-use crate::commands::{generic, replay};
+use crate::commands::{dispatch, generic, replay};
 use crate::protocol::hook::{EventKind, HookTable, KeyEvent};
 use crate::protocol::record::encode;
+use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::watch::{Change, Page};
 
 /// Waiting expiries examined per tick.
@@ -105,23 +104,17 @@ impl Store {
     }
 
     /// Like [`Store::execute_at`], but also reports the writes. For a Raft group, whose journal replicates the new jobs.
-    pub(in crate::storage) fn execute_observed(
-        &mut self,
-        location: KeyLocation,
-        op: &Op,
-        now: UnixMs,
-        sink: &mut impl ReplySink,
-        mut mutated: Mutated<'_>,
-    ) {
+    pub(super) fn execute_observed(&mut self, to: Target<'_>, op: &Op, sink: &mut ReplyBuf, mutated: Mutated<'_>) {
         if !self.may_be_observed(op) {
-            return self.execute_at(location, op, now, sink, &mut mutated);
+            return self.execute_nested_on(to, op, sink, mutated);
         }
+        let now = to.now;
         let existed = match self.begin_observed(op, now) {
             Ok(existed) => existed,
             Err(error) => return sink.reply(ReplyRef::Error(error.into())),
         };
         let mut written = BTreeSet::new();
-        self.execute_at(location, op, now, sink, &mut |key, entry| {
+        self.execute_nested_on(to, op, sink, &mut |key, entry| {
             written.insert(key.to_vec());
             mutated(key, entry);
         });

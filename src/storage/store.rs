@@ -15,7 +15,7 @@ use super::table::entries::{Key, KeyHash};
 use super::table::packed::{ContentBody, PackedRef, Value};
 use super::table::segment::Usage;
 use super::table::uses::AccessClock;
-use super::table::{GcState, Table};
+use super::table::{GcState, KeyLocation, Table};
 use super::write::{Data, Savepoint, Write};
 use crate::base::counters::{Counter, Counters};
 use crate::base::entry::{Body, Entry, EntryRef};
@@ -96,6 +96,13 @@ pub(super) struct Target<'a> {
     pub(super) now: UnixMs,
 }
 
+impl<'a> Target<'a> {
+    #[inline]
+    pub(super) fn at(location: KeyLocation, bytes: &'a [u8], now: UnixMs) -> Self {
+        Self { table: location.table as usize, key: Key { bytes, hash: location.hash }, now }
+    }
+}
+
 /// A write that did not fit the memory budget. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OutOfMemory;
@@ -154,6 +161,11 @@ impl Store {
     /// The table of `key`, and the key with its hash.
     pub(super) fn find<'k>(&self, key: &'k [u8]) -> (usize, Key<'k>) {
         (self.index(Partition::of(key)), self.hash.of(key))
+    }
+
+    pub(super) fn target<'k>(&self, key: &'k [u8], now: UnixMs) -> Target<'k> {
+        let (table, key) = self.find(key);
+        Target { table, key, now }
     }
 
     pub(super) fn table(&self, partition: Partition) -> &Table {

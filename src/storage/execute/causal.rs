@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Mutated;
-use super::{OUT_OF_MEMORY, error};
+use super::{Mutated, OUT_OF_MEMORY, Outcome, error};
 use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{Body, Entry, EntryRef};
@@ -21,7 +20,7 @@ use crate::protocol::causal::{Reply, Request, SET_BYTES_MAX, SIBLINGS_MAX, Sibli
 use crate::protocol::record::encode;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::observers::Cause;
-use crate::storage::{KeyLocation, Store};
+use crate::storage::store::{Store, Target};
 
 const _: () = assert!(5 * SET_BYTES_MAX < FRAME_BYTES_MAX);
 
@@ -34,13 +33,13 @@ const ONLY_STRINGS: &str = "WRONGTYPE a causal keyspace holds only strings";
 
 impl Store {
     #[inline(never)]
-    pub(super) fn execute_causal(&mut self, op: &Op, now: UnixMs, sink: &mut impl ReplySink, mutated: Mutated<'_>) {
+    pub(super) fn execute_causal(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: Mutated<'_>) {
         let mut replies = ReplyBuf::new(sink.encoding());
         let result = match causal::request(op) {
             Some(request) => self
-                .run_causal_request(&op.key, request, now, mutated)
+                .run_causal_request(to, request, mutated)
                 .map(|reply| replies.reply(ReplyRef::Bulk(&encode(&reply)))),
-            None => self.run_on_newest(op, now, &mut replies, mutated),
+            None => self.run_on_newest(to, op, &mut replies, mutated),
         };
         if let Err(text) = result {
             self.execution.refuse_either_key(op);
@@ -49,13 +48,8 @@ impl Store {
         super::forward(&replies, sink);
     }
 
-    fn run_causal_request(
-        &mut self,
-        key: &[u8],
-        request: Request,
-        now: UnixMs,
-        mutated: Mutated<'_>,
-    ) -> Result<Reply, &'static str> {
+    fn run_causal_request(&mut self, to: Target<'_>, request: Request, mutated: Mutated<'_>) -> Outcome<Reply> {
+        let (key, now) = (to.key.bytes, to.now);
         let context = request.context().map(|text| Context::parse(text, key).ok_or(BAD_CONTEXT)).transpose()?;
         if context.as_ref().is_some_and(|context| self.is_behind(key, context)) {
             return Err(BEHIND);
@@ -94,7 +88,7 @@ impl Store {
         Ok(Reply { siblings: Vec::new(), count: set.siblings.len(), replaced, context })
     }
 
-    fn check_sibling_limits(&mut self, key: &[u8], kept: &SiblingSet, bytes: usize) -> Result<(), &'static str> {
+    fn check_sibling_limits(&mut self, key: &[u8], kept: &SiblingSet, bytes: usize) -> Outcome {
         let total = bytes + kept.siblings.values().map(|item| item.value.len()).sum::<usize>();
         let growth = (total + 1).saturating_sub(self.value_bytes(key));
         let (table, key) = self.find(key);
@@ -129,14 +123,8 @@ impl Store {
     }
 
     /// Runs a command with each set replaced by its newest sibling, undoes it, and then applies its results.
-    fn run_on_newest(
-        &mut self,
-        op: &Op,
-        now: UnixMs,
-        replies: &mut ReplyBuf,
-        mutated: Mutated<'_>,
-    ) -> Result<(), &'static str> {
-        let (table, key) = self.find(&op.key);
+    fn run_on_newest(&mut self, to: Target<'_>, op: &Op, replies: &mut ReplyBuf, mutated: Mutated<'_>) -> Outcome {
+        let now = to.now;
         let would_drop_siblings = keeps_value(op.act) && self.sibling_set(&op.key, now).siblings.len() > 1;
         if would_drop_siblings && matches!(op.act, OpKind::Renaming(_)) {
             return Err(UNRESOLVED);
@@ -153,8 +141,7 @@ impl Store {
         let mut written = std::collections::BTreeMap::new();
         let mut on_change: Mutated<'_> =
             &mut |key, entry| _ = written.insert(Bytes::copy_from_slice(key), entry.version);
-        let location = KeyLocation { table: table as u32, hash: key.hash };
-        self.execute_plain(location, op, now, replies, &mut on_change);
+        self.execute_plain(to, op, replies, &mut on_change);
         let result_of = |(key, version): (Bytes, Version)| {
             (self.whole_entry(&key).unwrap_or(Entry { version, body: Body::Tombstone }), key)
         };
@@ -210,7 +197,7 @@ fn keeps_value(kind: OpKind) -> bool {
     }
 }
 
-fn check_string(entry: EntryRef<'_>) -> Result<(), &'static str> {
+fn check_string(entry: EntryRef<'_>) -> Outcome {
     match entry.encoding() {
         Some(Encoding::Collection(_)) => Err(ONLY_STRINGS),
         _ if entry.value_len() > SET_BYTES_MAX => Err(TOO_LARGE),

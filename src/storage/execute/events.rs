@@ -10,9 +10,7 @@ use crate::base::notify::Classes;
 use crate::base::op::{Aspect, Expiry, Op, OpKind, RenameStep, SetReply};
 use crate::base::reply::ReplySink;
 use crate::storage::observers::events::{EventQueue, Events, KeyspaceEvent};
-use crate::storage::store::Store;
-use crate::storage::table::KeyLocation;
-use crate::storage::table::entries::Key;
+use crate::storage::store::{Store, Target};
 use crate::storage::write::Mutated;
 
 /// The state of a key from which events are derived.
@@ -40,17 +38,15 @@ impl Store {
     /// Executes an operation and queues its events.
     pub(super) fn execute_with_events(
         &mut self,
-        location: KeyLocation,
+        to: Target<'_>,
         op: &Op,
-        now: UnixMs,
         sink: &mut impl ReplySink,
         mut mutated: Mutated<'_>,
     ) {
-        let (table, key) = (location.table as usize, Key { bytes: &op.key, hash: location.hash });
-        let before = self.key_state(table, key, now);
+        let before = self.key_state(to);
         let folded = self.execution.has_bitop_result();
-        self.execute_without_events(location, op, now, sink, &mut mutated);
-        let after = self.key_state(table, key, now);
+        self.execute_quietly(to, op, sink, &mut mutated);
+        let after = self.key_state(to);
         let emitted = std::mem::take(&mut self.data.events.emitted);
         match op.act {
             OpKind::Renaming(RenameStep::Load { .. }) => {
@@ -76,8 +72,8 @@ impl Store {
     }
 
     /// Returns the key's state. Removes an expired value first, which emits its own event.
-    fn key_state(&mut self, table: usize, key: Key<'_>, now: UnixMs) -> Option<KeyState> {
-        let live = self.read(table, key, now, false)?;
+    fn key_state(&mut self, target: Target<'_>) -> Option<KeyState> {
+        let live = self.peek_value(target)?;
         Some(KeyState { version: live.version(), deadline: live.deadline() })
     }
 }

@@ -5,12 +5,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::Mutated;
 use super::transaction::ON_DISK;
-use super::{Target, error};
+use super::{Mutated, Outcome, Target, error};
 use crate::base::counters::Counter;
 use crate::base::entry::{Body, Entry};
-use crate::base::hlc::UnixMs;
 use crate::base::item::ItemOpKind;
 use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::reply::ReplySink;
@@ -20,7 +18,6 @@ use crate::jobs::op::SystemOp;
 use crate::protocol::keyspace::IMMUTABLE;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::store::Store;
-use crate::storage::table::KeyLocation;
 
 impl Store {
     /// Returns true if `op` may change an immutable key. The commands of a script are guarded one by one.
@@ -33,9 +30,9 @@ impl Store {
     }
 
     #[inline(never)]
-    pub(super) fn execute_guarded(&mut self, op: &Op, now: UnixMs, sink: &mut impl ReplySink, mutated: Mutated<'_>) {
+    pub(super) fn execute_guarded(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: Mutated<'_>) {
         let mut reply = ReplyBuf::new(sink.encoding());
-        match self.try_write(op, now, &mut reply, mutated) {
+        match self.try_write(to, op, &mut reply, mutated) {
             Ok(()) => super::forward(&reply, sink),
             Err(text) => {
                 self.execution.refuse_either_key(op);
@@ -44,26 +41,20 @@ impl Store {
         }
     }
 
-    fn try_write(
-        &mut self,
-        op: &Op,
-        now: UnixMs,
-        reply: &mut ReplyBuf,
-        mutated: Mutated<'_>,
-    ) -> Result<(), &'static str> {
+    fn try_write(&mut self, to: Target<'_>, op: &Op, reply: &mut ReplyBuf, mutated: Mutated<'_>) -> Outcome {
         let existing: BTreeMap<Bytes, Entry> = generic::stored_keys(op)
-            .filter(|key| self.has_immutable_value(key, now) && !self.is_being_restored(key))
+            .filter(|key| self.has_immutable_value(key, to.now) && !self.is_being_restored(key))
             .filter_map(|key| Some((key.clone(), self.whole_entry(&key)?)))
             .collect();
         match op.act {
             // A transient hook gets the reply to a read, since it would retry an error.
             OpKind::System { .. } => {
-                self.run_unguarded(&SystemOp::VersionOf(Bytes::new()).on(op.key.clone()), now, reply, mutated)
+                self.run_unguarded(to, &SystemOp::VersionOf(Bytes::new()).on(op.key.clone()), reply, mutated)
             }
-            _ if existing.is_empty() => self.run_unguarded(op, now, reply, mutated),
+            _ if existing.is_empty() => self.run_unguarded(to, op, reply, mutated),
             OpKind::Renaming(RenameStep::Load { .. }) => return self.refuse_immutable(),
             _ if existing.keys().any(|key| self.is_cold(key).is_some()) => return Err(ON_DISK),
-            _ => return self.run_preserving(&existing, op, now, reply, mutated),
+            _ => return self.run_preserving(&existing, to, op, reply, mutated),
         }
         Ok(())
     }
@@ -72,14 +63,13 @@ impl Store {
     fn run_preserving(
         &mut self,
         existing: &BTreeMap<Bytes, Entry>,
+        to: Target<'_>,
         op: &Op,
-        now: UnixMs,
         reply: &mut ReplyBuf,
         mutated: Mutated<'_>,
-    ) -> Result<(), &'static str> {
-        let (table, key) = self.find(&op.key);
-        let (target, savepoint, mut writes) = (Target { table, key, now }, self.savepoint(), Vec::new());
-        self.run_unguarded(op, now, reply, &mut |key, entry| {
+    ) -> Outcome {
+        let (savepoint, mut writes) = (self.savepoint(), Vec::new());
+        self.run_unguarded(to, op, reply, &mut |key, entry| {
             writes.push((Bytes::copy_from_slice(key), entry.to_entry()))
         });
         let mut result = Ok(());
@@ -94,24 +84,23 @@ impl Store {
             if result.is_ok() && matches!(op.act, OpKind::Item(_)) {
                 // The reply must have the version and expiry time that remain.
                 *reply = ReplyBuf::new(reply.wire());
-                self.item_read(target, false, true, reply);
+                self.item_read(to, false, true, reply);
             }
         } else {
             self.data.release(savepoint);
             writes.iter().for_each(|(key, entry)| mutated(key, entry.as_ref()));
         }
-        self.stay_within_budget(table, key);
+        self.stay_within_budget(to.table, to.key);
         result
     }
 
-    fn refuse_immutable(&mut self) -> Result<(), &'static str> {
+    fn refuse_immutable(&mut self) -> Outcome {
         self.counters.inc(Counter::ImmutableRefused);
         Err(IMMUTABLE)
     }
 
-    fn run_unguarded(&mut self, op: &Op, now: UnixMs, reply: &mut ReplyBuf, mut mutated: Mutated<'_>) {
-        let (table, key) = self.find(&op.key);
-        self.execute_unguarded(KeyLocation { table: table as u32, hash: key.hash }, op, now, reply, &mut mutated);
+    fn run_unguarded(&mut self, to: Target<'_>, op: &Op, reply: &mut ReplyBuf, mut mutated: Mutated<'_>) {
+        self.execute_unguarded(to, op, reply, &mut mutated);
     }
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{Mutated, OUT_OF_MEMORY, Target, error};
 use crate::base::encoding::is_reserved_cas;
-use crate::base::hlc::{UnixMs, Version};
+use crate::base::hlc::UnixMs;
 use crate::base::item::{
     ItemOpKind, ItemOptions, ItemOutcome, ItemReply, ItemValue, Mode, Precondition, cas_unique, short_cas,
 };
@@ -23,33 +23,28 @@ use crate::commands::store::WRONG_TYPE;
 use crate::protocol::dump;
 use crate::protocol::patch::Splice;
 use crate::storage::store::{OutOfMemory, Store};
-use crate::storage::table::packed::{PackedRef, Value};
+use crate::storage::table::packed::{Header, PackedRef, Value};
 use crate::storage::table::value::collection_of;
 
 const MALFORMED: &str = "ERR malformed item options";
 
 const RESERVED_CAS: &str = "ERR this CAS value is reserved for internal use";
 
+struct ItemCall<'a, S> {
+    target: Target<'a>,
+    options: &'a ItemOptions,
+    sink: &'a mut S,
+    mutated: Mutated<'a>,
+}
+
 /// A copy of an item that is about to be modified.
 struct ItemCopy {
     value: Bytes,
     was_hit: bool,
-    state: State,
+    state: Header,
 }
 
-/// An item's version, expiry time and metadata.
-#[derive(Clone, Copy)]
-struct State {
-    version: Version,
-    deadline: Option<UnixMs>,
-    marks: ItemMetadata,
-}
-
-impl State {
-    fn of(live: PackedRef<'_>) -> Self {
-        Self { version: live.version(), deadline: live.deadline(), marks: live.marks() }
-    }
-
+impl Header {
     fn cas(&self) -> u64 {
         cas_unique(self.version, self.marks)
     }
@@ -154,14 +149,15 @@ impl Store {
         if needs_string(kind, &options) && self.holds_collection(target) {
             return sink.reply(error(WRONG_TYPE));
         }
+        let call = ItemCall { target, options: &options, sink: &mut *sink, mutated };
         let done = match kind {
             ItemOpKind::Read | ItemOpKind::Peek => Ok(()),
-            ItemOpKind::Fetch => self.item_fetch(target, &options, true, sink, mutated),
-            ItemOpKind::Touch => self.item_fetch(target, &options, false, sink, mutated),
-            ItemOpKind::Put => self.item_put(target, &data, &options, sink, mutated),
-            ItemOpKind::Store => self.item_store(target, &data, &options, sink, mutated),
-            ItemOpKind::Remove => self.item_remove(target, &options, sink, mutated),
-            ItemOpKind::Count => self.item_count(target, &options, sink, mutated),
+            ItemOpKind::Fetch => self.item_fetch(call, true),
+            ItemOpKind::Touch => self.item_fetch(call, false),
+            ItemOpKind::Put => self.item_put(call, &data),
+            ItemOpKind::Store => self.item_store(call, &data),
+            ItemOpKind::Remove => self.item_remove(call),
+            ItemOpKind::Count => self.item_count(call),
         };
         if let Err(OutOfMemory) = done {
             sink.reply(error(OUT_OF_MEMORY));
@@ -182,21 +178,15 @@ impl Store {
             return sink.reply(error(WRONG_TYPE));
         }
         let value = || live.shared().map_or_else(|| ItemValue::Copied(live.value()), ItemValue::Shared);
-        let reply = State::of(live).reply(ItemOutcome::Done, target.now);
+        let reply = Header::of(live).reply(ItemOutcome::Done, target.now);
         let (len, value) = (length(live.value_bytes()), (!bare).then(value));
         sink.reply(ReplyRef::Item(&ItemReply { was_hit, len, value, ..reply }));
     }
 
-    fn item_fetch(
-        &mut self,
-        target: Target<'_>,
-        options: &ItemOptions,
-        may_win: bool,
-        sink: &mut impl ReplySink,
-        mutated: Mutated<'_>,
-    ) -> Result<(), OutOfMemory> {
+    fn item_fetch(&mut self, call: ItemCall<'_, impl ReplySink>, may_win: bool) -> Result<(), OutOfMemory> {
+        let ItemCall { target, options, sink, mutated } = call;
         let is_use = !options.unseen;
-        let state = self.peek_value(target).map(State::of);
+        let state = self.peek_value(target).map(Header::of);
         let (deadline, won) = match state {
             Some(state) => {
                 let deadline = self.resolve(options.expiry, state.deadline, target.now);
@@ -206,7 +196,7 @@ impl Store {
             None => (None, false),
         };
         match (state, options.vivify) {
-            (None, Some(expiry)) => return self.item_vivify(target, expiry, options, sink, mutated),
+            (None, Some(expiry)) => return self.item_vivify(ItemCall { target, options, sink, mutated }, expiry),
             (Some(_), _) if won || options.expiry != Expiry::Keep => {}
             _ => {
                 self.item_read(target, is_use, options.bare, sink);
@@ -231,53 +221,35 @@ impl Store {
     }
 
     /// Creates an empty item on a miss and grants the client the recache token.
-    fn item_vivify(
-        &mut self,
-        target: Target<'_>,
-        expiry: Expiry,
-        options: &ItemOptions,
-        sink: &mut impl ReplySink,
-        mutated: Mutated<'_>,
-    ) -> Result<(), OutOfMemory> {
+    fn item_vivify(&mut self, call: ItemCall<'_, impl ReplySink>, expiry: Expiry) -> Result<(), OutOfMemory> {
+        let ItemCall { target, options, sink, mutated } = call;
         self.count_lookup(false);
         let (deadline, marks) =
             (self.resolve(expiry, None, target.now), ItemMetadata { cas: options.cas, ..ItemMetadata::default() });
         let promised = ItemMetadata { is_promised: true, ..marks };
         let version = self.store(target, Value::Copied(b""), deadline, promised, mutated)?;
         self.keep_hit(target.table, target.key, !options.unseen);
-        let reply = State { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
+        let reply = Header { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
         let value = (!options.bare).then_some(ItemValue::Copied(b""));
         sink.reply(ReplyRef::Item(&ItemReply { won: true, value, ..reply }));
         Ok(())
     }
 
-    fn item_put(
-        &mut self,
-        target: Target<'_>,
-        data: &Bytes,
-        options: &ItemOptions,
-        sink: &mut impl ReplySink,
-        mutated: Mutated<'_>,
-    ) -> Result<(), OutOfMemory> {
+    fn item_put(&mut self, call: ItemCall<'_, impl ReplySink>, data: &Bytes) -> Result<(), OutOfMemory> {
+        let ItemCall { target, options, sink, mutated } = call;
         let deadline = self.resolve(options.expiry, None, target.now);
         let marks = ItemMetadata { cas: options.cas, ..ItemMetadata::of(options.flags) };
         let version = self.store(target, Value::Owned(data), deadline, marks, mutated)?;
-        let reply = State { version, deadline, marks }.reply(ItemOutcome::Done, target.now);
+        let reply = Header { version, deadline, marks }.reply(ItemOutcome::Done, target.now);
         sink.reply(ReplyRef::Item(&ItemReply { len: length(data.len()), ..reply }));
         Ok(())
     }
 
-    fn item_store(
-        &mut self,
-        target: Target<'_>,
-        data: &Bytes,
-        options: &ItemOptions,
-        sink: &mut impl ReplySink,
-        mutated: Mutated<'_>,
-    ) -> Result<(), OutOfMemory> {
+    fn item_store(&mut self, call: ItemCall<'_, impl ReplySink>, data: &Bytes) -> Result<(), OutOfMemory> {
+        let ItemCall { target, options, sink, mutated } = call;
         let joins = matches!(options.mode, Mode::Append | Mode::Prepend);
         let marks = ItemMetadata { cas: options.cas, ..ItemMetadata::of(options.flags) };
-        let Some(state) = self.peek_value(target).map(State::of) else {
+        let Some(state) = self.peek_value(target).map(Header::of) else {
             let expiry = match (options.mode, options.only, options.vivify) {
                 (Mode::Set | Mode::Replace, Some(_), _) => return reply_outcome(ItemOutcome::Missing, sink),
                 (Mode::Set | Mode::Add, ..) => options.expiry,
@@ -288,7 +260,7 @@ impl Store {
             };
             let deadline = self.resolve(expiry, None, target.now);
             let version = self.store(target, Value::Owned(data), deadline, marks, mutated)?;
-            let reply = State { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
+            let reply = Header { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
             sink.reply(ReplyRef::Item(&ItemReply { len: length(data.len()), ..reply }));
             return Ok(());
         };
@@ -323,7 +295,7 @@ impl Store {
         } else {
             (self.store(target, Value::Owned(data), deadline, new_marks, mutated)?, data.len())
         };
-        let reply = State { version, deadline, marks: new_marks }.reply(ItemOutcome::Done, target.now);
+        let reply = Header { version, deadline, marks: new_marks }.reply(ItemOutcome::Done, target.now);
         sink.reply(ReplyRef::Item(&ItemReply { len: length(len), ..reply }));
         Ok(())
     }
@@ -337,14 +309,9 @@ impl Store {
         (len + data.len() <= limit).then(|| (Splice::insert(offset, data), len + data.len()))
     }
 
-    fn item_remove(
-        &mut self,
-        target: Target<'_>,
-        options: &ItemOptions,
-        sink: &mut impl ReplySink,
-        mutated: Mutated<'_>,
-    ) -> Result<(), OutOfMemory> {
-        let Some(state) = self.peek_value(target).map(State::of) else {
+    fn item_remove(&mut self, call: ItemCall<'_, impl ReplySink>) -> Result<(), OutOfMemory> {
+        let ItemCall { target, options, sink, mutated } = call;
+        let Some(state) = self.peek_value(target).map(Header::of) else {
             return reply_outcome(ItemOutcome::Missing, sink);
         };
         if options.only.is_some_and(|only| !state.is(only)) {
@@ -372,18 +339,13 @@ impl Store {
             self.write_patch(target, &[], deadline, marks, mutated)?
         };
         self.keep_hit(target.table, target.key, present.was_hit && !options.strip);
-        let reply = State { version, deadline, marks }.reply(ItemOutcome::Done, target.now);
+        let reply = Header { version, deadline, marks }.reply(ItemOutcome::Done, target.now);
         sink.reply(ReplyRef::Item(&ItemReply { len: length(value.len()), ..reply }));
         Ok(())
     }
 
-    fn item_count(
-        &mut self,
-        target: Target<'_>,
-        options: &ItemOptions,
-        sink: &mut impl ReplySink,
-        mutated: Mutated<'_>,
-    ) -> Result<(), OutOfMemory> {
+    fn item_count(&mut self, call: ItemCall<'_, impl ReplySink>) -> Result<(), OutOfMemory> {
+        let ItemCall { target, options, sink, mutated } = call;
         let mut digits = [0; 20];
         let Some(present) = self.present(target) else {
             let Some(expiry) = options.vivify else { return reply_outcome(ItemOutcome::Missing, sink) };
@@ -391,7 +353,7 @@ impl Store {
             let (deadline, marks) =
                 (self.resolve(expiry, None, target.now), ItemMetadata { cas: options.cas, ..ItemMetadata::default() });
             let version = self.store(target, Value::Copied(text), deadline, marks, mutated)?;
-            let reply = State { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
+            let reply = Header { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
             let value = (!options.bare).then_some(ItemValue::Copied(text));
             sink.reply(ReplyRef::Item(&ItemReply { len: length(text.len()), value, ..reply }));
             return Ok(());
@@ -416,7 +378,7 @@ impl Store {
         let deadline = self.resolve(options.expiry, state.deadline, target.now);
         let version = self.store(target, Value::Owned(&padded.into()), deadline, marks, mutated)?;
         self.keep_hit(target.table, target.key, present.was_hit && in_place);
-        let reply = State { version, deadline: state.deadline, marks }.reply(ItemOutcome::Done, target.now);
+        let reply = Header { version, deadline: state.deadline, marks }.reply(ItemOutcome::Done, target.now);
         let value = (!options.bare).then_some(ItemValue::Copied(text));
         sink.reply(ReplyRef::Item(&ItemReply { len: length(text.len()), value, ..reply }));
         Ok(())
@@ -427,7 +389,7 @@ impl Store {
         self.peek_value(target).map(|live| ItemCopy {
             value: live.shared().map_or_else(|| Bytes::copy_from_slice(live.value()), Bytes::clone),
             was_hit: live.was_hit(),
-            state: State::of(live),
+            state: Header::of(live),
         })
     }
 }
@@ -454,7 +416,7 @@ fn reply_dump(live: PackedRef<'_>, bare: bool, now: UnixMs, wall: WallOffset, si
     };
     let estimate = live.memory().max(live.value_bytes()).min(dump::COLLECTION_BYTES_MAX);
     let (len, value) = (length(payload.as_ref().map_or(estimate, Bytes::len)), payload.as_ref().map(ItemValue::Shared));
-    sink.reply(ReplyRef::Item(&ItemReply { len, value, ..State::of(live).reply(ItemOutcome::Done, now) }));
+    sink.reply(ReplyRef::Item(&ItemReply { len, value, ..Header::of(live).reply(ItemOutcome::Done, now) }));
 }
 
 fn reply_outcome(outcome: ItemOutcome, sink: &mut impl ReplySink) -> Result<(), OutOfMemory> {
@@ -462,7 +424,7 @@ fn reply_outcome(outcome: ItemOutcome, sink: &mut impl ReplySink) -> Result<(), 
     Ok(())
 }
 
-fn reply_mismatch(state: State, now: UnixMs, sink: &mut impl ReplySink) -> Result<(), OutOfMemory> {
+fn reply_mismatch(state: Header, now: UnixMs, sink: &mut impl ReplySink) -> Result<(), OutOfMemory> {
     sink.reply(ReplyRef::Item(&state.reply(ItemOutcome::Differs, now)));
     Ok(())
 }

@@ -19,7 +19,6 @@ use std::borrow::Cow;
 
 use super::store::{OUT_OF_MEMORY, OutOfMemory, Store, Target};
 use super::table::KeyLocation;
-use super::table::entries::Key;
 use super::table::packed::{ContentBody, PackedRef, Value};
 use super::write::Mutated;
 use crate::base::counters::Counter;
@@ -31,16 +30,23 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::op::{Expiry, Op, OpKind, RenameStep, SetReply, When};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink, Wire};
 use crate::base::system_key::is_system;
-use crate::commands::dispatch;
 use crate::commands::properties::Span;
 use crate::commands::replay::NAME as REPLAY;
 use crate::commands::store::{WRONG_TYPE, send};
 use crate::commands::strings::{self, Set};
-use crate::commands::{self, bits, conditions, expiry, generic, keys, numbers, objects, untouched};
+use crate::commands::{self, bits, conditions, dispatch, expiry, generic, keys, numbers, objects, untouched};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::writer::ReplyWriter;
 
 use transaction::KeyTransaction;
+
+/// The result of an operation, or the error to reply with.
+type Outcome<T = ()> = Result<T, &'static str>;
+
+/// Like [`Mutated`], for the generic path of a plain `SET`.
+trait Report: FnMut(&[u8], EntryRef<'_>) {}
+
+impl<F: FnMut(&[u8], EntryRef<'_>)> Report for F {}
 
 impl Store {
     /// Executes `op` at `now` and sends one reply to `sink`. If the key changes, `mutated` receives the new value or
@@ -52,8 +58,7 @@ impl Store {
         sink: &mut impl ReplySink,
         mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
     ) {
-        let (table, key) = self.find(&op.key);
-        self.execute_at(KeyLocation { table: table as u32, hash: key.hash }, op, now, sink, mutated);
+        self.execute_on(self.target(&op.key, now), op, sink, mutated);
     }
 
     /// Like [`Store::execute`], with the key location precomputed by [`Store::prefetch_keys`].
@@ -65,58 +70,50 @@ impl Store {
         sink: &mut impl ReplySink,
         mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
     ) {
+        self.execute_on(Target::at(location, &op.key, now), op, sink, mutated);
+    }
+
+    #[inline]
+    fn execute_on(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Report) {
         if self.needs_guard(op) {
-            return self.execute_guarded(op, now, sink, mutated);
+            return self.execute_guarded(to, op, sink, mutated);
         }
-        self.execute_unguarded(location, op, now, sink, mutated);
+        self.execute_unguarded(to, op, sink, mutated);
+    }
+
+    /// [`Store::execute`], compiled once for all uses within the store.
+    pub(super) fn execute_nested(&mut self, op: &Op, now: UnixMs, replies: &mut ReplyBuf, mutated: Mutated<'_>) {
+        self.execute_nested_on(self.target(&op.key, now), op, replies, mutated);
+    }
+
+    pub(super) fn execute_nested_on(&mut self, to: Target<'_>, op: &Op, out: &mut ReplyBuf, mut mutated: Mutated<'_>) {
+        self.execute_on(to, op, out, &mut mutated);
     }
 
     #[inline(always)]
-    fn execute_unguarded(
-        &mut self,
-        location: KeyLocation,
-        op: &Op,
-        now: UnixMs,
-        sink: &mut impl ReplySink,
-        mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
-    ) {
+    fn execute_unguarded(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Report) {
         if !self.policy.keyspaces().is_empty()
             && generic::stored_keys(op).any(|key| self.policy.keyspaces().is_causal(&key))
             && !has_nested_commands(op)
         {
-            self.execute_causal(op, now, sink, mutated);
+            self.execute_causal(to, op, sink, mutated);
         } else {
-            self.execute_plain(location, op, now, sink, mutated);
+            self.execute_plain(to, op, sink, mutated);
         }
     }
 
     #[inline]
-    fn execute_plain(
-        &mut self,
-        location: KeyLocation,
-        op: &Op,
-        now: UnixMs,
-        sink: &mut impl ReplySink,
-        mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
-    ) {
+    fn execute_plain(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Report) {
         if self.data.events.is_enabled() && !matches!(op.act, OpKind::System { .. } | OpKind::Command { .. }) {
-            self.execute_with_events(location, op, now, sink, mutated);
+            self.execute_with_events(to, op, sink, mutated);
         } else {
-            self.execute_without_events(location, op, now, sink, mutated);
+            self.execute_quietly(to, op, sink, mutated);
         }
     }
 
-    /// Like [`Store::execute_at`], but does not queue keyspace events.
+    /// Executes an operation without completing its keyspace events.
     #[inline]
-    pub(super) fn execute_without_events(
-        &mut self,
-        location: KeyLocation,
-        op: &Op,
-        now: UnixMs,
-        sink: &mut impl ReplySink,
-        mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
-    ) {
-        let target = Target { table: location.table as usize, key: Key { bytes: &op.key, hash: location.hash }, now };
+    fn execute_quietly(&mut self, target: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Report) {
         // GET and unconditional SET run directly: one table lookup, and no intermediate reply.
         match op.act {
             OpKind::Get => self.get(target, sink),
@@ -135,7 +132,7 @@ impl Store {
             }
             OpKind::Command { .. } => match generic::name(op) {
                 Some(commands::eval::NAME) => self.run_script(target, op, sink, mutated),
-                Some(untouched::NAME) => forward(&self.run_untouched(op, now, sink.encoding(), mutated), sink),
+                Some(untouched::NAME) => forward(&self.run_untouched(op, target.now, sink.encoding(), mutated), sink),
                 Some(REPLAY) => self.run_replay(target, op, sink, mutated),
                 _ => self.run_generic(target, op, sink, mutated),
             },

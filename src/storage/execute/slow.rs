@@ -2,9 +2,8 @@
 
 use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::slot::Partition;
-use crate::commands::dispatch;
-use crate::commands::generic;
 use crate::commands::request::ClusterOp;
+use crate::commands::{dispatch, generic};
 use crate::protocol::key_query::{Action, KeyQuery};
 use crate::storage::store::Store;
 

@@ -2,9 +2,8 @@
 
 use crate::base::item::ItemOpKind;
 use crate::base::op::{Op, OpKind};
-use crate::commands::dispatch;
 use crate::commands::eval::is_script;
-use crate::commands::generic;
+use crate::commands::{dispatch, generic};
 
 /// Returns true for a write that Redis refuses at its memory limit. Scripts and system operations are judged by their
 /// effect instead.

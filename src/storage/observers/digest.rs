@@ -45,7 +45,7 @@ impl Default for Digest {
 
 impl Digest {
     /// Records a version change of one key. `None` means absent.
-    pub(in crate::storage) fn change(&mut self, stable_hash: u64, from: Option<Version>, to: Option<Version>) {
+    pub(crate) fn change(&mut self, stable_hash: u64, from: Option<Version>, to: Option<Version>) {
         let entry_hash = |version: Option<Version>| version.map_or(0, |version| entry_hash(stable_hash, version));
         let change = entry_hash(to).wrapping_sub(entry_hash(from));
         let leaf = &mut self.leaves[leaf_of(stable_hash)];
@@ -53,12 +53,12 @@ impl Digest {
     }
 
     /// The leaves in order.
-    pub(in crate::storage) fn leaves(&self) -> &[u64; LEAVES] {
+    pub(crate) fn leaves(&self) -> &[u64; LEAVES] {
         &self.leaves
     }
 
     /// Sums all leaves.
-    pub(in crate::storage) fn root(&self, floor: Version) -> PartitionDigest {
+    pub(crate) fn root(&self, floor: Version) -> PartitionDigest {
         PartitionDigest { sum: self.leaves.iter().fold(0, |sum, leaf| sum.wrapping_add(*leaf)), floor }
     }
 }

@@ -21,39 +21,39 @@ pub struct KeyspaceEvent {
 /// The enabled classes and the queued events. The work of one batch or background tick bounds the queue.
 #[derive(Debug, Default)]
 pub(in crate::storage) struct EventQueue {
-    pub(in crate::storage) enabled: Classes,
-    pub(in crate::storage) queued: Vec<KeyspaceEvent>,
+    pub(crate) enabled: Classes,
+    pub(crate) queued: Vec<KeyspaceEvent>,
     /// The key that is being renamed.
-    pub(in crate::storage) rename_source: Bytes,
+    pub(crate) rename_source: Bytes,
     /// Events emitted by the running command.
-    pub(in crate::storage) emitted: Events,
+    pub(crate) emitted: Events,
 }
 
 impl EventQueue {
-    pub(in crate::storage) fn position(&self) -> usize {
+    pub(crate) fn position(&self) -> usize {
         self.queued.len()
     }
 
     /// Discards the events since `position`, except expiries, which are not undone.
-    pub(in crate::storage) fn roll_back(&mut self, position: usize) {
+    pub(crate) fn roll_back(&mut self, position: usize) {
         self.queued.extract_if(position.., |event| event.class != Classes::EXPIRED).for_each(drop);
     }
 
     /// Returns true if any event class is enabled.
     #[inline]
-    pub(in crate::storage) fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.enabled != Classes::NONE
     }
 
     /// Records an event of the running command.
-    pub(in crate::storage) fn emit(&mut self, class: Classes, event: &'static str) {
+    pub(crate) fn emit(&mut self, class: Classes, event: &'static str) {
         if self.is_enabled() {
             self.emitted.push((class, event));
         }
     }
 
     /// Queues an event that no command emitted, such as an expiry or eviction.
-    pub(in crate::storage) fn record(&mut self, class: Classes, event: &'static str, key: &[u8]) {
+    pub(crate) fn record(&mut self, class: Classes, event: &'static str, key: &[u8]) {
         if self.enabled.intersects(class) {
             self.queued.push(KeyspaceEvent { class, event, key: Bytes::copy_from_slice(key) });
         }

@@ -17,7 +17,7 @@ pub(in crate::storage) struct ExpiringSets {
 }
 
 impl ExpiringSets {
-    pub(in crate::storage) fn track(&mut self, key: &[u8], body: ContentBody<'_>) {
+    pub(crate) fn track(&mut self, key: &[u8], body: ContentBody<'_>) {
         if let ContentBody::Live { value, marks, .. } = body
             && marks.encoding() == Encoding::Siblings
             && SiblingSet::last_expiry(value.bytes()) < UnixMs::MAX

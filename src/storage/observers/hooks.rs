@@ -63,9 +63,9 @@ pub(in crate::storage) struct CatchUp {
 /// The hooks of a shard, and the expiries that have yet to be reported.
 #[derive(Default)]
 pub(in crate::storage) struct Hooks {
-    pub(in crate::storage) watch_log: WatchLog,
+    pub(crate) watch_log: WatchLog,
     /// In a Raft group: the expired keys that have yet to be logged. Undoing a script does not affect them.
-    pub(in crate::storage) unlogged_expiries: Option<Vec<(Bytes, Version)>>,
+    pub(crate) unlogged_expiries: Option<Vec<(Bytes, Version)>>,
     pub(crate) table: HookTable,
     /// The hooks' prefixes, sorted, without those that extend another.
     pub(crate) prefixes: Vec<Box<[u8]>>,
@@ -77,18 +77,18 @@ pub(in crate::storage) struct Hooks {
 
 impl Hooks {
     /// Returns true if the partition's tombstones are still needed to tell which expiries other replicas reported.
-    pub(in crate::storage) fn needs_tombstones(&self, partition: Partition) -> bool {
+    pub(crate) fn needs_tombstones(&self, partition: Partition) -> bool {
         self.catching_up.contains_key(&partition)
     }
 
-    pub(in crate::storage) fn watermark_adopted(&mut self, partition: Partition, up_to: Version) {
+    pub(crate) fn watermark_adopted(&mut self, partition: Partition, up_to: Version) {
         if let Some(catch_up) = self.catching_up.get_mut(&partition) {
             catch_up.adopted = up_to;
         }
     }
 
     /// Queues the expiry of a replicated value that arrived too late to be stored. A later write may still follow it.
-    pub(in crate::storage) fn arrived_expired(&mut self, key: &[u8], version: Version, deadline: UnixMs, now: UnixMs) {
+    pub(crate) fn arrived_expired(&mut self, key: &[u8], version: Version, deadline: UnixMs, now: UnixMs) {
         let is_hooked =
             !is_system(key) && !is_reserved(key) && self.table.matching(key, EventKind::Expired).next().is_some();
         if is_hooked && self.waiting.len() < EXPIRIES_MAX {
@@ -109,7 +109,7 @@ impl Hooks {
     }
 
     /// Lowers the revision of a hook table that was written under a losing bootstrap, so that the winner's replaces it.
-    pub(in crate::storage) fn demote_hooks(&mut self, record: &mut Bytes) {
+    pub(crate) fn demote_hooks(&mut self, record: &mut Bytes) {
         if let Some(mut table) = decode::<HookTable>(record) {
             table.revision.time = table.revision.unix_ms().max(1);
             *record = encode(&table).into();
@@ -117,7 +117,7 @@ impl Hooks {
         }
     }
 
-    pub(in crate::storage) fn adopt_hooks(&mut self, record: &[u8]) {
+    pub(crate) fn adopt_hooks(&mut self, record: &[u8]) {
         if decode::<Version>(record) > Some(self.table.revision)
             && let Some(table) = decode::<HookTable>(record)
         {
@@ -136,7 +136,7 @@ impl Hooks {
             && !is_reserved(key)
     }
 
-    pub(in crate::storage) fn expired(&mut self, entry: PackedRef<'_>) {
+    pub(crate) fn expired(&mut self, entry: PackedRef<'_>) {
         if let Some(keys) = &mut self.unlogged_expiries {
             keys.push((Bytes::copy_from_slice(entry.key()), entry.version()));
         }

@@ -41,9 +41,9 @@ impl Lane {
 
 #[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::storage) struct QueueName {
-    pub(in crate::storage) collection: String,
+    pub(crate) collection: String,
     lane: Lane,
-    pub(in crate::storage) route: String,
+    pub(crate) route: String,
 }
 
 /// Times and job IDs.
@@ -65,7 +65,7 @@ pub(in crate::storage) struct JobIndex {
     routes: BTreeSet<String>,
     blobs: BTreeSet<String>,
     /// Jobs by [`State`].
-    pub(in crate::storage) counts: [u64; 4],
+    pub(crate) counts: [u64; 4],
     bytes: usize,
 }
 
@@ -177,22 +177,18 @@ impl JobIndex {
         }
     }
 
-    pub(in crate::storage) fn finished(&self) -> impl Iterator<Item = (State, &str, &Finished)> {
+    pub(crate) fn finished(&self) -> impl Iterator<Item = (State, &str, &Finished)> {
         self.finished.iter().map(|((state, route), jobs)| (*state, route.as_str(), jobs))
     }
 
     /// Like the next two, this gives cluster times.
-    pub(in crate::storage) fn next_due(&self, wall: WallOffset) -> Option<UnixMs> {
+    pub(crate) fn next_due(&self, wall: WallOffset) -> Option<UnixMs> {
         let [timer, trigger] = self.next_due;
         timer.into_iter().chain(trigger.map(|time| wall.to_cluster(time))).min()
     }
 
     /// The queues that have a job due by `time`, each with its first due time.
-    pub(in crate::storage) fn due_queues(
-        &self,
-        time: UnixMs,
-        wall: WallOffset,
-    ) -> impl Iterator<Item = (UnixMs, &QueueName)> {
+    pub(crate) fn due_queues(&self, time: UnixMs, wall: WallOffset) -> impl Iterator<Item = (UnixMs, &QueueName)> {
         self.heads.iter().flat_map(move |heads| {
             let heads = heads.iter().map(move |(due, name)| (name.lane.offset(wall).to_cluster(*due), &**name));
             heads.take_while(move |(due, _)| *due <= time)
@@ -200,7 +196,7 @@ impl JobIndex {
     }
 
     /// The jobs of a queue from [`Self::due_queues`] that are due by `time`.
-    pub(in crate::storage) fn due_jobs(
+    pub(crate) fn due_jobs(
         &self,
         name: &QueueName,
         time: UnixMs,
@@ -214,7 +210,7 @@ impl JobIndex {
     }
 
     /// Merges this partition's matches into `page`, which keeps the lowest `query.limit` positions.
-    pub(in crate::storage) fn list(&self, query: &Query, page: &mut BTreeSet<Position>) {
+    pub(crate) fn list(&self, query: &Query, page: &mut BTreeSet<Position>) {
         let filter = match &query.subject {
             Subject::Jobs(filter) => filter,
             Subject::AllJobs => &Filter::default(),
@@ -237,7 +233,7 @@ impl JobIndex {
     }
 
     /// The state and length of each queue that `filter` lists, whatever its times.
-    pub(in crate::storage) fn lengths<'a>(&'a self, filter: &'a Filter) -> impl Iterator<Item = (State, usize)> {
+    pub(crate) fn lengths<'a>(&'a self, filter: &'a Filter) -> impl Iterator<Item = (State, usize)> {
         self.listed_queues(filter).filter_map(|(name, queue)| Some((name.lane.listed?, queue.len())))
     }
 

@@ -146,20 +146,20 @@ pub(in crate::storage) struct ColdBases {
     /// The newest offloaded version that a snapshot refers to. Later versions can be rebuilt from the log.
     newest: Version,
     /// The latest snapshot that this shard has started.
-    pub(in crate::storage) snapshot: u64,
+    pub(crate) snapshot: u64,
     /// Each version, with the latest snapshot that may refer to it.
-    pub(in crate::storage) needed: BTreeMap<Version, u64>,
-    pub(in crate::storage) installed: u64,
+    pub(crate) needed: BTreeMap<Version, u64>,
+    pub(crate) installed: u64,
 }
 
 impl ColdBases {
-    pub(in crate::storage) fn referenced(&mut self, version: Version) {
+    pub(crate) fn referenced(&mut self, version: Version) {
         self.newest = self.newest.max(version);
     }
 
     /// Keeps the base of a logged entry, if it has one that a snapshot may refer to.
     #[inline]
-    pub(in crate::storage) fn keep_base_of(&mut self, entry: EntryRef<'_>) {
+    pub(crate) fn keep_base_of(&mut self, entry: EntryRef<'_>) {
         if self.newest > Version::ZERO
             && let Some(base) = base_of(entry).filter(|base| *base > Version::ZERO && *base <= self.newest)
         {

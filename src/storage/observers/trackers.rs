@@ -36,7 +36,7 @@ pub(in crate::storage) struct Trackers(pub(crate) VecMap<u64, Tracker>);
 
 impl Trackers {
     #[inline]
-    pub(in crate::storage) fn note_change(&mut self, key: &[u8]) {
+    pub(crate) fn note_change(&mut self, key: &[u8]) {
         if !self.0.is_empty() {
             self.record(key);
         }
@@ -55,7 +55,7 @@ impl Trackers {
     }
 
     /// Makes all conversions fail, because keys were removed without being named.
-    pub(in crate::storage) fn note_flush(&mut self) {
+    pub(crate) fn note_flush(&mut self) {
         self.0.clear();
     }
 }

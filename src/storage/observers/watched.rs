@@ -18,12 +18,12 @@ pub(in crate::storage) struct Watched {
 }
 
 impl Watched {
-    pub(in crate::storage) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { held: LruCache::unbounded_with_hasher(FixedState::default()) }
     }
 
     /// Starts tracking an absent key and returns the version to compare against later.
-    pub(in crate::storage) fn watch(&mut self, hash: u64, version: Version, now: UnixMs) -> Version {
+    pub(crate) fn watch(&mut self, hash: u64, version: Version, now: UnixMs) -> Version {
         let seen = self.newest(hash, version);
         self.held.put(hash, (seen, now));
         if self.held.len() > KEYS_MAX {
@@ -33,7 +33,7 @@ impl Watched {
     }
 
     /// The greater of `version` and the key's last recorded write.
-    pub(in crate::storage) fn newest(&self, hash: u64, version: Version) -> Version {
+    pub(crate) fn newest(&self, hash: u64, version: Version) -> Version {
         if self.held.is_empty() {
             return version;
         }
@@ -41,7 +41,7 @@ impl Watched {
     }
 
     /// Records a write if the key is tracked.
-    pub(in crate::storage) fn written(&mut self, hash: u64, version: Version) {
+    pub(crate) fn written(&mut self, hash: u64, version: Version) {
         if !self.held.is_empty()
             && let Some((written, _)) = self.held.peek_mut(&hash)
         {
@@ -50,7 +50,7 @@ impl Watched {
     }
 
     /// Drops expired records.
-    pub(in crate::storage) fn tick(&mut self, now: UnixMs) {
+    pub(crate) fn tick(&mut self, now: UnixMs) {
         while self.held.peek_lru().is_some_and(|(_, (_, at))| now.saturating_sub(*at) >= RETENTION_MS) {
             self.held.pop_lru();
         }

@@ -38,18 +38,18 @@ const POOL: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::storage) struct EntryLocation {
     /// Index of its table in the shard.
-    pub(in crate::storage) table: usize,
+    pub(crate) table: usize,
     /// Index of its segment in the table.
-    pub(in crate::storage) segment: usize,
+    pub(crate) segment: usize,
     /// Slot index in the segment's table of live entries.
-    pub(in crate::storage) slot: usize,
+    pub(crate) slot: usize,
 }
 
 impl EntryLocation {
     /// A location that matches no entry.
-    pub(in crate::storage) const NOWHERE: Self = Self { table: usize::MAX, segment: 0, slot: 0 };
+    pub(crate) const NOWHERE: Self = Self { table: usize::MAX, segment: 0, slot: 0 };
 
-    pub(in crate::storage) fn stamp(self, tables: &[Table]) -> Option<Stamp> {
+    pub(crate) fn stamp(self, tables: &[Table]) -> Option<Stamp> {
         Some(tables.get(self.table)?.segment(self.segment)?.live().slot(self.slot)?.stamp())
     }
 }
@@ -57,14 +57,14 @@ impl EntryLocation {
 /// The entries that may be evicted, and their order.
 #[derive(Clone, Copy)]
 pub(in crate::storage) struct Victims<'a> {
-    pub(in crate::storage) rules: Option<&'a Keyspaces>,
-    pub(in crate::storage) is_volatile: bool,
-    pub(in crate::storage) order: Order,
+    pub(crate) rules: Option<&'a Keyspaces>,
+    pub(crate) is_volatile: bool,
+    pub(crate) order: Order,
 }
 
 impl Victims<'_> {
     /// Any entry, by age.
-    pub(in crate::storage) const OLDEST: Self = Self { rules: None, is_volatile: false, order: Order::Use };
+    pub(crate) const OLDEST: Self = Self { rules: None, is_volatile: false, order: Order::Use };
 
     #[inline]
     fn includes(self, slot: &Slot) -> bool {
@@ -155,7 +155,7 @@ pub(in crate::storage) struct Evictor {
 }
 
 impl Evictor {
-    pub(in crate::storage) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self {
             rng: seed | 1,
             list: Vec::new(),
@@ -169,13 +169,13 @@ impl Evictor {
     }
 
     /// Forgets the candidates and the segment list of another policy.
-    pub(in crate::storage) fn clear_pool(&mut self) {
+    pub(crate) fn clear_pool(&mut self) {
         self.pool.clear();
         self.draws_left = 0;
     }
 
     /// Picks one of `victims` other than `spared`.
-    pub(in crate::storage) fn next(
+    pub(crate) fn next(
         &mut self,
         tables: &[Table],
         now: Stamp,
@@ -288,13 +288,13 @@ impl Evictor {
     }
 
     /// The number of segments whose ages must be clamped after each clock tick, to cover all within `AGE_MAX` ticks.
-    pub(in crate::storage) fn clamped_per_tick(&self) -> usize {
+    pub(crate) fn clamped_per_tick(&self) -> usize {
         // Run twice as fast as needed, because the number of segments may grow.
         1 + self.round * 2 / usize::from(AGE_MAX)
     }
 
     /// Returns the table and segment whose ages are clamped next.
-    pub(in crate::storage) fn next_to_clamp(&mut self, tables: &[Table]) -> (usize, usize) {
+    pub(crate) fn next_to_clamp(&mut self, tables: &[Table]) -> (usize, usize) {
         let (table, segment) = self.aging;
         self.passed += 1;
         self.aging = if segment + 1 < tables[table].segments().len() {

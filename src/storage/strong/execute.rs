@@ -17,8 +17,9 @@ use crate::protocol::strong::listing::KeysTask;
 use crate::protocol::strong::log::FinishedCall;
 use crate::storage::execute::sequence::Sequence;
 use crate::storage::execute::slow::SCANNED_KEYS_MAX;
+use crate::storage::store::Target;
+use crate::storage::table::PREFETCH_BATCH;
 use crate::storage::values::field_expiry::Cursor;
-use crate::storage::{KeyLocation, PREFETCH_BATCH};
 
 /// The replies to one call that are logged for a retry.
 const LOGGED_REPLY_BYTES_MAX: usize = 16 << 20;
@@ -198,9 +199,9 @@ impl StateMachine {
             return Ending::Done;
         }
         while let Some(n) = sequence.next(&mut self.store, ops, replies) {
-            let location = sequence.locate(&self.store, ops);
+            let target = Target::at(sequence.locate(&self.store, ops), &ops[n].key, now);
             let is_late = n > 0 && n % PREFETCH_BATCH == 0 && self.has_blocked_too_long();
-            if is_late || !self.execute_op(&ops[n], location, is_transaction, now, replies) {
+            if is_late || !self.execute_op(target, &ops[n], is_transaction, replies) {
                 sequence.repeat();
                 return Ending::NeedsThread;
             }
@@ -224,14 +225,7 @@ impl StateMachine {
     }
 
     /// Returns false, and has no effect, if the operation must run on another thread.
-    fn execute_op(
-        &mut self,
-        op: &Op,
-        location: KeyLocation,
-        is_transaction: bool,
-        now: UnixMs,
-        replies: &mut ReplyBuf,
-    ) -> bool {
+    fn execute_op(&mut self, to: Target<'_>, op: &Op, is_transaction: bool, replies: &mut ReplyBuf) -> bool {
         if !is_transaction && replies.remaining() > BATCH_REPLY_BYTES_MAX {
             replies.reply(ReplyRef::Error(REPLIES_TOO_LARGE.into()));
         } else if !is_transaction && self.blocked.must_queue(&self.store, op) {
@@ -240,12 +234,12 @@ impl StateMachine {
             if self.store.scripts.may_change_thread && self.store.is_slow_on_databases(&op) {
                 return false;
             }
-            replies.push_value(&self.execute_on_databases(&op, now));
+            replies.push_value(&self.execute_on_databases(&op, to.now));
         } else if self.store.scripts.may_change_thread && self.store.is_slow(op) {
             return false;
         } else if is_transaction || self.admit(std::slice::from_ref(op), replies) {
             let op = self.sources.complete(op);
-            self.store.execute_with_history(location, &op, now, replies, &mut |key, _| self.blocked.note_write(key));
+            self.store.execute_with_history(to, &op, replies, &mut |key, _| self.blocked.note_write(key));
         }
         !std::mem::take(&mut self.store.scripts.needs_thread)
     }

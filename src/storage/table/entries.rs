@@ -27,11 +27,11 @@ const WALK_AHEAD: usize = 2;
 pub(in crate::storage) struct KeyHash(FixedState);
 
 impl KeyHash {
-    pub(in crate::storage) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self(FixedState::with_seed(seed))
     }
 
-    pub(in crate::storage) fn of<'k>(&self, key: &'k [u8]) -> Key<'k> {
+    pub(crate) fn of<'k>(&self, key: &'k [u8]) -> Key<'k> {
         let mut hasher = self.0.build_hasher();
         hasher.write(key);
         Key { bytes: key, hash: hasher.finish() }
@@ -41,8 +41,8 @@ impl KeyHash {
 /// A key and its hash, computed once.
 #[derive(Clone, Copy)]
 pub(in crate::storage) struct Key<'k> {
-    pub(in crate::storage) bytes: &'k [u8],
-    pub(in crate::storage) hash: u64,
+    pub(crate) bytes: &'k [u8],
+    pub(crate) hash: u64,
 }
 
 impl Key<'_> {
@@ -81,16 +81,16 @@ pub(in crate::storage) struct Entries {
 }
 
 impl Entries {
-    pub(in crate::storage) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    pub(in crate::storage) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Memory used by the table, excluding its entries.
-    pub(in crate::storage) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         size::allocation(self.lines.capacity() * LINE_BYTES)
     }
 
@@ -103,7 +103,7 @@ impl Entries {
     }
 
     /// Returns the slot index of `key`.
-    pub(in crate::storage) fn find(&self, key: Key<'_>) -> Option<usize> {
+    pub(crate) fn find(&self, key: Key<'_>) -> Option<usize> {
         let mut at = self.home(key.hash);
         loop {
             let line = self.lines.get(at)?;
@@ -123,14 +123,14 @@ impl Entries {
     }
 
     /// Prefetches the first two lines probed for this hash.
-    pub(in crate::storage) fn prefetch_line(&self, hash: u64) {
+    pub(crate) fn prefetch_line(&self, hash: u64) {
         let home = self.home(hash);
         self.prefetch_slots(home);
         self.prefetch_slots(home + 1);
     }
 
     /// Prefetches the entries with a matching tag in the first two lines probed for `key`.
-    pub(in crate::storage) fn prefetch_entry(&self, key: Key<'_>) {
+    pub(crate) fn prefetch_entry(&self, key: Key<'_>) {
         let lines = self.lines.iter().skip(self.home(key.hash)).take(2);
         let Some((line, mut tagged)) =
             lines.map(|line| (line, line.tagged(key.tag()))).find(|(_, tagged)| *tagged != 0)
@@ -144,7 +144,7 @@ impl Entries {
     }
 
     /// The slot at an index, or `None` if out of bounds.
-    pub(in crate::storage) fn slot(&self, place: usize) -> Option<&Slot> {
+    pub(crate) fn slot(&self, place: usize) -> Option<&Slot> {
         Some(&self.lines.get(place / LINE_SLOTS)?.0[place % LINE_SLOTS])
     }
 
@@ -153,33 +153,33 @@ impl Entries {
     }
 
     /// The entry at a slot index.
-    pub(in crate::storage) fn get(&self, place: usize) -> Option<PackedRef<'_>> {
+    pub(crate) fn get(&self, place: usize) -> Option<PackedRef<'_>> {
         self.slot(place)?.get()
     }
 
     /// Number of lines.
-    pub(in crate::storage) fn lines(&self) -> usize {
+    pub(crate) fn lines(&self) -> usize {
         self.lines.len()
     }
 
     /// The occupied slots of a line, with their indices. Empty if the line is out of bounds.
-    pub(in crate::storage) fn line(&self, line: usize) -> impl Iterator<Item = (usize, &Slot)> {
+    pub(crate) fn line(&self, line: usize) -> impl Iterator<Item = (usize, &Slot)> {
         let slots = self.lines.get(line).into_iter().flat_map(|line| &line.0).enumerate();
         slots.filter(|(_, slot)| slot.is_full()).map(move |(n, slot)| (line * LINE_SLOTS + n, slot))
     }
 
     /// Prefetches a line.
-    pub(in crate::storage) fn prefetch_slots(&self, line: usize) {
+    pub(crate) fn prefetch_slots(&self, line: usize) {
         prefetch(self.lines.as_ptr().wrapping_add(line));
     }
 
     /// Indices of the occupied slots.
-    pub(in crate::storage) fn indices(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn indices(&self) -> impl Iterator<Item = usize> {
         (0..self.lines.len()).flat_map(|line| self.line(line)).map(|(place, _)| place)
     }
 
     /// The occupied slots, in arbitrary but deterministic order.
-    pub(in crate::storage) fn slots(&self) -> impl Iterator<Item = &Slot> {
+    pub(crate) fn slots(&self) -> impl Iterator<Item = &Slot> {
         self.lines.iter().enumerate().flat_map(|(n, line)| {
             // Callers usually read the entries, so prefetch them.
             if let Some(next) = self.lines.get(n + WALK_AHEAD) {
@@ -195,24 +195,24 @@ impl Entries {
     }
 
     /// The entries.
-    pub(in crate::storage) fn iter(&self) -> impl Iterator<Item = PackedRef<'_>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = PackedRef<'_>> {
         self.slots().filter_map(Slot::get)
     }
 
     /// Creates a table that can take `len` entries without a rebuild.
-    pub(in crate::storage) fn with_capacity(len: usize) -> Self {
+    pub(crate) fn with_capacity(len: usize) -> Self {
         let mut lines = Vec::with_capacity(lines_for(len));
         lines.resize_with(lines_for(len), Line::new);
         Self { lines, ..Self::default() }
     }
 
     /// Inserts an entry. The key must be absent.
-    pub(in crate::storage) fn insert(&mut self, hash: &KeyHash, key: Key<'_>, entry: Packed, stamp: Stamp) {
+    pub(crate) fn insert(&mut self, hash: &KeyHash, key: Key<'_>, entry: Packed, stamp: Stamp) {
         self.adopt(hash, key.hash, Slot::holding(entry, key.tag(), stamp));
     }
 
     /// Inserts a slot moved from another table. The key must be absent.
-    pub(in crate::storage) fn adopt(&mut self, hash: &KeyHash, key_hash: u64, full: Slot) {
+    pub(crate) fn adopt(&mut self, hash: &KeyHash, key_hash: u64, full: Slot) {
         if self.len + self.erased >= capacity(self.lines.len()) {
             self.rebuild(hash);
         }
@@ -255,7 +255,7 @@ impl Entries {
     }
 
     /// Removes the entry at an index. Other indices stay valid; call `fit` once they are no longer needed.
-    pub(in crate::storage) fn take(&mut self, place: usize) -> Option<Packed> {
+    pub(crate) fn take(&mut self, place: usize) -> Option<Packed> {
         let line = self.lines.get_mut(place / LINE_SLOTS)?;
         let empty = line.has_empty();
         let slot = &mut line.0[place % LINE_SLOTS];
@@ -288,7 +288,7 @@ impl Entries {
     }
 
     /// Shrinks the table if it is less than a quarter full.
-    pub(in crate::storage) fn fit(&mut self, hash: &KeyHash) {
+    pub(crate) fn fit(&mut self, hash: &KeyHash) {
         if self.len == 0 {
             *self = Self::default();
         } else if self.lines.len() > 1 && self.len < self.lines.len() * LINE_SLOTS / 4 {
@@ -297,7 +297,7 @@ impl Entries {
     }
 
     /// Offers the entries of a line for relocation, and with line 0 the table itself. False if there is no such line.
-    pub(in crate::storage) fn defragment(&mut self, line: usize, pages: &mut PageUsage) -> bool {
+    pub(crate) fn defragment(&mut self, line: usize, pages: &mut PageUsage) -> bool {
         if line >= self.lines.len() {
             return false;
         }
@@ -317,7 +317,7 @@ impl Entries {
     }
 
     /// Removes an arbitrary entry. Only for teardown, since it breaks lookups.
-    pub(in crate::storage) fn pop(&mut self) -> Option<Packed> {
+    pub(crate) fn pop(&mut self) -> Option<Packed> {
         while let Some(line) = self.lines.last_mut() {
             if let Some(entry) = line.0.iter_mut().find_map(Slot::clear) {
                 self.len -= 1;

@@ -42,14 +42,14 @@ impl Page {
 pub(in crate::storage) struct PageUsage {
     used: HashMap<Page, usize, FixedState>,
     /// Keys of large collections whose leaves have yet to be visited, each with the position of the next one.
-    pub(in crate::storage) collections: Vec<(Box<[u8]>, PairPosition)>,
-    pub(in crate::storage) is_moving: bool,
-    pub(in crate::storage) work: usize,
+    pub(crate) collections: Vec<(Box<[u8]>, PairPosition)>,
+    pub(crate) is_moving: bool,
+    pub(crate) work: usize,
 }
 
 impl PageUsage {
     /// Counts an allocation, or in the second walk moves it if its page is sparse. `relocate` returns the new address.
-    pub(in crate::storage) fn visit(&mut self, address: usize, size: usize, relocate: impl FnOnce() -> usize) {
+    pub(crate) fn visit(&mut self, address: usize, size: usize, relocate: impl FnOnce() -> usize) {
         self.work += 1;
         if !self.is_moving {
             return self.add(address, size);
@@ -64,11 +64,7 @@ impl PageUsage {
     }
 
     /// Visits the leaves of a large collection until the work of one step is done. Returns where to continue.
-    pub(in crate::storage) fn visit_collection(
-        &mut self,
-        collection: &mut Collection,
-        from: PairPosition,
-    ) -> Option<PairPosition> {
+    pub(crate) fn visit_collection(&mut self, collection: &mut Collection, from: PairPosition) -> Option<PairPosition> {
         let mut next = Some(from);
         while self.work < STEP_WORK
             && let Some(position) = next
@@ -93,7 +89,7 @@ impl PageUsage {
     }
 
     /// Unused bytes in sparse pages.
-    pub(in crate::storage) fn wasted_bytes(&self) -> usize {
+    pub(crate) fn wasted_bytes(&self) -> usize {
         let sparse = self.used.iter().filter(|(page, used)| **used > 0 && page.is_sparse(**used));
         sparse.map(|(page, used)| page.bytes - used).sum()
     }

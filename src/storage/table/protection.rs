@@ -10,10 +10,10 @@ use crate::protocol::keyspace::Keyspaces;
 /// so that new rules can be counted in the background. Only `StorePolicy` decides whether an entry may be dropped.
 #[derive(Clone, Default)]
 pub(in crate::storage) struct Protection {
-    pub(in crate::storage) keyspaces: Option<Arc<Keyspaces>>,
-    pub(in crate::storage) is_volatile: bool,
+    pub(crate) keyspaces: Option<Arc<Keyspaces>>,
+    pub(crate) is_volatile: bool,
     /// New entries get the mark of [`PackedRef::is_volatile`].
-    pub(in crate::storage) marks_volatile: bool,
+    pub(crate) marks_volatile: bool,
 }
 
 impl Protection {

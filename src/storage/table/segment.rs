@@ -21,34 +21,34 @@ const COLLECTION_BYTES_PER_ENTRY: usize = 512;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::storage) struct Usage {
     /// Live entries, expired ones included until they are swept.
-    pub(in crate::storage) live: usize,
+    pub(crate) live: usize,
     /// Live entries with an expiry time.
-    pub(in crate::storage) with_deadline: usize,
+    pub(crate) with_deadline: usize,
     /// Tombstones.
-    pub(in crate::storage) tombstones: usize,
+    pub(crate) tombstones: usize,
     /// Memory of live entries and their tables.
-    pub(in crate::storage) live_bytes: usize,
+    pub(crate) live_bytes: usize,
     /// Memory of tombstones and their tables.
-    pub(in crate::storage) tombstone_bytes: usize,
+    pub(crate) tombstone_bytes: usize,
     /// Memory of system keys, their tombstones and their index. The other fields exclude them.
-    pub(in crate::storage) system_bytes: usize,
+    pub(crate) system_bytes: usize,
     /// The parts of `live`, `live_bytes` and `tombstone_bytes` that may not be evicted.
-    pub(in crate::storage) protected: usize,
-    pub(in crate::storage) protected_bytes: usize,
-    pub(in crate::storage) protected_tombstone_bytes: usize,
+    pub(crate) protected: usize,
+    pub(crate) protected_bytes: usize,
+    pub(crate) protected_tombstone_bytes: usize,
 }
 
 impl Usage {
-    pub(in crate::storage) fn unevictable_bytes(&self) -> usize {
+    pub(crate) fn unevictable_bytes(&self) -> usize {
         self.system_bytes + self.protected_bytes + self.protected_tombstone_bytes
     }
 
-    pub(in crate::storage) fn evictable_keys(&self) -> usize {
+    pub(crate) fn evictable_keys(&self) -> usize {
         self.live - self.protected
     }
 
     /// Adjusts the totals of users' keys for a part that changed from `before` to `now`.
-    pub(in crate::storage) fn update(&mut self, before: Self, now: Self) {
+    pub(crate) fn update(&mut self, before: Self, now: Self) {
         let change = |total: &mut usize, before: usize, now: usize| *total = *total + now - before;
         change(&mut self.live, before.live, now.live);
         change(&mut self.with_deadline, before.with_deadline, now.with_deadline);
@@ -60,16 +60,16 @@ impl Usage {
         change(&mut self.protected_tombstone_bytes, before.protected_tombstone_bytes, now.protected_tombstone_bytes);
     }
 
-    pub(in crate::storage) fn has_evictable(&self) -> bool {
+    pub(crate) fn has_evictable(&self) -> bool {
         self.live > self.protected
     }
 
-    pub(in crate::storage) fn evictable_tombstone_bytes(&self) -> usize {
+    pub(crate) fn evictable_tombstone_bytes(&self) -> usize {
         self.tombstone_bytes - self.protected_tombstone_bytes
     }
 
     /// Total memory used.
-    pub(in crate::storage) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.live_bytes + self.tombstone_bytes + self.system_bytes
     }
 }
@@ -104,11 +104,11 @@ impl DatabaseCounts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::storage) struct Put {
     /// The version of the previous value or tombstone.
-    pub(in crate::storage) old: Option<Version>,
+    pub(crate) old: Option<Version>,
     /// The new version.
-    pub(in crate::storage) version: Version,
+    pub(crate) version: Version,
     /// True if the entry is new or its access stamp changed.
-    pub(in crate::storage) stamp_changed: bool,
+    pub(crate) stamp_changed: bool,
 }
 
 /// The live entries and tombstones of one key hash range, in separate hash tables.
@@ -121,17 +121,17 @@ pub(in crate::storage) struct Segment {
     databases: DatabaseCounts,
     protection: Protection,
     /// Lower bound of the entries' expiry times.
-    pub(in crate::storage) earliest: UnixMs,
+    pub(crate) earliest: UnixMs,
     /// Lower bound of the expiry times of hash fields.
-    pub(in crate::storage) earliest_field: UnixMs,
+    pub(crate) earliest_field: UnixMs,
     /// Length in bits of the hash prefix shared by all keys.
-    pub(in crate::storage) depth: u8,
+    pub(crate) depth: u8,
     /// The system keys of the same hash range. Eviction, flushes and key counts do not look here.
-    pub(in crate::storage) system: Option<Box<Segment>>,
+    pub(crate) system: Option<Box<Segment>>,
 }
 
 impl Segment {
-    pub(in crate::storage) fn new(hash: &KeyHash, depth: u8) -> Self {
+    pub(crate) fn new(hash: &KeyHash, depth: u8) -> Self {
         Self {
             live: Entries::default(),
             tombstone_entries: Entries::default(),
@@ -147,16 +147,16 @@ impl Segment {
     }
 
     /// Memory needed to store this entry in an empty segment.
-    pub(in crate::storage) fn bytes_of(key: &[u8], body: ContentBody<'_>) -> usize {
+    pub(crate) fn bytes_of(key: &[u8], body: ContentBody<'_>) -> usize {
         Content { version: Version::ZERO, body }.memory(key.len()) + LINE_BYTES
     }
 
-    pub(in crate::storage) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.live.len()
     }
 
     /// The live entries of one database.
-    pub(in crate::storage) fn count(&self, database: u8) -> KeyCount {
+    pub(crate) fn count(&self, database: u8) -> KeyCount {
         let counts = self.databases.0.as_deref();
         if database != 0 {
             return counts.map_or_else(KeyCount::default, |counts| counts[usize::from(database)]);
@@ -181,12 +181,12 @@ impl Segment {
         removed
     }
 
-    pub(in crate::storage) fn tombstone_count(&self) -> usize {
+    pub(crate) fn tombstone_count(&self) -> usize {
         self.tombstone_entries.len()
     }
 
     /// Entry counts and total memory usage.
-    pub(in crate::storage) fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         // Eviction cannot free a hash table that holds a protected key.
         let with_table = |bytes: usize, table: &Entries| if bytes > 0 { bytes + table.bytes() } else { 0 };
         Usage {
@@ -201,7 +201,7 @@ impl Segment {
     }
 
     /// Counts the protected keys by these rules from now on.
-    pub(in crate::storage) fn protect(&mut self, protection: &Protection) {
+    pub(crate) fn protect(&mut self, protection: &Protection) {
         if protection.is_empty() && self.protection.is_empty() {
             return;
         }
@@ -216,52 +216,52 @@ impl Segment {
 
     /// The part that stores `key`: this segment, or its system keys.
     #[inline]
-    pub(in crate::storage) fn part(&self, key: Key<'_>) -> &Self {
+    pub(crate) fn part(&self, key: Key<'_>) -> &Self {
         self.system.as_deref().filter(|_| is_system(key.bytes)).unwrap_or(self)
     }
 
     /// All values and tombstones, including system keys. The flag is true for a value.
-    pub(in crate::storage) fn iter_all(&self) -> impl Iterator<Item = (PackedRef<'_>, bool)> {
+    pub(crate) fn iter_all(&self) -> impl Iterator<Item = (PackedRef<'_>, bool)> {
         std::iter::once(self).chain(self.system.as_deref()).flat_map(Self::iter_own)
     }
 
     /// Like [`Self::iter_all`], without the system keys.
-    pub(in crate::storage) fn iter_own(&self) -> impl Iterator<Item = (PackedRef<'_>, bool)> {
+    pub(crate) fn iter_own(&self) -> impl Iterator<Item = (PackedRef<'_>, bool)> {
         self.iter().map(|entry| (entry, true)).chain(self.iter_tombstones().map(|entry| (entry, false)))
     }
 
     /// The length of [`Self::iter_all`].
-    pub(in crate::storage) fn len_all(&self) -> usize {
+    pub(crate) fn len_all(&self) -> usize {
         self.len() + self.tombstone_count() + self.system.as_ref().map_or(0, |part| part.len() + part.tombstone_count())
     }
 
     /// Memory used by the system keys.
-    pub(in crate::storage) fn system_bytes(&self) -> usize {
+    pub(crate) fn system_bytes(&self) -> usize {
         self.system.as_ref().map_or(0, |part| part.usage().bytes())
     }
 
     /// The table of live entries.
-    pub(in crate::storage) fn live(&self) -> &Entries {
+    pub(crate) fn live(&self) -> &Entries {
         &self.live
     }
 
     /// The live entry under `key`.
-    pub(in crate::storage) fn peek(&self, key: Key<'_>) -> Option<PackedRef<'_>> {
+    pub(crate) fn peek(&self, key: Key<'_>) -> Option<PackedRef<'_>> {
         self.live.get(self.live.find(key)?)
     }
 
     /// The value or tombstone of `key`.
-    pub(in crate::storage) fn find(&self, key: Key<'_>) -> Option<PackedRef<'_>> {
+    pub(crate) fn find(&self, key: Key<'_>) -> Option<PackedRef<'_>> {
         self.peek(key).or_else(|| self.tombstone_entries.get(self.tombstone_entries.find(key)?))
     }
 
     /// Records an access to a slot. Returns true if its stamp changed.
-    pub(in crate::storage) fn touch(&mut self, place: usize, used: Access) -> bool {
+    pub(crate) fn touch(&mut self, place: usize, used: Access) -> bool {
         self.live.slot_mut(place).is_some_and(|slot| slot.stamp_with(used.repeat_access(slot.stamp())))
     }
 
     /// Sets an entry's memcached hit flag and returns its previous value.
-    pub(in crate::storage) fn mark_hit(&mut self, place: usize) -> bool {
+    pub(crate) fn mark_hit(&mut self, place: usize) -> bool {
         self.live.slot_mut(place).is_some_and(Slot::mark_hit)
     }
 
@@ -271,12 +271,12 @@ impl Segment {
     }
 
     /// Live entries.
-    pub(in crate::storage) fn iter(&self) -> impl Iterator<Item = PackedRef<'_>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = PackedRef<'_>> {
         self.live.iter()
     }
 
     /// Tombstones.
-    pub(in crate::storage) fn iter_tombstones(&self) -> impl Iterator<Item = PackedRef<'_>> {
+    pub(crate) fn iter_tombstones(&self) -> impl Iterator<Item = PackedRef<'_>> {
         self.tombstone_entries.iter()
     }
 
@@ -431,7 +431,7 @@ impl Segment {
 
     /// Frees up to `count` entries and tombstones of a dropped segment. Returns the number freed. A large collection
     /// counts as many entries, because it has many allocations.
-    pub(in crate::storage) fn free_entries(&mut self, count: usize) -> usize {
+    pub(crate) fn free_entries(&mut self, count: usize) -> usize {
         let mut freed = 0;
         while freed < count {
             if let Some(packed) = self.live.pop() {
@@ -511,7 +511,7 @@ impl Segment {
     }
 
     /// Clamps ages to `ticks_max`, so that stamps do not wrap around.
-    pub(in crate::storage) fn bound_age(&mut self, now: Stamp, ticks_max: u16) {
+    pub(crate) fn bound_age(&mut self, now: Stamp, ticks_max: u16) {
         let oldest = now.after(Stamp::COUNT - ticks_max);
         for slot in self.live.slots_mut().filter(|slot| slot.stamp().age(now) > ticks_max) {
             slot.stamp_with(oldest);
@@ -519,7 +519,7 @@ impl Segment {
     }
 
     /// Offers one line of entries and one of tombstones for relocation. False if neither table has that line.
-    pub(in crate::storage) fn defragment(&mut self, line: usize, pages: &mut PageUsage) -> bool {
+    pub(crate) fn defragment(&mut self, line: usize, pages: &mut PageUsage) -> bool {
         self.system.as_mut().is_some_and(|part| part.defragment(line, pages))
             | self.live.defragment(line, pages)
             | self.tombstone_entries.defragment(line, pages)
@@ -553,7 +553,7 @@ impl Segment {
 
     /// Recomputes usage from scratch.
     #[cfg(test)]
-    pub(in crate::storage) fn recount(&self) -> Usage {
+    pub(crate) fn recount(&self) -> Usage {
         let protected = |table: &Entries| {
             let bytes: usize = table.iter().filter(|entry| self.protection.covers(*entry)).map(PackedRef::memory).sum();
             if bytes > 0 { bytes + table.bytes() } else { 0 }

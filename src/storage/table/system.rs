@@ -30,7 +30,7 @@ pub(in crate::storage) fn flushed_by(key: &[u8]) -> Option<(u8, Partition)> {
 impl Table {
     /// The version up to which `FLUSHALL` or `FLUSHDB` has deleted `key`.
     #[inline]
-    pub(in crate::storage) fn flush_version_for(&self, key: &[u8], keyspaces: &Keyspaces) -> Version {
+    pub(crate) fn flush_version_for(&self, key: &[u8], keyspaces: &Keyspaces) -> Version {
         let flush = match &self.system {
             _ if is_system(key) => Version::ZERO,
             Some(system) => self.flush_version.max(system.flushed[usize::from(database::split(key).0)]),
@@ -40,7 +40,7 @@ impl Table {
     }
 
     /// Raises the flush version of a database, and removes the entries that it covers.
-    pub(in crate::storage) fn flush_database(
+    pub(crate) fn flush_database(
         &mut self,
         database: u8,
         version: Version,
@@ -72,7 +72,7 @@ impl Table {
     }
 
     /// Removes the expired records of one segment. Also returns the number of records examined.
-    pub(in crate::storage) fn sweep_system(&mut self, now: UnixMs, usage: &mut Usage) -> Option<(usize, Vec<Packed>)> {
+    pub(crate) fn sweep_system(&mut self, now: UnixMs, usage: &mut Usage) -> Option<(usize, Vec<Packed>)> {
         let is_due = |earliest: UnixMs| earliest.saturating_add(SWEEP_DELAY_MS) <= now;
         let system = self.system.as_mut().filter(|system| system.earliest.is_some_and(is_due))?;
         let parts =
@@ -84,7 +84,7 @@ impl Table {
     }
 
     /// Removes the system keys for the caller to free.
-    pub(in crate::storage) fn take_system_keys(&mut self, usage: &mut Usage) -> Vec<Segment> {
+    pub(crate) fn take_system_keys(&mut self, usage: &mut Usage) -> Vec<Segment> {
         self.system = None;
         usage.system_bytes -= self.segments.iter().map(Segment::system_bytes).sum::<usize>();
         self.segments.iter_mut().filter_map(|segment| Some(*segment.system.take()?)).collect()

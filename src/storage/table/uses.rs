@@ -29,7 +29,7 @@ pub(in crate::storage) struct AccessClock {
     now: Stamp,
     uses: usize,
     /// While set, time stands still and new entries get the present stamp.
-    pub(in crate::storage) is_paused: bool,
+    pub(crate) is_paused: bool,
     is_lfu: bool,
     rng: u32,
 }
@@ -43,38 +43,38 @@ pub(in crate::storage) struct Access {
 }
 
 impl AccessClock {
-    pub(in crate::storage) fn new(eviction: Eviction) -> Self {
+    pub(crate) fn new(eviction: Eviction) -> Self {
         Self { now: Stamp::default(), uses: 0, is_paused: false, is_lfu: eviction == Eviction::Lfu, rng: 0 }
     }
 
     /// Switches the policy. Existing stamps remain comparable.
-    pub(in crate::storage) fn set_order(&mut self, eviction: Eviction) {
+    pub(crate) fn set_order(&mut self, eviction: Eviction) {
         self.is_lfu = eviction == Eviction::Lfu;
     }
 
     /// The youngest stamp there can be; ages are measured from here.
-    pub(in crate::storage) fn youngest(&self) -> Stamp {
+    pub(crate) fn youngest(&self) -> Stamp {
         self.now.after(AHEAD_MAX)
     }
 
     /// Returns true if the stamp is at most `ticks` old.
-    pub(in crate::storage) fn is_within(&self, ticks: u16, stamp: Stamp) -> bool {
+    pub(crate) fn is_within(&self, ticks: u16, stamp: Stamp) -> bool {
         stamp.age(self.youngest()) <= AHEAD_MAX + ticks
     }
 
     /// An access that may create an entry.
-    pub(in crate::storage) fn first(&mut self) -> Access {
+    pub(crate) fn first(&mut self) -> Access {
         self.rng = self.rng.wrapping_add(WEYL_STEP);
         self.repeat_access()
     }
 
     /// An access to an existing entry.
-    pub(in crate::storage) fn repeat_access(&self) -> Access {
+    pub(crate) fn repeat_access(&self) -> Access {
         Access { now: self.now, is_lfu: self.is_lfu && !self.is_paused, rng: self.rng }
     }
 
     /// Counts an access that changed a stamp, in a store of `live` entries. Returns true if the clock advanced.
-    pub(in crate::storage) fn count(&mut self, live: usize) -> bool {
+    pub(crate) fn count(&mut self, live: usize) -> bool {
         if self.is_paused {
             return false;
         }
@@ -90,20 +90,20 @@ impl AccessClock {
 
 impl Access {
     /// A use that sets exactly this stamp.
-    pub(in crate::storage) fn at(now: Stamp) -> Self {
+    pub(crate) fn at(now: Stamp) -> Self {
         Self { now, is_lfu: false, rng: 0 }
     }
 
     /// The stamp of a new entry. `lfu` backdates it randomly by up to a half-life. Most entries used once are then
     /// evicted early, and part of a loop larger than the cache survives until reuse (Qureshi et al., "Adaptive
     /// Insertion Policies for High Performance Caching", 2007).
-    pub(in crate::storage) fn first(self) -> Stamp {
+    pub(crate) fn first(self) -> Stamp {
         let behind = if self.is_lfu { (u64::from(self.rng) * u64::from(HALF_LIFE)) >> u32::BITS } else { 0 };
         self.now.after(Stamp::COUNT - behind as u16)
     }
 
     /// The updated stamp of an existing entry.
-    pub(in crate::storage) fn repeat_access(self, before: Stamp) -> Stamp {
+    pub(crate) fn repeat_access(self, before: Stamp) -> Stamp {
         if self.is_lfu { self.now.after(ahead(before.age(self.now))) } else { self.now }
     }
 }

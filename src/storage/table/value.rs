@@ -70,20 +70,20 @@ impl ValueCopy {
 /// When a hash loses its first field and its last. `last` is `UnixMs::MAX` if a field never expires.
 #[derive(Clone, Copy)]
 pub(in crate::storage) struct FieldExpiry {
-    pub(in crate::storage) first: UnixMs,
-    pub(in crate::storage) last: UnixMs,
+    pub(crate) first: UnixMs,
+    pub(crate) last: UnixMs,
 }
 
 impl FieldExpiry {
     /// Returns `None` unless the collection is a hash with a field that expires.
     #[inline]
-    pub(in crate::storage) fn of(collection: CollectionRef<'_>) -> Option<Self> {
+    pub(crate) fn of(collection: CollectionRef<'_>) -> Option<Self> {
         let first = Some(collection).filter(|collection| collection.kind == Hash).and_then(first_expiry)?;
         Some(Self { first, last: last_expiry(collection).unwrap_or(UnixMs::MAX) })
     }
 
     #[inline]
-    pub(in crate::storage) fn of_body(body: ContentBody<'_>) -> Option<Self> {
+    pub(crate) fn of_body(body: ContentBody<'_>) -> Option<Self> {
         match body {
             ContentBody::Live { value, marks, .. } if marks.encoding() == Encoding::Collection(Hash) => {
                 Self::of_hash(value)
@@ -113,18 +113,18 @@ pub(in crate::storage) fn stub_with(bytes: usize, expiry: Option<FieldExpiry>) -
 
 impl PackedRef<'_> {
     #[inline]
-    pub(in crate::storage) fn field_expiry(self) -> Option<FieldExpiry> {
+    pub(crate) fn field_expiry(self) -> Option<FieldExpiry> {
         if self.collection_type() == Some(Hash) { FieldExpiry::of_hash(self.stored_value()) } else { None }
     }
 
     /// Returns true for a hash whose fields have all expired. It stays stored until its coordinator deletes it.
     #[inline]
-    pub(in crate::storage) fn all_fields_expired(self, now: UnixMs) -> bool {
+    pub(crate) fn all_fields_expired(self, now: UnixMs) -> bool {
         self.is_empty_set(now) || self.field_expiry().is_some_and(|expiry| expiry.last <= now)
     }
 
     /// Returns true if the key exists for clients.
-    pub(in crate::storage) fn is_visible(self, now: UnixMs) -> bool {
+    pub(crate) fn is_visible(self, now: UnixMs) -> bool {
         !self.expired(now) && !self.all_fields_expired(now)
     }
 }

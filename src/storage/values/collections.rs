@@ -73,7 +73,7 @@ impl Store {
         let (delta, table, key, version) = (Delta::decode(value)?, write.table, write.key, entry.version);
         let write = write.logged_as(Some(entry.body));
         if delta.base == Version::ZERO {
-            return self.create_from_delta(write, delta.change, version, deadline);
+            return self.apply_patch(write, delta, entry);
         }
         let at = self.data.tables[table].locate(key)?;
         let base = self.data.tables[table].at(at)?;
@@ -88,7 +88,7 @@ impl Store {
                 self.data.restamp(write, version, deadline);
                 is_valid = true;
             }
-            DeltaChange::Patch { .. } => is_valid = self.apply_patch(write, delta.change, version, deadline).is_some(),
+            DeltaChange::Patch { .. } => is_valid = self.apply_patch(write, delta, entry).is_some(),
             DeltaChange::Edits { edits, checksum } => self.edit_collection(write, at, |collection| {
                 is_valid = collection.apply_encoded(edits).is_some()
                     && (collection.view().checksum() == checksum || injected_bug!(WrongDeltaBase));

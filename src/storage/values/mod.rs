@@ -60,8 +60,7 @@ impl Store {
 
     /// Like [`Self::remove`], for a key whose deletion only the journal needs.
     pub(super) fn delete(&mut self, key: &[u8], now: UnixMs) {
-        let (table, key) = self.find(key);
-        self.remove(Target { table, key, now }, &mut |_, _| {});
+        self.remove(self.target(key, now), &mut |_, _| {});
     }
 
     /// Assigns `key` a new version and passes the entry to `mutated`. Returns false and does nothing if the current

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;
+use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::metadata::ItemMetadata;
@@ -12,7 +13,7 @@ use crate::base::system_key::is_system;
 use crate::protocol::delta::{Delta, DeltaChange};
 use crate::protocol::patch::{self, Splice};
 use crate::storage::store::{OutOfMemory, Store, Target};
-use crate::storage::table::packed::{ContentBody, PackedRef, Value};
+use crate::storage::table::packed::{ContentBody, Header, PackedRef, Value};
 use crate::storage::write::{Mutated, Write, delta_record};
 
 /// A shorter string is always replicated and logged whole.
@@ -76,51 +77,40 @@ impl Store {
         let write = Write::command(table, key, mutated).logged_as(delta.as_ref().map(|it| delta_record(it, deadline)));
         match body {
             Some(body) => self.insert_versioned(write, body, version),
-            None => self.patch_versioned(write, patch, version, deadline, marks),
+            None => self.patch_versioned(write, patch, Header { version, deadline, marks }),
         }
         Ok(version)
     }
 
     /// Applies a patch from another node or the log. Returns `None`, and changes nothing, if it does not fit.
-    pub(super) fn apply_patch(
-        &mut self,
-        write: Write<'_>,
-        change: DeltaChange<'_>,
-        version: Version,
-        deadline: Option<UnixMs>,
-    ) -> Option<()> {
-        let DeltaChange::Patch { splices, len, marks } = change else { return None };
+    pub(super) fn apply_patch(&mut self, write: Write<'_>, delta: Delta<'_>, entry: EntryRef<'_>) -> Option<()> {
+        let (DeltaChange::Patch { splices, len, marks }, BodyRef::Live { deadline, .. }) = (delta.change, entry.body)
+        else {
+            return None;
+        };
+        if delta.base == Version::ZERO {
+            let value = patch::apply(Bytes::new(), &checked_patch(splices, 0, len, marks)?);
+            self.insert_versioned(
+                write,
+                ContentBody::Live { value: Value::Owned(&value), deadline, marks },
+                entry.version,
+            );
+            return Some(());
+        }
         let old = self.data.tables[write.table].peek(write.key).filter(|old| old.collection_type().is_none())?;
         let patch = checked_patch(splices, old.value().len(), len, marks)?;
         let is_ignored = injected_bug!(IgnoredPatch) && old.value().len() == len;
-        self.patch_versioned(write, if is_ignored { &[] } else { &patch }, version, deadline, marks);
+        self.patch_versioned(
+            write,
+            if is_ignored { &[] } else { &patch },
+            Header { version: entry.version, deadline, marks },
+        );
         Some(())
     }
 
-    /// Applies a delta that has no base. Returns `None`, and changes nothing, if it is malformed.
-    pub(super) fn create_from_delta(
-        &mut self,
-        write: Write<'_>,
-        change: DeltaChange<'_>,
-        version: Version,
-        deadline: Option<UnixMs>,
-    ) -> Option<()> {
-        let DeltaChange::Patch { splices, len, marks } = change else { return None };
-        let value = patch::apply(Bytes::new(), &checked_patch(splices, 0, len, marks)?);
-        self.insert_versioned(write, ContentBody::Live { value: Value::Owned(&value), deadline, marks }, version);
-        Some(())
-    }
-
-    fn patch_versioned(
-        &mut self,
-        write: Write<'_>,
-        patch: &[Splice<'_>],
-        version: Version,
-        deadline: Option<UnixMs>,
-        marks: ItemMetadata,
-    ) {
+    fn patch_versioned(&mut self, write: Write<'_>, patch: &[Splice<'_>], header: Header) {
         let (table, key) = (write.table, write.key);
-        let stamp_changed = self.data.patch(write, patch, version, deadline, marks, self.uses.first());
+        let stamp_changed = self.data.patch(write, patch, header, self.uses.first());
         self.finish_insert(table, key, stamp_changed);
     }
 }

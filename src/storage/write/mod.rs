@@ -27,7 +27,7 @@ use super::observers::watched::Watched;
 use super::observers::{Cause, Index};
 use super::table::Table;
 use super::table::entries::{Key, KeyHash};
-use super::table::packed::{Content, ContentBody, Value};
+use super::table::packed::{Content, ContentBody, Header, Value};
 use super::table::segment::{Put, Usage};
 use super::table::uses::Access;
 use super::table::value::{body_of, decode_large};
@@ -36,7 +36,6 @@ use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::formats::Formats;
 use crate::base::hlc::{UnixMs, Version};
-use crate::base::metadata::ItemMetadata;
 use crate::base::system_key::is_system;
 use crate::protocol::patch::{self, Splice};
 use crate::types::collection::Collection;
@@ -155,15 +154,8 @@ impl Data {
     }
 
     /// Patches a string, in place if it is large. Returns true if its access stamp changed.
-    pub(super) fn patch(
-        &mut self,
-        write: Write<'_>,
-        patch: &[Splice<'_>],
-        version: Version,
-        deadline: Option<UnixMs>,
-        marks: ItemMetadata,
-        used: Access,
-    ) -> bool {
+    pub(super) fn patch(&mut self, write: Write<'_>, patch: &[Splice<'_>], header: Header, used: Access) -> bool {
+        let Header { version, deadline, marks } = header;
         self.before(&write, Some(patch));
         let old = self.tables.list[write.table].take_string(write.key, &mut self.tables.usage);
         let body =

@@ -1,6 +1,6 @@
 //! Undoes writes: back to a savepoint, or those of a whole Raft batch.
 
-use super::undo::{Origin, Patched, Position, Saved, UndoLog, is_written_since};
+use super::undo::{Origin, Position, Saved, UndoLog, is_written_since};
 use super::{Data, Write};
 use crate::base::hlc::Version;
 use crate::protocol::patch;
@@ -70,7 +70,7 @@ impl Data {
             let key = self.tables[table].key(match &saved {
                 Saved::Entry(old) => old.get().key(),
                 Saved::Absent(key) => key,
-                Saved::Patched(old) => &old.key,
+                Saved::Patched(old) => &old.0,
             });
             let write = Write::new(Cause::Undo, table, key);
             match &saved {
@@ -78,9 +78,9 @@ impl Data {
                 Saved::Entry(old) => _ = self.insert(write, old.get().content(), used),
                 Saved::Absent(_) => self.remove(write),
                 Saved::Patched(old) => {
-                    let Patched { ref inverse, version, deadline, marks, .. } = **old;
+                    let (_, inverse, header) = &**old;
                     let inverse = patch::decode(inverse, usize::MAX).expect("this store has encoded it");
-                    self.patch(write, &inverse, version, deadline, marks, used);
+                    self.patch(write, &inverse, *header, used);
                 }
             }
             if let Some(version) = watched {

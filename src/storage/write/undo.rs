@@ -7,11 +7,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::base::hlc::{UnixMs, Version};
-use crate::base::metadata::ItemMetadata;
+use crate::base::hlc::Version;
 use crate::protocol::patch::{self, Splice};
 use crate::storage::observers::Cause;
-use crate::storage::table::packed::{Packed, PackedRef};
+use crate::storage::table::packed::{Header, Packed, PackedRef};
 
 const SPARE_RECORDS_MAX: usize = 64;
 
@@ -27,16 +26,8 @@ pub(super) enum Saved {
     /// A value or tombstone.
     Entry(Packed),
     Absent(Box<[u8]>),
-    Patched(Box<Patched>),
-}
-
-/// A large string before a patch. Sharing its buffer would make the patch copy all of it.
-pub(super) struct Patched {
-    pub(super) key: Bytes,
-    pub(super) inverse: Vec<u8>,
-    pub(super) version: Version,
-    pub(super) deadline: Option<UnixMs>,
-    pub(super) marks: ItemMetadata,
+    /// The key, inverse patch and header of a large string. Sharing its buffer would make the patch copy all of it.
+    Patched(Box<(Bytes, Vec<u8>, Header)>),
 }
 
 #[derive(Clone, Copy)]
@@ -144,10 +135,9 @@ impl UndoLog {
                     && old.version() >= self.copied_below
                     && let Some(inverse) = patch.and_then(|patch| patch::inverse(old.value(), patch)) =>
             {
-                let (version, deadline, marks, bytes) = (old.version(), old.deadline(), old.marks(), inverse.len());
-                let key = Bytes::copy_from_slice(key);
+                let (key, bytes) = (Bytes::copy_from_slice(key), inverse.len());
                 self.patched.insert(key.clone());
-                (Saved::Patched(Box::new(Patched { key, inverse, version, deadline, marks })), bytes)
+                (Saved::Patched(Box::new((key, inverse, Header::of(old)))), bytes)
             }
             Some(old) => (Saved::Entry(old.to_packed()), old.value().len()),
         };

@@ -31,7 +31,6 @@ use crate::storage::execute::databases::{selected, swapped_key};
 use crate::storage::execute::sequence::Sequence;
 use crate::storage::execute::{OUT_OF_MEMORY, Target};
 use crate::storage::store::Store;
-use crate::storage::table::KeyLocation;
 use crate::storage::values::lcs::Lcs;
 
 /// The time that a script gets inside the store, where it blocks the thread and cannot be killed. It then runs again as
@@ -275,10 +274,8 @@ impl<'a> ScriptHost<'a> {
             return Err(TIME_LIMIT.into());
         }
         self.admit(&op.key)?;
-        let location = match op.key == self.target.key.bytes {
-            true => KeyLocation { table: self.target.table as u32, hash: self.target.key.hash },
-            false => self.store.location(Partition::of(&op.key), &op.key),
-        };
+        let is_first_key = op.key == self.target.key.bytes;
+        let target = if is_first_key { self.target } else { self.store.target(&op.key, self.target.now) };
         generic::other_stored_keys(op).try_for_each(|key| self.admit(&key))?;
         // An undeclared key can have a hook, whose event needs memory too.
         if self.store.may_be_observed(op) {
@@ -287,7 +284,7 @@ impl<'a> ScriptHost<'a> {
         self.store.scripts.visited = Some(Vec::new());
         let needs_values = self.store.records_changes();
         std::mem::swap(&mut self.rng, self.store.execution.rng());
-        self.store.execute_nested_at(location, op, self.target.now, replies, &mut |key, entry| {
+        self.store.execute_nested_on(target, op, replies, &mut |key, entry| {
             self.effect_bytes += key.len() + size_of::<(Bytes, Entry)>();
             let entry = entry.to_entry_with(|value| {
                 // Without a log or replicas, a small change to a large string is reported whole.

@@ -17,7 +17,6 @@ use crate::commands::eval::{Call, is_script};
 use crate::commands::store::send;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::script::{self, Failure, Host};
-use crate::storage::KeyLocation;
 use crate::storage::store::{DISK_FULL, OUT_OF_MEMORY, Store};
 use host::ScriptHost;
 
@@ -94,12 +93,12 @@ impl Store {
         while found.is_none()
             && let Some(n) = sequence.next(self, &ops[..=last], &mut ignored)
         {
-            let (op, (table, key)) = (&ops[n], self.find(&ops[n].key));
+            let (op, target) = (&ops[n], self.target(&ops[n].key, now));
             if is_script(op)
                 && let Some(call) = Call::decode(op)
             {
                 let savepoint = self.savepoint();
-                let mut host = ScriptHost::new(self, Target { table, key, now }, op, &call);
+                let mut host = ScriptHost::new(self, target, op, &call);
                 let result = script::execute(&call, Some(&mut host), Wire::Resp2, &mut Vec::new());
                 found = host.rerun().map(|error| (n, error));
                 drop(host);
@@ -117,28 +116,6 @@ impl Store {
         self.clear_register();
         *self.execution.rng() = rng;
         found
-    }
-
-    /// [`Store::execute`], compiled once for all uses in scripts.
-    pub(in crate::storage) fn execute_nested(
-        &mut self,
-        op: &Op,
-        now: UnixMs,
-        replies: &mut ReplyBuf,
-        mutated: Mutated<'_>,
-    ) {
-        self.execute_nested_at(self.location(Partition::of(&op.key), &op.key), op, now, replies, mutated);
-    }
-
-    fn execute_nested_at(
-        &mut self,
-        location: KeyLocation,
-        op: &Op,
-        now: UnixMs,
-        replies: &mut ReplyBuf,
-        mut mutated: Mutated<'_>,
-    ) {
-        self.execute_at(location, op, now, replies, &mut mutated);
     }
 
     /// Returns true if another replica may have values that were evicted here.

@@ -18,8 +18,8 @@ use crate::protocol::history::{Data, Operation, UNSIGNED};
 use crate::protocol::keyspace::Keyspace;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
+use crate::storage::store::{Store, Target};
 use crate::storage::write::Mutated;
-use crate::storage::{KeyLocation, Store};
 
 /// Limits a string, and the transactions of one call. A short command can copy a long string to the history, and all
 /// copies must fit in one log entry.
@@ -32,31 +32,30 @@ impl Store {
     #[inline]
     pub(in crate::storage) fn execute_with_history(
         &mut self,
-        location: KeyLocation,
+        to: Target<'_>,
         op: &Op,
-        now: UnixMs,
         replies: &mut ReplyBuf,
         mutated: Mutated<'_>,
     ) {
         let Some(rule) = self.policy.keyspaces().of(&op.key).filter(|rule| rule.history > 0).cloned() else {
-            return self.execute_observed(location, op, now, replies, mutated);
+            return self.execute_observed(to, op, replies, mutated);
         };
         // A transaction holds the whole string.
         self.policy.set_string_deltas(false);
         self.value_bytes_max = self.value_bytes_max.min(BYTES_MAX);
         if !rule.signers.is_empty() && op.act == (OpKind::System { writes: true }) {
             // A transient hook may not delete a signed key. It gets the reply to a read, since it would retry an error.
-            self.execute_unrecorded(&SystemOp::VersionOf(Bytes::new()).on(op.key.clone()), now, replies, mutated);
+            self.execute_observed(to, &SystemOp::VersionOf(Bytes::new()).on(op.key.clone()), replies, mutated);
         } else if let Some(refusal) = self.history_refusal(&rule, op) {
             self.execution.refuse(op);
             replies.reply(ReplyRef::Error(refusal.into()));
         } else if let Some(request) = history::request(op) {
-            match self.serve_history(&rule, &op.key, request, now, mutated) {
+            match self.serve_history(&rule, &op.key, request, to.now, mutated) {
                 Ok(encoded) => replies.reply(ReplyRef::Bulk(&encoded)),
                 Err(error) => replies.push_value(&Value::error(error.0)),
             }
         } else {
-            self.execute_and_record(&rule, op, now, replies, mutated);
+            self.execute_and_record(&rule, to, op, replies, mutated);
         }
     }
 
@@ -74,22 +73,16 @@ impl Store {
         }
     }
 
-    /// Executes `op` without recording it in a history.
-    fn execute_unrecorded(&mut self, op: &Op, now: UnixMs, replies: &mut ReplyBuf, mutated: Mutated<'_>) {
-        let (table, key) = self.find(&op.key);
-        self.execute_observed(KeyLocation { table: table as u32, hash: key.hash }, op, now, replies, mutated);
-    }
-
     fn execute_and_record(
         &mut self,
         rule: &Keyspace,
+        to: Target<'_>,
         op: &Op,
-        now: UnixMs,
         replies: &mut ReplyBuf,
         mutated: Mutated<'_>,
     ) {
-        let mut changes = Vec::new();
-        self.execute_unrecorded(op, now, replies, &mut |key, entry| {
+        let (mut changes, now) = (Vec::new(), to.now);
+        self.execute_observed(to, op, replies, &mut |key, entry| {
             changes.push((key.to_vec(), describe(entry, now)));
             mutated(key, entry);
         });

@@ -43,7 +43,7 @@ impl Store {
                 };
                 let mut reply = ReplyBuf::default();
                 let is_repeat = self.has_immutable_value(&op.key, now);
-                self.execute_unrecorded(&op, now, &mut reply, mutated);
+                self.execute_observed(self.target(key, now), &op, &mut reply, mutated);
                 ErrorText::check(&reply)?;
                 if !is_repeat {
                     stored.append(self, entry, now);

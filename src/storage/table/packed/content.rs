@@ -73,7 +73,7 @@ pub(in crate::storage) enum Value<'a> {
 
 impl<'a> Value<'a> {
     /// The bytes.
-    pub(in crate::storage) fn bytes(self) -> &'a [u8] {
+    pub(crate) fn bytes(self) -> &'a [u8] {
         match self {
             Self::Copied(bytes) | Self::Cold(bytes) => bytes,
             Self::Owned(bytes) => bytes,
@@ -95,8 +95,8 @@ pub(in crate::storage) fn stub_value_len(stub: &[u8]) -> u32 {
 /// An entry's version and body.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::storage) struct Content<'a> {
-    pub(in crate::storage) version: Version,
-    pub(in crate::storage) body: ContentBody<'a>,
+    pub(crate) version: Version,
+    pub(crate) body: ContentBody<'a>,
 }
 
 /// The body of a [`Content`].
@@ -108,7 +108,7 @@ pub(in crate::storage) enum ContentBody<'a> {
 
 impl<'a> Content<'a> {
     /// Converts to the representation used in messages.
-    pub(in crate::storage) fn entry(&self) -> EntryRef<'a> {
+    pub(crate) fn entry(&self) -> EntryRef<'a> {
         let body = match self.body {
             ContentBody::Tombstone => BodyRef::Tombstone,
             ContentBody::Live { value: Value::Collection(_), deadline, .. } => {
@@ -125,7 +125,7 @@ impl<'a> Content<'a> {
     }
 
     /// Bytes of memory an entry of this content takes under a key of `key_len` bytes.
-    pub(in crate::storage) fn memory(&self, key_len: usize) -> usize {
+    pub(crate) fn memory(&self, key_len: usize) -> usize {
         let shape = Shape::of(key_len, self);
         let large = if shape.flags & SHARED != 0 { self.shared_len() } else { 0 };
         shape.memory() + size::allocation(large)
@@ -196,7 +196,7 @@ impl Shape {
     }
 
     /// Allocation size, rounded up to a size class so that a similar value can be written in place.
-    pub(in crate::storage) fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         size::allocation(self.total)
     }
 }

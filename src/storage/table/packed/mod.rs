@@ -40,7 +40,7 @@ unsafe impl Send for Packed {}
 
 impl Packed {
     /// Packs `key` and `content` into a new allocation.
-    pub(in crate::storage) fn new(key: &[u8], content: &Content<'_>) -> Self {
+    pub(crate) fn new(key: &[u8], content: &Content<'_>) -> Self {
         let shape = Shape::of(key.len(), content);
         let layout = layout_of(&shape);
         // SAFETY: every shape has a header, so the layout is not empty.
@@ -55,13 +55,13 @@ impl Packed {
     }
 
     /// Borrows the entry.
-    pub(in crate::storage) fn get(&self) -> PackedRef<'_> {
+    pub(crate) fn get(&self) -> PackedRef<'_> {
         // SAFETY: the entry lives as long as `self`.
         unsafe { PackedRef::new(self.0) }
     }
 
     /// See [`PackedRef::is_volatile`].
-    pub(in crate::storage) fn mark_volatile(&mut self) {
+    pub(crate) fn mark_volatile(&mut self) {
         // SAFETY: this value owns the entry, and `&mut self` ends every borrow from it.
         unsafe { mark_volatile(self.0) }
     }
@@ -152,29 +152,29 @@ impl<'t> PackedRef<'t> {
     }
 
     /// The key.
-    pub(in crate::storage) fn key(self) -> &'t [u8] {
+    pub(crate) fn key(self) -> &'t [u8] {
         let (at, len) = self.key_span();
         // SAFETY: the span is within the allocation, which is immutable for `'t`.
         unsafe { std::slice::from_raw_parts(self.at.add(at).as_ptr(), len) }
     }
 
     /// The version.
-    pub(in crate::storage) fn version(self) -> Version {
+    pub(crate) fn version(self) -> Version {
         // SAFETY: every entry has a whole header.
         unsafe { Version { time: u64::from_le_bytes(self.read(0)), origin: u32::from_le_bytes(self.read(8)) } }
     }
 
-    pub(in crate::storage) fn is_tombstone(self) -> bool {
+    pub(crate) fn is_tombstone(self) -> bool {
         self.flags() & TOMBSTONE != 0
     }
 
     /// Copies the entry. A large value shares its memory with the original.
-    pub(in crate::storage) fn to_packed(self) -> Packed {
+    pub(crate) fn to_packed(self) -> Packed {
         Packed::new(self.key(), &self.content())
     }
 
     /// The value when it is large enough to be shared.
-    pub(in crate::storage) fn shared(self) -> Option<&'t Bytes> {
+    pub(crate) fn shared(self) -> Option<&'t Bytes> {
         let flags = self.flags();
         if flags & LARGE_COLLECTION != SHARED {
             return None;
@@ -186,7 +186,7 @@ impl<'t> PackedRef<'t> {
 
     /// The value if it is a large collection.
     #[inline]
-    pub(in crate::storage) fn large_collection(self) -> Option<&'t Collection> {
+    pub(crate) fn large_collection(self) -> Option<&'t Collection> {
         // SAFETY: with these flags the offset holds an initialised `Collection`, aligned by `lay_out` and valid for `'t`.
         (self.flags() & LARGE_COLLECTION == LARGE_COLLECTION)
             .then(|| unsafe { self.at.add(self.shared_at()).cast().as_ref() })
@@ -200,7 +200,7 @@ impl<'t> PackedRef<'t> {
 
     /// The type of the value, or `None` for a string.
     #[inline]
-    pub(in crate::storage) fn collection_type(self) -> Option<CollectionType> {
+    pub(crate) fn collection_type(self) -> Option<CollectionType> {
         if self.flags() & MARKED != 0
             && let Encoding::Collection(kind) = self.marks().encoding()
         {
@@ -212,19 +212,19 @@ impl<'t> PackedRef<'t> {
 
     /// For a sibling set, see [`SiblingSet::last_expiry`].
     #[inline]
-    pub(in crate::storage) fn last_sibling_expiry(self) -> Option<UnixMs> {
+    pub(crate) fn last_sibling_expiry(self) -> Option<UnixMs> {
         (self.flags() & MARKED != 0 && self.marks().encoding() == Encoding::Siblings)
             .then(|| SiblingSet::last_expiry(self.value()))
     }
 
     /// Returns true for a sibling set without a live sibling.
     #[inline]
-    pub(in crate::storage) fn is_empty_set(self, now: UnixMs) -> bool {
+    pub(crate) fn is_empty_set(self, now: UnixMs) -> bool {
         self.last_sibling_expiry().is_some_and(|at| at <= now)
     }
 
     /// The value; empty for a tombstone or a large collection.
-    pub(in crate::storage) fn value(self) -> &'t [u8] {
+    pub(crate) fn value(self) -> &'t [u8] {
         if let Some(bytes) = self.shared() {
             return bytes;
         }
@@ -234,7 +234,7 @@ impl<'t> PackedRef<'t> {
     }
 
     /// The value in the form in which it can be stored again without a copy.
-    pub(in crate::storage) fn stored_value(self) -> Value<'t> {
+    pub(crate) fn stored_value(self) -> Value<'t> {
         match self.shared() {
             Some(bytes) => Value::Owned(bytes),
             None if self.is_cold() => Value::Cold(self.value()),
@@ -243,18 +243,18 @@ impl<'t> PackedRef<'t> {
     }
 
     /// Returns true if the value is on disk. The stub must never be sent to a client or peer.
-    pub(in crate::storage) fn is_cold(self) -> bool {
+    pub(crate) fn is_cold(self) -> bool {
         self.flags() & LARGE_COLLECTION == COLD
     }
 
     /// Length of the value, whether in memory or on disk.
-    pub(in crate::storage) fn value_bytes(self) -> usize {
+    pub(crate) fn value_bytes(self) -> usize {
         let value = self.value();
         if self.is_cold() { stub_value_len(value) as usize } else { value.len() }
     }
 
     /// Flags of memcached clients.
-    pub(in crate::storage) fn client_flags(self) -> u32 {
+    pub(crate) fn client_flags(self) -> u32 {
         let flags = self.flags();
         if flags & CLIENT_FLAGS == 0 {
             return 0;
@@ -266,7 +266,7 @@ impl<'t> PackedRef<'t> {
     }
 
     /// The memcached item metadata.
-    pub(in crate::storage) fn marks(self) -> ItemMetadata {
+    pub(crate) fn marks(self) -> ItemMetadata {
         let flags = ItemMetadata::of(self.client_flags());
         if self.flags() & MARKED == 0 {
             return flags;
@@ -287,18 +287,18 @@ impl<'t> PackedRef<'t> {
     }
 
     /// Returns true if a memcached client has read the entry.
-    pub(in crate::storage) fn was_hit(self) -> bool {
+    pub(crate) fn was_hit(self) -> bool {
         self.flags() & HIT != 0
     }
 
     /// The expiry time.
-    pub(in crate::storage) fn deadline(self) -> Option<UnixMs> {
+    pub(crate) fn deadline(self) -> Option<UnixMs> {
         self.deadline_bits().map(|bits| bits & !VOLATILE)
     }
 
     /// Returns true if this entry, and every earlier value of its key that it replaced here, had a TTL. Only a volatile
     /// policy sets the mark, and changing the entry may clear it.
-    pub(in crate::storage) fn is_volatile(self) -> bool {
+    pub(crate) fn is_volatile(self) -> bool {
         if self.is_tombstone() {
             return self.flags() & HIT != 0;
         }
@@ -316,12 +316,12 @@ impl<'t> PackedRef<'t> {
     }
 
     /// Returns true at or after the expiry time.
-    pub(in crate::storage) fn expired(self, now: UnixMs) -> bool {
+    pub(crate) fn expired(self, now: UnixMs) -> bool {
         self.deadline().is_some_and(|deadline| deadline <= now)
     }
 
     /// The version and body.
-    pub(in crate::storage) fn content(self) -> Content<'t> {
+    pub(crate) fn content(self) -> Content<'t> {
         let body = if self.is_tombstone() {
             ContentBody::Tombstone
         } else {
@@ -331,17 +331,31 @@ impl<'t> PackedRef<'t> {
     }
 
     /// Converts to the representation used in messages.
-    pub(in crate::storage) fn entry(self) -> EntryRef<'t> {
+    pub(crate) fn entry(self) -> EntryRef<'t> {
         self.content().entry()
     }
 
     /// Memory used, including a shared value.
-    pub(in crate::storage) fn memory(self) -> usize {
+    pub(crate) fn memory(self) -> usize {
         if self.flags() & SHARED == 0 {
             return self.shape().memory();
         }
         self.shape().memory()
             + self.large_collection().map_or_else(|| size::allocation(self.value().len()), Collection::memory)
+    }
+}
+
+/// A value's version, expiry time and metadata.
+#[derive(Clone, Copy)]
+pub(in crate::storage) struct Header {
+    pub(crate) version: Version,
+    pub(crate) deadline: Option<UnixMs>,
+    pub(crate) marks: ItemMetadata,
+}
+
+impl Header {
+    pub(crate) fn of(live: PackedRef<'_>) -> Self {
+        Self { version: live.version(), deadline: live.deadline(), marks: live.marks() }
     }
 }
 

@@ -41,15 +41,15 @@ pub(in crate::storage) struct Stamp(u16);
 
 impl Stamp {
     /// Ticks until the clock wraps.
-    pub(in crate::storage) const COUNT: u16 = 1 << 11;
+    pub(crate) const COUNT: u16 = 1 << 11;
 
     /// The moment `ticks` later.
-    pub(in crate::storage) fn after(self, ticks: u16) -> Self {
+    pub(crate) fn after(self, ticks: u16) -> Self {
         Self(self.0.wrapping_add(ticks) % Self::COUNT)
     }
 
     /// Ticks from this stamp to `now`, modulo [`Self::COUNT`].
-    pub(in crate::storage) fn age(self, now: Self) -> u16 {
+    pub(crate) fn age(self, now: Self) -> u16 {
         now.0.wrapping_sub(self.0) % Self::COUNT
     }
 }
@@ -62,13 +62,13 @@ unsafe impl Send for Slot {}
 
 impl Slot {
     /// An empty slot, which ends a probe sequence.
-    pub(in crate::storage) const EMPTY: Self = Self(ptr::null_mut());
+    pub(crate) const EMPTY: Self = Self(ptr::null_mut());
 
     /// An entry in a slot.
     ///
     /// # Panics
     /// If the allocator gave an address of more than 48 bits.
-    pub(in crate::storage) fn holding(entry: Packed, tag: u8, stamp: Stamp) -> Self {
+    pub(crate) fn holding(entry: Packed, tag: u8, stamp: Stamp) -> Self {
         let deadline = if entry.get().flags() & DEADLINE != 0 { EXPIRY_BIT } else { 0 };
         let low = usize::from(tag) | deadline | usize::from(stamp.0) << STAMP_AT;
         Self(packed_address(entry.into_raw()).map_addr(|address| address | low))
@@ -79,38 +79,38 @@ impl Slot {
     }
 
     /// The entry.
-    pub(in crate::storage) fn get(&self) -> Option<PackedRef<'_>> {
+    pub(crate) fn get(&self) -> Option<PackedRef<'_>> {
         // SAFETY: a slot with an address owns the entry there, and is borrowed as long as the entry.
         self.entry_at().map(|at| unsafe { PackedRef::new(at) })
     }
 
     /// Whether it holds an entry.
-    pub(in crate::storage) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.0.addr() >> ADDRESS_AT != 0
     }
 
     /// Returns true if the slot holds neither an entry nor a deletion marker.
-    pub(in crate::storage) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_null()
     }
 
     /// Returns true if the tag matches. May also be true for an unoccupied slot.
-    pub(in crate::storage) fn has_tag(&self, tag: u8) -> bool {
+    pub(crate) fn has_tag(&self, tag: u8) -> bool {
         self.0.addr() & TAG_MASK == usize::from(tag)
     }
 
     /// Returns true if the entry has an expiry time.
-    pub(in crate::storage) fn has_expiry(&self) -> bool {
+    pub(crate) fn has_expiry(&self) -> bool {
         self.is_full() && self.0.addr() & EXPIRY_BIT != 0
     }
 
     /// The entry's access stamp.
-    pub(in crate::storage) fn stamp(&self) -> Stamp {
+    pub(crate) fn stamp(&self) -> Stamp {
         Stamp(((self.0.addr() & STAMP_MASK) >> STAMP_AT) as u16)
     }
 
     /// Sets the stamp and returns true if it changed. Skips redundant writes, so hot keys do not dirty the cache line.
-    pub(in crate::storage) fn stamp_with(&mut self, stamp: Stamp) -> bool {
+    pub(crate) fn stamp_with(&mut self, stamp: Stamp) -> bool {
         let changed = self.stamp() != stamp;
         if changed {
             self.0 = self.0.map_addr(|word| word & !STAMP_MASK | usize::from(stamp.0) << STAMP_AT);
@@ -119,12 +119,12 @@ impl Slot {
     }
 
     /// Removes the entry and leaves the slot empty.
-    pub(in crate::storage) fn clear(&mut self) -> Option<Packed> {
+    pub(crate) fn clear(&mut self) -> Option<Packed> {
         self.leave(ptr::null_mut())
     }
 
     /// Removes the entry and leaves a deletion marker.
-    pub(in crate::storage) fn erase(&mut self) -> Option<Packed> {
+    pub(crate) fn erase(&mut self) -> Option<Packed> {
         self.leave(ptr::without_provenance_mut(ERASED))
     }
 
@@ -137,7 +137,7 @@ impl Slot {
     }
 
     /// Prefetches the entry's header, key and the start of its value.
-    pub(in crate::storage) fn prefetch(&self) {
+    pub(crate) fn prefetch(&self) {
         if let Some(at) = self.entry_at() {
             prefetch(at.as_ptr());
             prefetch(at.as_ptr().wrapping_add(CACHE_LINE));
@@ -148,7 +148,7 @@ impl Slot {
     ///
     /// # Panics
     /// If there is no entry.
-    pub(in crate::storage) fn overwrite(&mut self, content: &Content<'_>) {
+    pub(crate) fn overwrite(&mut self, content: &Content<'_>) {
         let entry = self.get().expect("the slot is full");
         let old = entry.shape();
         let new = Shape::of(old.key_len, content);
@@ -171,7 +171,7 @@ impl Slot {
     /// Replaces a value in place if both are stored inline, with the same fields and size class. `stamp` derives the new
     /// version from the old one. Returns both.
     #[inline]
-    pub(in crate::storage) fn overwrite_same_size(
+    pub(crate) fn overwrite_same_size(
         &mut self,
         body: ContentBody<'_>,
         stamp: impl FnOnce(Version) -> Version,
@@ -197,7 +197,7 @@ impl Slot {
     /// # Panics
     /// If the slot holds no large collection.
     #[inline]
-    pub(in crate::storage) fn edit_collection(&mut self, edit: impl FnOnce(&mut Collection) -> Option<Version>) {
+    pub(crate) fn edit_collection(&mut self, edit: impl FnOnce(&mut Collection) -> Option<Version>) {
         let entry =
             self.get().filter(|entry| entry.large_collection().is_some()).expect("the caller has checked the value");
         let (at, shape) = (entry.at, entry.shape());
@@ -209,14 +209,14 @@ impl Slot {
     }
 
     /// Takes the buffer of a large string, and leaves an empty string.
-    pub(in crate::storage) fn take_shared(&mut self) -> Option<Bytes> {
+    pub(crate) fn take_shared(&mut self) -> Option<Bytes> {
         let entry = self.get().filter(|entry| entry.shared().is_some())?;
         // SAFETY: the offset holds a `Bytes`, as checked above, and `&mut self` excludes other borrows of it.
         Some(unsafe { entry.at.add(entry.shape().value_at).cast::<Bytes>().replace(Bytes::new()) })
     }
 
     /// Sets the memcached hit flag, if not yet set, and returns its previous value.
-    pub(in crate::storage) fn mark_hit(&mut self) -> bool {
+    pub(crate) fn mark_hit(&mut self) -> bool {
         let Some(at) = self.entry_at() else { return false };
         // SAFETY: the slot owns the entry, which has a whole header, and `&mut self` ends every borrow from it.
         unsafe {
@@ -229,7 +229,7 @@ impl Slot {
     }
 
     /// See [`PackedRef::is_volatile`].
-    pub(in crate::storage) fn mark_volatile(&mut self) {
+    pub(crate) fn mark_volatile(&mut self) {
         if let Some(at) = self.entry_at() {
             // SAFETY: the slot owns the entry, and `&mut self` ends every borrow from it.
             unsafe { mark_volatile(at) }
@@ -240,7 +240,7 @@ impl Slot {
     ///
     /// # Panics
     /// If there is no entry, or it is a tombstone.
-    pub(in crate::storage) fn restamp(&mut self, version: Version, deadline: Option<UnixMs>) {
+    pub(crate) fn restamp(&mut self, version: Version, deadline: Option<UnixMs>) {
         let entry = self.get().expect("the slot is full");
         let ContentBody::Live { value, marks, .. } = entry.content().body else {
             unreachable!("tombstones have no expiry time")
@@ -267,7 +267,7 @@ impl Slot {
     }
 
     /// Offers the entry and its shared value, if any, for relocation.
-    pub(in crate::storage) fn defragment(&mut self, pages: &mut PageUsage) {
+    pub(crate) fn defragment(&mut self, pages: &mut PageUsage) {
         if let Some(value) = self.get().and_then(PackedRef::shared) {
             let (address, bytes) = (value.as_ptr().addr(), size::allocation(value.len()));
             pages.visit(address, bytes, || self.reallocate(true).value().as_ptr().addr());
