@@ -43,8 +43,7 @@ pub(super) mod pubsub {
     pub use crate::actors::connection::push::subscriptions::{
         MemberUnreachable, MemberUnreachable as Unasked, names, subscribers,
     };
-    pub use crate::actors::pubsub::Broker as Hub;
-    pub use crate::actors::pubsub::{BrokerStats as HubStats, UpdateInterest as Heed};
+    pub use crate::actors::pubsub::{Broker as Hub, BrokerStats as HubStats, UpdateInterest as Heed};
 }
 
 pub(super) mod repair {
@@ -76,11 +75,11 @@ pub(super) mod runtime_settings {
 
 pub(super) mod store {
     pub use crate::actors::store::{
-        AdvanceWatermark as Settle, AskFingerprints as AskPrints, AskRangeDigests as AskSums, KeyQuery as Question,
-        MarkStale as Lapse, PurgeStale as Outlive, QuorumContext as Grounds, QuorumRead as Survey,
-        QuorumReadReply as Surveyed, ResetWatermarks as Unsettle, SetWriteFence as Guard,
+        AdvanceWatermark as Settle, AskFingerprints as AskPrints, AskRangeDigests as AskSums, DeferredReply as Kept,
+        EventSink as Audience, KeyQuery as Question, KeyspaceEvents as Noticed, MarkStale as Lapse,
+        PurgeStale as Outlive, QuorumContext as Grounds, QuorumRead as Survey, QuorumReadReply as Surveyed,
+        ResetWatermarks as Unsettle, SetWriteFence as Guard,
     };
-    pub use crate::actors::store::{DeferredReply as Kept, EventSink as Audience, KeyspaceEvents as Noticed};
 }
 
 renamed_methods! {

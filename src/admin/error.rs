@@ -4,8 +4,7 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};
 
 use crate::actors::blobs::BlobError;
-use crate::actors::control::error::Error;
-use crate::actors::control::error::status_and_code;
+use crate::actors::control::error::{Error, status_and_code};
 use crate::base::error::{Applied, Kind, OwnedError};
 use crate::base::limits::KEY_BYTES_MAX;
 

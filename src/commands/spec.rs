@@ -18,6 +18,7 @@ pub(crate) type Run = fn(&mut dyn Transaction, &[&[u8]], &mut ReplyWriter<'_>) -
 
 /// Returns the indices of the keys, at least one, for a command whose other arguments determine them.
 pub(super) type FindKeys = fn(&[&[u8]]) -> Result<Vec<usize>, ErrorText>;
+pub(super) type ArgsTest = fn(&[&[u8]]) -> bool;
 
 /// Builds a reply from the table and all arguments.
 type Introspect = fn(&Table, &[Bytes]) -> Result<Value, ErrorText>;
@@ -92,7 +93,7 @@ pub struct Command {
     pub(super) proof: Proof,
     key_flags: KeyFlags,
     /// Returns true for the arguments that release 0.3.0 cannot execute.
-    pub(super) is_extended: Option<fn(&[&[u8]]) -> bool>,
+    pub(super) is_extended: Option<ArgsTest>,
     /// The command that a user's rules must allow, if native clients may send this internal one. Otherwise empty.
     pub(super) equivalent: &'static [&'static str],
 }
@@ -236,7 +237,7 @@ impl Command {
         Self { key_flags: KeyFlags::ByArguments(flags), ..self }
     }
 
-    pub(super) const fn extended_if(self, is_extended: fn(&[&[u8]]) -> bool) -> Self {
+    pub(super) const fn extended_if(self, is_extended: ArgsTest) -> Self {
         Self { is_extended: Some(is_extended), ..self }
     }
 

@@ -5,9 +5,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use super::base64;
-use super::catalog;
 use super::native::{PeerRequest, decode_payload, encode_payload};
+use super::{base64, catalog};
 use crate::base::slot::Slot;
 use crate::base::system_key::{self, Kind};
 

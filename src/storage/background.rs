@@ -2,7 +2,7 @@
 
 use super::observers::Cause;
 use super::store::Store;
-use super::table::segment::Segment;
+use super::table::Segment;
 use crate::base::counters::Counter;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::EXPIRY_KEYS_PER_TICK;

@@ -7,11 +7,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::observers::hooks::{EXPIRIES_MAX, EXPIRY_TAKEOVER_MS, Expiry, Hooks, Role};
-use super::observers::invalidated::Invalidated;
-use super::observers::watch_log::WatchLog;
+use super::observers::{EXPIRIES_MAX, EXPIRY_TAKEOVER_MS, Expiry, Hooks, Invalidated, Role, WatchLog};
 use super::store::{OUT_OF_MEMORY, Store, Target};
-use super::table::packed::PackedRef;
+use super::table::PackedRef;
 use super::write::Mutated;
 use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;
@@ -34,11 +32,6 @@ impl Store {
     #[inline]
     pub(crate) fn invalidated(&mut self) -> &mut Invalidated {
         &mut self.data.invalidated
-    }
-
-    /// Identifies this shard's logs. It changes with each restart.
-    pub(crate) fn watch_origin(&self) -> u32 {
-        self.hlc.origin()
     }
 
     pub(crate) fn watch_log(&mut self) -> &mut WatchLog {

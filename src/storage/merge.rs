@@ -4,10 +4,7 @@ use bytes::Bytes;
 
 use super::observers::Cause;
 use super::store::Store;
-use super::table::KeyLocation;
-use super::table::entries::Key;
-use super::table::packed::{ContentBody, Value};
-use super::table::value::is_well_formed;
+use super::table::{ContentBody, Key, KeyLocation, Value, is_well_formed};
 use super::write::Write;
 use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;

@@ -2,11 +2,9 @@
 
 use bytes::Bytes;
 
-use super::observers::digest::PartitionDigest;
+use super::observers::PartitionDigest;
 use super::store::Store;
-use super::table::packed::PackedRef;
-use super::table::segment::Segment;
-use super::table::{Table, WalkCursor, first_hash_at, position_of, stable_hash};
+use super::table::{PackedRef, Segment, Table, WalkCursor, first_hash_at, position_of, stable_hash};
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
 use crate::base::{database, glob};

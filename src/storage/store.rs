@@ -3,31 +3,22 @@
 use bytes::Bytes;
 
 use super::observers::Cause;
-use super::state::eviction::{AGE_MAX, EvictionGuard, Evictor};
-use super::state::execution::Execution;
-use super::state::frequencies::Frequencies;
-use super::state::memory::Memory;
-use super::state::policy::StorePolicy;
-use super::state::progress::{Background, Cold, Recovery, SystemChanges};
-use super::state::reads::ReadLog;
-use super::state::scripts::Scripts;
-use super::table::entries::{Key, KeyHash};
-use super::table::packed::{ContentBody, PackedRef, Value};
-use super::table::segment::Usage;
-use super::table::uses::AccessClock;
-use super::table::{GcState, KeyLocation, Table};
+use super::state::{
+    AGE_MAX, Background, Cold, EvictionGuard, Evictor, Execution, Frequencies, Memory, ReadLog, Recovery, Scripts,
+    StorePolicy, SystemChanges,
+};
+use super::table::{AccessClock, At, ContentBody, GcState, Key, KeyHash, KeyLocation, PackedRef, Table, Usage, Value};
 use super::write::{Data, Savepoint, Write};
 use crate::base::counters::{Counter, Counters};
 use crate::base::entry::{Body, Entry, EntryRef};
 use crate::base::eviction::Eviction;
 use crate::base::hlc::{Hlc, UnixMs, Version};
 use crate::base::limits::CLOCK_AHEAD_MAX;
+pub(crate) use crate::base::reply::DISK_FULL;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::base::wall::WallOffset;
 
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-/// The reply to a write that would add data to a full disk.
-pub(crate) const DISK_FULL: &str = crate::base::reply::DISK_FULL;
 /// The access clock runs faster when few keys have a TTL, up to this factor, because each tick visits some of all keys.
 const CLOCK_SPEEDUP_MAX: usize = 32;
 
@@ -70,7 +61,6 @@ pub struct Store {
     pub(super) memory: Memory,
     pub(super) execution: Execution,
 
-    pub(super) uses: AccessClock,
     pub(crate) frequencies: Frequencies,
     pub(super) evictor: Evictor,
     pub(super) guard: EvictionGuard,
@@ -121,13 +111,12 @@ impl Store {
             shards: config.shards,
             value_bytes_max: config.value_bytes_max,
             hlc,
-            data: Data::new(held, &hash),
+            data: Data::new(held, &hash, AccessClock::new(config.eviction)),
             counters: Counters::default(),
             hash,
             policy: StorePolicy::new(config.memory_bytes_max, config.eviction),
             memory: Memory::new(config.memory_bytes_max),
             execution: Execution::new(u64::from(origin)),
-            uses: AccessClock::new(config.eviction),
             frequencies: Frequencies::new(config.eviction == Eviction::Lfu),
             evictor: Evictor::new(config.hash_seed),
             guard: EvictionGuard::default(),
@@ -193,13 +182,9 @@ impl Store {
         self.data.savepoint(self.hlc.next(0))
     }
 
-    pub(super) fn roll_back(&mut self, savepoint: Savepoint) {
-        self.data.roll_back(savepoint, self.uses.repeat_access());
-    }
-
     /// Returns true if accesses must be tracked for eviction or offloading.
     pub(super) fn evicting(&self) -> bool {
-        self.memory.limit() > 0 && self.policy.mode().has_order() || self.policy.is_evicted_by_leader()
+        self.memory.limit() > 0 && self.policy.mode().has_order() || self.policy.is_evicted_by_leader
     }
 
     /// Returns the entry of `key`, even a tombstone or expired value, without recording an access.
@@ -249,7 +234,7 @@ impl Store {
 
     /// Like [`Store::read`], but returns the segment and slot index.
     #[inline]
-    pub(super) fn locate(&mut self, table: usize, key: Key<'_>, now: UnixMs, is_use: bool) -> Option<(usize, usize)> {
+    pub(super) fn locate(&mut self, table: usize, key: Key<'_>, now: UnixMs, is_use: bool) -> Option<At> {
         let at = self.data.tables[table].locate(key)?;
         let entry = self.data.tables[table].at(at)?;
         if entry.expired(now) {
@@ -274,8 +259,8 @@ impl Store {
 
     /// Marks an entry as recently used.
     #[inline(always)]
-    pub(super) fn touch(&mut self, table: usize, at: (usize, usize)) {
-        let stamp_changed = self.data.tables.touch(table, at, self.uses.repeat_access());
+    pub(super) fn touch(&mut self, table: usize, at: At) {
+        let stamp_changed = self.data.tables.touch(table, at, self.data.uses.repeat_access());
         self.count_use(stamp_changed);
     }
 
@@ -288,10 +273,10 @@ impl Store {
 
     /// Advances the access clock if a stamp changed.
     pub(super) fn count_use(&mut self, stamp_changed: bool) {
-        if stamp_changed && self.evicting() && self.uses.count(self.turnover_keys()) {
+        if stamp_changed && self.evicting() && self.data.uses.count(self.turnover_keys()) {
             for _ in 0..self.evictor.clamped_per_tick() {
                 let segment = self.evictor.next_to_clamp(&self.data.tables);
-                self.data.tables.bound_age(segment, self.uses.youngest(), AGE_MAX);
+                self.data.tables.bound_age(segment, self.data.uses.youngest(), AGE_MAX);
             }
         }
     }

@@ -5,10 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::observers::digest::Digests;
-use super::observers::job_index::JobIndexes;
-use super::observers::{Cause, Index};
-use super::table::segment::Usage;
+use super::observers::{Cause, Digests, Index, JobIndexes};
+use super::table::Usage;
 use super::write::Data;
 use super::*;
 use crate::base::counters::Counter;

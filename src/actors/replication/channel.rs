@@ -518,8 +518,7 @@ pub(super) async fn count_drained(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::limits::OUTBOX_BYTES_MAX;
-    use crate::base::limits::{CALL_BEGINS_MAX, LINK_SILENCE_MAX};
+    use crate::base::limits::{CALL_BEGINS_MAX, LINK_SILENCE_MAX, OUTBOX_BYTES_MAX};
 
     fn open() -> PeerChannel {
         let mut channel = PeerChannel::new(OUTBOX_BYTES_MAX, RoundTrip::DEFAULT);

@@ -131,8 +131,7 @@ impl InOrder {
 mod tests {
     use super::*;
     use crate::base::op::OpKind;
-    use crate::base::reply::ReplyKind;
-    use crate::base::reply::{ReplyRef, ReplySink};
+    use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
     use proptest::prelude::*;
 
     fn call_lengths(sizes: &[usize], atomic: bool) -> Vec<usize> {

@@ -57,7 +57,7 @@ impl StoreActor {
         self.share_reads();
         self.core.open_read_log(self.replicated && !injected_bug!(UnsharedReads));
         self.core.set_eviction_tombstones(self.replicated);
-        self.core.policy.set_volatile_horizons(self.view.load().supports(Feature::VolatileHorizons));
+        self.core.policy.has_volatile_horizons = self.view.load().supports(Feature::VolatileHorizons);
     }
 
     /// Reports logged reads now if the replicas could evict their keys before the next tick.

@@ -469,7 +469,7 @@ impl StoreActor {
         self.core.set_keyspaces(self.view.load().keyspaces.clone(), self.clock.unix_ms());
         self.supports_transactions = view.supports(Feature::Transactions);
         self.core.policy.allowed_formats = view.allowed_formats();
-        self.core.policy.set_string_deltas(true);
+        self.core.policy.has_string_deltas = true;
         if self.replicated != view.is_replicated() {
             self.replicated = view.is_replicated();
             self.core.set_replicated(self.replicated);

@@ -74,7 +74,7 @@ handlers!(
         let (is_tracking, now) = (prefix == INVALIDATIONS, self.clock.unix_ms());
         let page = if is_tracking {
             self.log_invalidations();
-            self.watchers.invalidations.log.read(self.core.watch_origin(), &Bytes::new(), from, now)
+            self.watchers.invalidations.log.read(self.core.origin(), &Bytes::new(), from, now)
         } else {
             self.core.read_watch_log(&prefix, from, now)
         };

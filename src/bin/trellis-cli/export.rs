@@ -17,8 +17,7 @@ use serde_json::Value as Json;
 use super::backup::CausalKeys;
 use trellis::base::database::split;
 use trellis::base::reply::Wire;
-use trellis::client::Level;
-use trellis::client::{ErrorKind, Item, Value};
+use trellis::client::{ErrorKind, Item, Level, Value};
 use trellis::protocol::export;
 
 use super::arguments::{ExportFormat, FileFormat};

@@ -9,11 +9,10 @@ use serde_json::{Value as Json, json};
 
 use trellis::client::scheduler::{Response, target};
 
-use super::Failure;
 use super::cluster::Cluster;
 use super::scheduler::{display, parse, word};
-use super::show;
 use super::terminal::{confirm, line, report};
+use super::{Failure, show};
 
 const RECOVERY_QUESTION: &str =
     "recovery loses the writes that no surviving replica has; type the name of the keyspace to continue";

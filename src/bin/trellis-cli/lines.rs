@@ -13,9 +13,7 @@ use trellis::base::database::{DATABASES, is_reserved, split, stored_key};
 use trellis::base::limits::VALUE_BYTES_MAX;
 use trellis::client::Item;
 use trellis::options::text;
-use trellis::protocol::base64;
-use trellis::protocol::export;
-use trellis::protocol::rdb;
+use trellis::protocol::{base64, export, rdb};
 
 const ONE_PER_LINE: &str = "expected one JSON object per line";
 

@@ -22,10 +22,9 @@ use trellis::actors::node::{self, Node, World, cli_program};
 use trellis::actors::runtime::clock::Clock;
 use trellis::base::limits::OUTBOX_BYTES_MAX;
 use trellis::config::{AdminPort, CONNECTIONS_DEFAULT, Config, ConfigError, Services};
-use trellis::net::Listener;
 use trellis::net::descriptors::{self, TooFew};
 use trellis::net::tls::Tls;
-use trellis::net::{Net, PlainListener};
+use trellis::net::{Listener, Net, PlainListener};
 use trellis::options::OptionsError;
 use trellis::{admin, options, telemetry};
 

@@ -14,9 +14,8 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::Op;
 use crate::commands::blocking::find_in_popped_keys;
 use crate::protocol::waiters::{Ticket, Wait, WaitEvent, Wanted};
-use crate::storage::Store;
-use crate::storage::table::packed::PackedRef;
-use crate::storage::table::value::collection_of;
+use crate::storage::store::Store;
+use crate::storage::table::{PackedRef, collection_of};
 use crate::types::collection::{CollectionType, SECTIONS_MAX};
 
 /// A wait that its node has not renewed for this long is dropped.

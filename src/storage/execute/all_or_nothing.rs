@@ -20,7 +20,7 @@ impl Store {
         let on_change: Mutated<'_> = &mut |key, entry| writes.push((Bytes::copy_from_slice(key), entry.to_entry()));
         let result = run(&mut KeyTransaction { store: self, target, mutated: on_change, is_generic: true });
         if result.is_err() {
-            self.roll_back(savepoint);
+            self.data.roll_back(savepoint);
         } else {
             self.data.release(savepoint);
             writes.iter().for_each(|(key, entry)| mutated(key, entry.as_ref()));

@@ -82,7 +82,7 @@ impl Store {
         }
         if item.is_some() || replaced > 0 {
             let dot = self.hlc.stamp(now, self.version(key));
-            self.write_siblings(key, &mut set, dot, item, mutated);
+            mutated(key, self.write_siblings(key, &mut set, dot, item).as_ref());
         }
         let context = Context { seen: set.seen, unread }.to_text(key);
         Ok(Reply { siblings: Vec::new(), count: set.siblings.len(), replaced, context })
@@ -105,21 +105,14 @@ impl Store {
         }
     }
 
-    /// Adds a write to `set`, then stores, logs and reports it. A delete also has a dot, so that contexts include it.
-    fn write_siblings(
-        &mut self,
-        key: &[u8],
-        set: &mut SiblingSet,
-        dot: Version,
-        item: Option<Item>,
-        mutated: Mutated<'_>,
-    ) {
+    /// Adds a write to `set`, stores it and returns its entry. A delete also has a dot, so that contexts include it.
+    fn write_siblings(&mut self, key: &[u8], set: &mut SiblingSet, dot: Version, item: Option<Item>) -> Entry {
         set.seen.raise_floor(self.causal_floor(key));
         set.seen.add(dot);
         set.siblings.extend(item.map(|item| (dot, item)));
         let entry = set.to_entry(dot);
         self.replace_entry(Cause::Command, key, &entry);
-        mutated(key, entry.as_ref());
+        entry
     }
 
     /// Runs a command with each set replaced by its newest sibling, undoes it, and then applies its results.
@@ -154,7 +147,7 @@ impl Store {
         if checked.is_ok() {
             savepoint.events = self.data.events.position();
         }
-        self.roll_back(savepoint);
+        self.data.roll_back(savepoint);
         checked?;
         for (entry, key) in results {
             self.apply_result(&key, entry, now, mutated);
@@ -173,7 +166,7 @@ impl Store {
         };
         let mut set = self.sibling_set(key, now);
         set.siblings.clear();
-        self.write_siblings(key, &mut set, entry.version, item, mutated);
+        mutated(key, self.write_siblings(key, &mut set, entry.version, item).as_ref());
     }
 
     /// The newest sibling as a string with the version of its set, or a tombstone.

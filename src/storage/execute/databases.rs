@@ -8,7 +8,7 @@ use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::slot::Partition;
 use crate::storage::observers::Cause;
 use crate::storage::store::{DISK_FULL, Store};
-use crate::storage::table::packed::PackedRef;
+use crate::storage::table::PackedRef;
 
 const TOO_LARGE: &str = "ERR SWAPDB may move at most 512 MiB of data, nothing was done";
 /// A flush of at most this many keys does not interrupt a backup.

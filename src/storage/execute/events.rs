@@ -9,7 +9,7 @@ use crate::base::item::{ItemOpKind, ItemOptions, Mode};
 use crate::base::notify::Classes;
 use crate::base::op::{Aspect, Expiry, Op, OpKind, RenameStep, SetReply};
 use crate::base::reply::ReplySink;
-use crate::storage::observers::events::{EventQueue, Events, KeyspaceEvent};
+use crate::storage::observers::{EventQueue, Events, KeyspaceEvent};
 use crate::storage::store::{Store, Target};
 use crate::storage::write::Mutated;
 

@@ -80,7 +80,7 @@ impl Store {
             if !writes.iter().all(|(key, _)| is_unchanged(key)) {
                 result = self.refuse_immutable();
             }
-            self.roll_back(savepoint);
+            self.data.roll_back(savepoint);
             if result.is_ok() && matches!(op.act, OpKind::Item(_)) {
                 // The reply must have the version and expiry time that remain.
                 *reply = ReplyBuf::new(reply.wire());

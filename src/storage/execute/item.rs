@@ -23,8 +23,7 @@ use crate::commands::store::WRONG_TYPE;
 use crate::protocol::dump;
 use crate::protocol::patch::Splice;
 use crate::storage::store::{OutOfMemory, Store};
-use crate::storage::table::packed::{Header, PackedRef, Value};
-use crate::storage::table::value::collection_of;
+use crate::storage::table::{Header, PackedRef, Value, collection_of};
 
 const MALFORMED: &str = "ERR malformed item options";
 
@@ -71,17 +70,9 @@ impl Header {
         }
     }
 
-    /// Returns true if this request wins the recache token. `deadline` is the expiry time after the request, and
-    /// `before` the threshold that the request gives.
-    fn wins_recache(
-        &self,
-        options: &ItemOptions,
-        deadline: Option<UnixMs>,
-        before: Option<UnixMs>,
-        now: UnixMs,
-    ) -> bool {
-        let checked_expiry = if options.recache_last { deadline } else { self.deadline };
-        let is_due = match (before, checked_expiry) {
+    /// Returns true if this request wins the recache token. `before` is its threshold for `expiry`.
+    fn wins_recache(&self, expiry: Option<UnixMs>, before: Option<UnixMs>, now: UnixMs) -> bool {
+        let is_due = match (before, expiry) {
             (Some(before), Some(deadline)) => seconds_left(deadline, now) < seconds_left(before, now),
             _ => false,
         };
@@ -191,7 +182,8 @@ impl Store {
             Some(state) => {
                 let deadline = self.resolve(options.expiry, state.deadline, target.now);
                 let before = options.recache.map(|time| self.wall.deadline(time, target.now));
-                (deadline, may_win && state.wins_recache(options, deadline, before, target.now))
+                let expiry = if options.recache_last { deadline } else { state.deadline };
+                (deadline, may_win && state.wins_recache(expiry, before, target.now))
             }
             None => (None, false),
         };

@@ -11,7 +11,7 @@ use crate::commands::request::ClusterOp;
 use crate::protocol::key_query::{Action, KeyQuery, POSITION_BITS};
 use crate::protocol::resp::value::Value;
 use crate::protocol::strong::listing::Page;
-use crate::storage::Store;
+use crate::storage::store::Store;
 
 /// The approximate number of keys that one step of a scan examines.
 const EXAMINED_MAX: usize = 4_096;

@@ -18,8 +18,7 @@ mod transaction;
 use std::borrow::Cow;
 
 use super::store::{OUT_OF_MEMORY, OutOfMemory, Store, Target};
-use super::table::KeyLocation;
-use super::table::packed::{ContentBody, PackedRef, Value};
+use super::table::{ContentBody, KeyLocation, PackedRef, Value};
 use super::write::Mutated;
 use crate::base::counters::Counter;
 use crate::base::database::RESERVED_KEY;
@@ -43,7 +42,7 @@ use transaction::KeyTransaction;
 /// The result of an operation, or the error to reply with.
 type Outcome<T = ()> = Result<T, &'static str>;
 
-/// Like [`Mutated`], for the generic path of a plain `SET`.
+/// Like [`Mutated`]. Only the path of a plain `SET` is generic over it, so that other operations are compiled once.
 trait Report: FnMut(&[u8], EntryRef<'_>) {}
 
 impl<F: FnMut(&[u8], EntryRef<'_>)> Report for F {}
@@ -170,7 +169,7 @@ impl Store {
 
     #[inline(never)]
     fn run_generic(&mut self, target: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: Mutated<'_>) {
-        let (mut buffer, mut args) = (self.execution.take_buffer(), generic::ArgRefs::new());
+        let (mut buffer, mut args) = (std::mem::take(&mut self.execution.reply_buffer), generic::ArgRefs::new());
         let mut out = ReplyWriter::new(&mut buffer, sink.encoding());
         let result = dispatch::resolve(op, &mut args).and_then(|(command, run)| {
             if command.needs_memory && !self.may_grow(target.table, target.key, op.value.len()) {

@@ -12,9 +12,7 @@ use crate::base::slot::Partition;
 use crate::commands::generic;
 use crate::storage::merge::Incoming;
 use crate::storage::store::Store;
-use crate::storage::table::entries::Key;
-use crate::storage::table::packed::PackedRef;
-use crate::storage::table::{KeyLocation, PREFETCH_BATCH};
+use crate::storage::table::{Key, KeyLocation, PREFETCH_BATCH, PackedRef};
 use crate::types::collection::{Collection, CollectionType, Search, dict};
 use crate::types::sorted_set;
 

@@ -56,7 +56,7 @@ impl Store {
             Ending::Commit => unreachable!("handled above"),
         }
         if let Some(savepoint) = savepoint {
-            self.roll_back(savepoint);
+            self.data.roll_back(savepoint);
         }
     }
 
@@ -70,7 +70,7 @@ impl Store {
             return false;
         };
         self.insert_copy(&copy);
-        self.execution.keep(key.clone(), Some(copy));
+        self.execution.kept.insert(key.clone(), Some(copy));
         true
     }
 

@@ -15,10 +15,9 @@ use crate::base::watch::WatchedVersion;
 use crate::commands::steps::BITOP_TOO_LARGE;
 use crate::commands::store::{Transaction, WRONG_TYPE};
 use crate::protocol::dump;
-use crate::storage::state::execution::Register;
+use crate::storage::state::Register;
 use crate::storage::store::{OutOfMemory, Store};
-use crate::storage::table::packed::Value;
-use crate::storage::table::value::collection_of;
+use crate::storage::table::{Value, collection_of};
 use crate::storage::values::bitop::combine;
 
 /// The skip count that aborts the rest of a transaction.
@@ -32,7 +31,7 @@ impl Store {
 
     /// Returns the number of following operations to skip, and resets it.
     pub fn take_skip(&mut self) -> usize {
-        self.execution.take_skip()
+        std::mem::take(&mut self.execution.skip)
     }
 
     pub(super) fn watch_key(&mut self, target: Target<'_>, sink: &mut impl ReplySink) {
@@ -138,14 +137,14 @@ impl Store {
         sink.reply(match stored {
             Ok(len) => ReplyRef::Int(len as i64),
             Err(OutOfMemory) => {
-                self.execution.skip_next(skip as usize);
+                self.execution.skip = skip as usize;
                 error(OUT_OF_MEMORY)
             }
         });
     }
 
     fn continue_if(&mut self, holds: bool, skip: usize, sink: &mut impl ReplySink) {
-        self.execution.skip_next(if holds { 0 } else { skip });
+        self.execution.skip = if holds { 0 } else { skip };
         sink.reply(ReplyRef::Int(i64::from(holds)));
     }
 

@@ -20,10 +20,11 @@ use crate::commands::store::{Access, Metadata, NewValue, Stored, Transaction, WR
 use crate::protocol::delta::{Delta, DeltaChange};
 use crate::protocol::patch::{self, Splice};
 use crate::storage::store::{OutOfMemory, Store};
-use crate::storage::table::packed::{PackedRef, Slot, Value};
-use crate::storage::table::value::collection_of;
+use crate::storage::table::{PackedRef, Slot, Value, collection_of};
 use crate::storage::write::{Edited, Write};
 use crate::types::collection::{Collection, CollectionRef, CollectionType, Editor};
+
+type Edit<'a> = &'a mut dyn FnMut(&mut Editor<'_>);
 
 /// A transaction that applies each write immediately and reports the new entry to `mutated`.
 pub(super) struct KeyTransaction<'a> {
@@ -78,7 +79,7 @@ impl KeyTransaction<'_> {
         Ok(())
     }
 
-    fn create(&mut self, kind: CollectionType, edit: &mut dyn FnMut(&mut Editor<'_>)) {
+    fn create(&mut self, kind: CollectionType, edit: Edit<'_>) {
         let Target { table, key, now } = self.target;
         if self.store.data.tables[table].peek(key).is_some_and(|old| old.all_fields_expired(now)) {
             self.delete();
@@ -97,12 +98,7 @@ impl KeyTransaction<'_> {
     }
 
     #[inline]
-    fn update(
-        &mut self,
-        kind: CollectionType,
-        checks_type: bool,
-        edit: &mut dyn FnMut(&mut Editor<'_>),
-    ) -> Result<(), ErrorText> {
+    fn update(&mut self, kind: CollectionType, checks_type: bool, edit: Edit<'_>) -> Result<(), ErrorText> {
         let Target { table, key, now } = self.target;
         let found = self.store.locate(table, key, now, true);
         let Some((at, entry)) = found.and_then(|at| Some((at, self.store.data.tables[table].at(at)?))) else {
@@ -260,15 +256,11 @@ impl Transaction for KeyTransaction<'_> {
         collection_of(self.lookup(Access::Update)?).filter(|collection| collection.is_incomplete()).map(|it| it.kind)
     }
 
-    fn update_incomplete(
-        &mut self,
-        kind: CollectionType,
-        edit: &mut dyn FnMut(&mut Editor<'_>),
-    ) -> Result<(), ErrorText> {
+    fn update_incomplete(&mut self, kind: CollectionType, edit: Edit<'_>) -> Result<(), ErrorText> {
         self.update(kind, false, edit)
     }
 
-    fn update_with(&mut self, kind: CollectionType, edit: &mut dyn FnMut(&mut Editor<'_>)) -> Result<(), ErrorText> {
+    fn update_with(&mut self, kind: CollectionType, edit: Edit<'_>) -> Result<(), ErrorText> {
         self.update(kind, true, edit)
     }
 

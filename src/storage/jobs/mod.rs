@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use bytes::Bytes;
 
-use super::observers::job_index::JobIndex;
+use super::observers::JobIndex;
 use super::store::Store;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;

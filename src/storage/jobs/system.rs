@@ -16,8 +16,7 @@ use crate::protocol::record::{decode, encode};
 use crate::storage::merge::Applied;
 use crate::storage::observers::Cause;
 use crate::storage::store::{DISK_FULL, OUT_OF_MEMORY, Store, Target};
-use crate::storage::table::entries::Key;
-use crate::storage::table::packed::{ContentBody, Value};
+use crate::storage::table::{ContentBody, Key, Value};
 use crate::storage::write::Mutated;
 
 impl Store {

@@ -8,8 +8,7 @@ use bytes::Bytes;
 use crate::base::slot::Partition;
 use crate::protocol::key_range::KeyRange;
 use crate::protocol::keyspace::Keyspaces;
-use crate::storage::observers::Cause;
-use crate::storage::observers::trackers::{KeysToCopy, Tracker, Trackers};
+use crate::storage::observers::{Cause, KeysToCopy, Tracker, Trackers};
 use crate::storage::store::Store;
 use crate::storage::table::WalkCursor;
 

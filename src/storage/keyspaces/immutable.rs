@@ -7,8 +7,7 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
 use crate::protocol::keyspace::Keyspaces;
 use crate::storage::store::Store;
-use crate::storage::table::segment::Segment;
-use crate::storage::table::value::collection_of;
+use crate::storage::table::{Segment, collection_of};
 
 impl Store {
     pub(crate) fn has_immutable_value(&self, key: &[u8], now: UnixMs) -> bool {

@@ -4,7 +4,7 @@ use crate::base::database::DATABASES;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
 use crate::protocol::key_range::{KeyRange, Search, SearchCursor};
-use crate::storage::Store;
+use crate::storage::store::Store;
 
 impl Store {
     pub(crate) fn search(&self, range: &KeyRange, (first, position): SearchCursor, now: UnixMs) -> Search {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use crate::base::eviction::{Eviction, Policy};
 use crate::base::memory::{MemoryUse, NodeMemory, unevictable_bytes_max};
-use crate::storage::state::eviction::EntryLocation;
+use crate::storage::state::EntryLocation;
 use crate::storage::store::Store;
-use crate::storage::table::entries::Key;
+use crate::storage::table::Key;
 
 /// Entries evicted per step in the background, in a few hundred microseconds.
 const EVICTED_PER_STEP: usize = 200;
@@ -100,7 +100,7 @@ impl Store {
     /// Like [`Self::set_budget`], for any policy.
     pub(crate) fn set_policy(&mut self, bytes_max: usize, policy: Policy) {
         self.policy.set_budget(bytes_max, policy);
-        self.uses.set_order(self.policy.mode());
+        self.data.uses.set_order(self.policy.mode());
         self.frequencies.set_enabled(self.policy.mode() == Eviction::Lfu);
         self.evictor.clear_pool();
         self.count_protected();

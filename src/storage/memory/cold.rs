@@ -12,10 +12,9 @@ use crate::base::hlc::Version;
 use crate::base::item::{ItemOpKind, ItemOptions};
 use crate::base::op::{Op, OpKind, SetReply};
 use crate::storage::observers::Cause;
-use crate::storage::state::eviction::EntryLocation;
+use crate::storage::state::EntryLocation;
 use crate::storage::store::Store;
-use crate::storage::table::packed::{Content, ContentBody, PackedRef, Value};
-use crate::storage::table::value::stub_with;
+use crate::storage::table::{Content, ContentBody, PackedRef, Value, stub_with};
 use crate::storage::write::Write;
 use crate::types::collection::{Collection, CollectionRef, CollectionType, PACKED_BYTES_MAX};
 
@@ -228,7 +227,7 @@ impl Store {
         self.cold.any |= matches!(value, Value::Cold(_));
         let body = ContentBody::Live { value, deadline, marks };
         let write = Write::new(Cause::Representation, table, key);
-        let stamp_changed = self.data.insert(write, Content { version, body }, self.uses.repeat_access());
+        let stamp_changed = self.data.insert(write, Content { version, body });
         self.count_use(stamp_changed);
         self.keep_hit(table, key, was_hit);
         true

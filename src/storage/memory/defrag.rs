@@ -5,7 +5,7 @@
 //! It changes nothing but addresses: slots, eviction order and memory accounting stay as they are.
 
 use crate::storage::store::Store;
-use crate::storage::table::page_usage::{PageUsage, STEP_WORK};
+use crate::storage::table::{PageUsage, STEP_WORK};
 
 /// Moving is worthwhile if it frees more than this share of the store's memory.
 const GAIN_PERCENT_MIN: usize = 3;
@@ -46,7 +46,7 @@ impl DefragPass {
             } else if self.table == store.data.tables.len() {
                 return self.end_walk(store.memory_bytes());
             }
-            match store.data.tables.defragment(self.table, self.segment, self.line, &mut self.pages) {
+            match store.data.tables.defragment([self.table, self.segment, self.line], &mut self.pages) {
                 Some(true) => self.line += 1,
                 Some(false) => (self.segment, self.line) = (self.segment + 1, 0),
                 None => (self.table, self.segment, self.line) = (self.table + 1, 0, 0),

@@ -4,7 +4,7 @@
 use crate::base::counters::Counter;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
-use crate::storage::state::eviction::{EntryLocation, Victims};
+use crate::storage::state::{EntryLocation, Victims};
 use crate::storage::store::Store;
 
 /// Evictions that are remembered. They matter only between a quorum read and its write.
@@ -46,12 +46,12 @@ impl Store {
         let rules = Some(&**self.policy.keyspaces()).filter(|rules| !rules.is_empty());
         let victims = Victims { rules, is_volatile: self.policy.is_volatile(), order: self.policy.eviction().order };
         for skipped in 0..=SKIPPED_MAX {
-            let victim = self.evictor.next(&self.data.tables, self.uses.youngest(), spared, victims)?;
+            let victim = self.evictor.next(&self.data.tables, self.data.uses.youngest(), spared, victims)?;
             let at = (victim.segment, victim.slot);
             let entry = self.data.tables[victim.table].at(at)?;
             let hash = || self.hash.of(entry.key()).hash;
             if skipped < SKIPPED_MAX && !self.guard.pinned.is_empty() && self.guard.pinned.contains(&hash()) {
-                self.data.tables.touch(victim.table, at, self.uses.repeat_access());
+                self.data.tables.touch(victim.table, at, self.data.uses.repeat_access());
                 continue;
             }
             if self.policy.is_replicated() && entry.collection_type().is_some() {

@@ -5,11 +5,9 @@
 use crate::base::counters::Counter;
 use crate::base::eviction::Eviction;
 use crate::base::notify::Classes;
-use crate::storage::state::eviction::{EntryLocation, Victims};
+use crate::storage::state::{EntryLocation, Victims};
 use crate::storage::store::Store;
-use crate::storage::table::entries::Key;
-use crate::storage::table::packed::{ContentBody, PackedRef};
-use crate::storage::table::segment::Segment;
+use crate::storage::table::{ContentBody, Key, PackedRef, Segment};
 
 /// Entries that a write evicts, in a few hundred microseconds, before deferring to background eviction.
 const EVICTED_PER_WRITE: usize = 200;
@@ -100,7 +98,7 @@ impl Store {
 
     /// Returns approximately the oldest entry.
     pub(in crate::storage) fn oldest(&mut self) -> Option<EntryLocation> {
-        self.evictor.next(&self.data.tables, self.uses.youngest(), EntryLocation::NOWHERE, Victims::OLDEST)
+        self.evictor.next(&self.data.tables, self.data.uses.youngest(), EntryLocation::NOWHERE, Victims::OLDEST)
     }
 
     pub(in crate::storage) fn has_victims(&self) -> bool {
@@ -111,7 +109,7 @@ impl Store {
     fn is_large_and_in_use(&self, victim: EntryLocation) -> bool {
         self.memory.spared_above(self.usage(), self.policy.budget()).is_some_and(|large| {
             self.data.tables[victim.table].at((victim.segment, victim.slot)).is_some_and(|entry| entry.memory() > large)
-                && victim.stamp(&self.data.tables).is_some_and(|stamp| self.uses.is_within(IN_USE_TICKS, stamp))
+                && victim.stamp(&self.data.tables).is_some_and(|stamp| self.data.uses.is_within(IN_USE_TICKS, stamp))
         })
     }
 

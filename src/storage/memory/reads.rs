@@ -3,11 +3,9 @@
 
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
-use crate::storage::state::eviction::AGE_MAX;
+use crate::storage::state::AGE_MAX;
 use crate::storage::store::Store;
-use crate::storage::table::packed::Stamp;
-use crate::storage::table::stable_hash;
-use crate::storage::table::uses::Access;
+use crate::storage::table::{Access, Stamp, stable_hash};
 
 /// A read is logged only if it moves the entry's stamp into another period of this many ticks, so a hot key is logged
 /// about 16 times per cache turnover with `lru` and twice with `lfu`, however often it is read.
@@ -29,8 +27,8 @@ impl Store {
     pub(in crate::storage) fn log_read(&mut self, table: usize, (segment, slot): (usize, usize), key: &[u8]) {
         let Some(slot) = self.data.tables[table].segments()[segment].live().slot(slot) else { return };
         let period = |stamp| Stamp::default().age(stamp) / PERIOD_TICKS;
-        if period(slot.stamp()) != period(self.uses.repeat_access().repeat_access(slot.stamp())) {
-            self.reads.push(key, self.uses.youngest());
+        if period(slot.stamp()) != period(self.data.uses.repeat_access().repeat_access(slot.stamp())) {
+            self.reads.push(key, self.data.uses.youngest());
         }
     }
 
@@ -38,7 +36,7 @@ impl Store {
     pub(crate) fn reads_are_due(&self) -> bool {
         !self.reads.ends.is_empty()
             && self.node_bytes() > self.policy.budget() / 2
-            && self.reads.since.age(self.uses.youngest()) >= PERIOD_TICKS
+            && self.reads.since.age(self.data.uses.youngest()) >= PERIOD_TICKS
     }
 
     /// Counts a read on another replica as a use. Returns true if the value is missing here and may be fetched.
@@ -53,14 +51,14 @@ impl Store {
 
     /// Stops or resumes the use clock. Copying a partition must not age the entries that were copied before it.
     pub(crate) fn pause_use_clock(&mut self, paused: bool) {
-        self.uses.is_paused = paused;
+        self.data.uses.is_paused = paused;
     }
 
     /// The key hash and age of each value in one segment of a partition. Empty past the last segment that has values.
     pub(crate) fn ages(&self, partition: Partition, page: usize) -> Vec<u64> {
         let segment = self.table(partition).segments().iter().filter(|segment| segment.len() > 0).nth(page);
         let slots = segment.into_iter().flat_map(|segment| segment.live().slots());
-        let now = self.uses.youngest();
+        let now = self.data.uses.youngest();
         slots
             .filter_map(|slot| Some(stable_hash(slot.get()?.key()) & !AGE_MASK | u64::from(slot.stamp().age(now))))
             .collect()
@@ -70,7 +68,7 @@ impl Store {
     pub(crate) fn set_ages(&mut self, partition: Partition, mut ages: Vec<u64>) {
         ages.sort_unstable();
         let (Some(first), Some(last)) = (ages.first(), ages.last()) else { return };
-        let (index, now) = (self.index(partition), self.uses.youngest());
+        let (index, now) = (self.index(partition), self.data.uses.youngest());
         let table = &self.data.tables[index];
         let segments = table.segments_from(*first).take_while(|(_, start, _)| start <= last);
         let found = segments.flat_map(|(segment, ..)| segment.iter()).filter_map(|entry| {

@@ -9,8 +9,7 @@ use crate::base::hlc::Version;
 use crate::base::prefetch::prefetch;
 use crate::base::system_key::is_system;
 use crate::protocol::native::{SUM_BYTES, shortened};
-use crate::storage::table::segment::Segment;
-use crate::storage::table::{Table, stable_hash};
+use crate::storage::table::{Segment, Table, stable_hash};
 
 /// Leaves per digest. Each covers an equal range of key hashes.
 pub(in crate::storage) const LEAVES: usize = 64;
@@ -64,6 +63,7 @@ impl Digest {
 }
 
 /// The digests of a store's tables.
+#[derive(Default)]
 pub(in crate::storage) struct Digests {
     /// Of users' keys. These are built on demand, and maintained from then on.
     users: Vec<Option<Box<Digest>>>,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::base::encoding::Encoding;
 use crate::base::hlc::UnixMs;
 use crate::protocol::causal::set::SiblingSet;
-use crate::storage::table::packed::ContentBody;
+use crate::storage::table::ContentBody;
 
 /// The keys whose sets are empty or will expire. They are checked in turn.
 #[derive(Default)]

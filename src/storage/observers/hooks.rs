@@ -12,7 +12,7 @@ use crate::base::system_key::is_system;
 use crate::base::vec_map::VecMap;
 use crate::protocol::hook::{EventKind, HookTable, KeyEvent};
 use crate::protocol::record::{decode, encode};
-use crate::storage::table::packed::PackedRef;
+use crate::storage::table::PackedRef;
 
 /// How long a replica leaves an expiry to the coordinator. The tombstone of a delivered job lasts longer.
 pub(in crate::storage) const EXPIRY_TAKEOVER_MS: u64 = 3_000;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
-use crate::storage::table::system::flushed_by;
+use crate::storage::table::flushed_by;
 
 /// The changes since the caller last took them. The work between two ticks bounds them.
 #[derive(Debug, Default)]

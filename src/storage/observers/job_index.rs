@@ -16,7 +16,7 @@ use crate::base::wall::WallOffset;
 use crate::jobs::job::{self, Header, State};
 use crate::jobs::list::{Filter, Position, Query, Subject};
 use crate::protocol::record::decode;
-use crate::storage::table::packed::PackedRef;
+use crate::storage::table::PackedRef;
 
 /// Estimated memory of a queue entry without its ID, in a half-full B-tree node.
 const ENTRY_BYTES: usize = 48;
@@ -70,6 +70,7 @@ pub(in crate::storage) struct JobIndex {
 }
 
 /// The index of each table that has had a system key.
+#[derive(Default)]
 pub(in crate::storage) struct JobIndexes(Vec<Option<Box<JobIndex>>>);
 
 impl JobIndexes {

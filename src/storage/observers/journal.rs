@@ -28,11 +28,12 @@ pub(in crate::storage) enum Mode {
 /// Changes recorded since the last drain.
 #[derive(Default)]
 pub(in crate::storage) struct Journal {
-    mode: Mode,
-    bytes: Vec<u8>,
+    pub(crate) mode: Mode,
+    /// The encoded changes, without those of `large`.
+    pub(crate) bytes: Vec<u8>,
     /// Keys with large values, and their latest versions. These are encoded when the journal is drained, to avoid
     /// copying intermediate versions.
-    large: BTreeMap<Box<[u8]>, Version>,
+    pub(crate) large: BTreeMap<Box<[u8]>, Version>,
     pub(crate) cold_bases: ColdBases,
 }
 
@@ -43,22 +44,9 @@ pub(in crate::storage) struct Checkpoint {
 }
 
 impl Journal {
-    pub(crate) fn set_mode(&mut self, mode: Mode) {
-        self.mode = mode;
-    }
-
-    /// The encoded changes, for the caller to drain. They exclude those of [`Self::take_deferred`].
-    pub(crate) fn encoded(&mut self) -> &mut Vec<u8> {
-        &mut self.bytes
-    }
-
     /// Returns true if the next drain looks values up.
     pub(crate) fn has_deferred(&self) -> bool {
         !self.large.is_empty()
-    }
-
-    pub(crate) fn take_deferred(&mut self) -> BTreeMap<Box<[u8]>, Version> {
-        std::mem::take(&mut self.large)
     }
 
     pub(crate) fn checkpoint(&self) -> Checkpoint {

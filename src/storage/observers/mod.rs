@@ -2,16 +2,27 @@
 
 pub(super) mod digest;
 pub(super) mod events;
-pub(super) mod expiring_sets;
+mod expiring_sets;
 pub(super) mod hooks;
-pub(super) mod invalidated;
-pub(super) mod job_index;
-pub(super) mod journal;
+mod invalidated;
+mod job_index;
+mod journal;
 pub(super) mod trackers;
 pub(super) mod watch_log;
-pub(super) mod watched;
+mod watched;
 
-use super::table::packed::PackedRef;
+pub(super) use self::digest::{Digests, PartitionDigest};
+pub(super) use self::events::{EventQueue, Events, KeyspaceEvent};
+pub(super) use self::expiring_sets::ExpiringSets;
+pub(super) use self::hooks::{EXPIRIES_MAX, EXPIRY_TAKEOVER_MS, Expiry, Hooks, Role};
+pub(super) use self::invalidated::Invalidated;
+pub(super) use self::job_index::{JobIndex, JobIndexes};
+pub(super) use self::journal::{Checkpoint, Journal, Mode, base_of, gc_state};
+pub(super) use self::trackers::{KeysToCopy, Tracker, Trackers};
+pub(super) use self::watch_log::WatchLog;
+pub(super) use self::watched::Watched;
+
+use super::table::PackedRef;
 
 /// Why an entry changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

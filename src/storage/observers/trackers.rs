@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::vec_map::VecMap;
 use crate::protocol::key_range::KeyRange;
-use crate::storage::table::WalkCursor;
-use crate::storage::table::system::flushed_by;
+use crate::storage::table::{WalkCursor, flushed_by};
 
 /// The keys that must be copied next.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

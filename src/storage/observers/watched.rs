@@ -17,11 +17,13 @@ pub(in crate::storage) struct Watched {
     held: LruCache<u64, (Version, UnixMs), FixedState>,
 }
 
-impl Watched {
-    pub(crate) fn new() -> Self {
+impl Default for Watched {
+    fn default() -> Self {
         Self { held: LruCache::unbounded_with_hasher(FixedState::default()) }
     }
+}
 
+impl Watched {
     /// Starts tracking an absent key and returns the version to compare against later.
     pub(crate) fn watch(&mut self, hash: u64, version: Version, now: UnixMs) -> Version {
         let seen = self.newest(hash, version);
@@ -67,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_write_to_a_key_that_was_absent_is_remembered_for_a_while() {
-        let mut watched = Watched::new();
+        let mut watched = Watched::default();
         watched.written(1, version(5));
         assert_eq!(watched.watch(1, Version::ZERO, 0), Version::ZERO);
         watched.written(1, version(6));
@@ -83,7 +85,7 @@ mod tests {
 
     #[test]
     fn the_number_of_keys_is_bounded() {
-        let mut watched = Watched::new();
+        let mut watched = Watched::default();
         for hash in 0..KEYS_MAX as u64 + 10 {
             watched.watch(hash, Version::ZERO, 0);
         }

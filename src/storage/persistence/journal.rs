@@ -10,24 +10,21 @@ use crate::base::hlc::UnixMs;
 use crate::base::system_key::is_system;
 use crate::protocol::change_batch::ChangeBatch;
 use crate::protocol::journal::Change;
-use crate::storage::observers::Cause;
-use crate::storage::observers::journal::Mode;
+use crate::storage::observers::{Cause, Mode};
 use crate::storage::store::Store;
-use crate::storage::table::packed::{ContentBody, Value, stub};
-use crate::storage::table::value::FieldExpiry;
-use crate::storage::table::{GcState, KeyLocation, PREFETCH_BATCH};
+use crate::storage::table::{ContentBody, FieldExpiry, GcState, KeyLocation, PREFETCH_BATCH, Value, stub};
 use crate::storage::write::Write;
 
 impl Store {
     /// Prepares the store for [`Store::replay`].
     pub fn begin_replay(&mut self) {
-        self.data.journal.set_mode(Mode::Replaying);
+        self.data.journal.mode = Mode::Replaying;
     }
 
     /// Starts recording changes for [`Store::take_journal`]. Replayed data above the memory limit is evicted in the
     /// background.
     pub fn enable_journal(&mut self) {
-        self.data.journal.set_mode(Mode::On);
+        self.data.journal.mode = Mode::On;
         self.finish_recovery();
         self.expire_replayed(self.recovery.replayed_at);
         while self.collect() {}
@@ -44,16 +41,16 @@ impl Store {
 
     /// Like [`Store::take_journal`], but reuses both buffers.
     pub(in crate::storage) fn append_journal(&mut self, out: &mut Vec<u8>) {
-        if self.data.journal.has_deferred() || self.data.journal.encoded().len() > PAGE_BYTES {
+        if self.data.journal.has_deferred() || self.data.journal.bytes.len() > PAGE_BYTES {
             out.extend(self.take_journal());
         } else {
-            out.append(self.data.journal.encoded());
+            out.append(&mut self.data.journal.bytes);
         }
     }
 
     /// Applies changes from a Raft log or snapshot. Nothing expires, and no tombstones are kept.
     pub(crate) fn replay_committed(&mut self, mut changes: &[u8]) -> Option<()> {
-        self.data.journal.set_mode(Mode::Replaying);
+        self.data.journal.mode = Mode::Replaying;
         let (mut chunk, mut buffer) = (Vec::new(), [KeyLocation::default(); PREFETCH_BATCH]);
         loop {
             chunk.extend(std::iter::from_fn(|| Change::take(&mut changes)).take(PREFETCH_BATCH));
@@ -71,19 +68,19 @@ impl Store {
                 }
             }
         }
-        self.data.journal.set_mode(Mode::On);
+        self.data.journal.mode = Mode::On;
         changes.is_empty().then_some(())
     }
 
     /// Moves the recorded changes to the end of `batch`.
     pub(crate) fn drain_journal(&mut self, batch: &mut ChangeBatch) {
-        let bytes = std::mem::take(self.data.journal.encoded());
+        let bytes = std::mem::take(&mut self.data.journal.bytes);
         if batch.bytes.is_empty() {
             batch.bytes = bytes;
         } else {
             batch.bytes.extend_from_slice(&bytes);
         }
-        for (key, version) in self.data.journal.take_deferred() {
+        for (key, version) in std::mem::take(&mut self.data.journal.large) {
             let (table, found) = self.find(&key);
             if let Some(stored) = self.data.tables[table].peek(found) {
                 let collection = encode_entry(stored, &mut batch.bytes);

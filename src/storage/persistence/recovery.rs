@@ -5,11 +5,9 @@ use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
 use crate::protocol::journal::Change;
-use crate::storage::observers::Cause;
-use crate::storage::observers::journal::base_of;
+use crate::storage::observers::{Cause, base_of};
 use crate::storage::store::Store;
-use crate::storage::table::entries::Key;
-use crate::storage::table::value::body_of;
+use crate::storage::table::{Key, body_of};
 use crate::storage::write::Write;
 use crate::types::collection::Collection;
 

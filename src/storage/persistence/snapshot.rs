@@ -5,11 +5,9 @@ use crate::base::hlc::Version;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::protocol::change_batch::CollectionEntry;
 use crate::protocol::journal::Change;
-use crate::storage::observers::journal::gc_state;
+use crate::storage::observers::gc_state;
 use crate::storage::store::Store;
-use crate::storage::table::packed::{PackedRef, stub_value_len};
-use crate::storage::table::value::FieldExpiry;
-use crate::storage::table::{GcState, release};
+use crate::storage::table::{FieldExpiry, GcState, PackedRef, release, stub_value_len};
 
 /// Keys per page of [`Store::snapshot_page`], encoded in a few hundred microseconds.
 const PAGE_KEYS: usize = 1_024;
@@ -101,10 +99,9 @@ impl Store {
 
     /// Appends entries until the page is full or the cursor has a collection that is larger than a page.
     fn snapshot_entries(&self, cursor: &mut SnapshotCursor, out: &mut Vec<u8>) {
-        while let Some((partition, from)) =
-            cursor.next.filter(|_| out.len() < PAGE_BYTES && cursor.collections.is_empty())
-        {
-            cursor.next = match self.snapshot_partition(partition, from, cursor, out) {
+        while out.len() < PAGE_BYTES && cursor.collections.is_empty() {
+            let Some((partition, _)) = cursor.next else { break };
+            cursor.next = match self.snapshot_partition(cursor, out) {
                 Some(place) => Some((partition, place)),
                 None => {
                     Some(partition.0 + self.shards).filter(|next| *next < PARTITIONS).map(|next| (Partition(next), 0))
@@ -123,13 +120,8 @@ impl Store {
         (Partition(self.shard), 0)
     }
 
-    fn snapshot_partition(
-        &self,
-        partition: Partition,
-        from: u64,
-        cursor: &mut SnapshotCursor,
-        out: &mut Vec<u8>,
-    ) -> Option<u64> {
+    fn snapshot_partition(&self, cursor: &mut SnapshotCursor, out: &mut Vec<u8>) -> Option<u64> {
+        let (partition, from) = cursor.next?;
         let table = self.table(partition);
         if from == 0 {
             if table.flush_version > Version::ZERO {

@@ -15,9 +15,7 @@ use crate::base::slot::Partition;
 use crate::protocol::native::{SUM_BYTES, Scope};
 use crate::storage::observers::digest::{self, LEAF_BITS, LEAVES};
 use crate::storage::store::Store;
-use crate::storage::table::packed::PackedRef;
-use crate::storage::table::segment::Segment;
-use crate::storage::table::{first_hash_at, position_of, stable_hash};
+use crate::storage::table::{PackedRef, Segment, first_hash_at, position_of, stable_hash};
 
 /// Entries scanned per query, rounded up to whole segments. Takes 1 to 2 ms.
 const SCANNED_MAX: usize = 8_000;

@@ -7,7 +7,7 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
 use crate::base::system_key::{self, Kind};
 use crate::protocol::causal::set::SiblingSet;
-use crate::storage::Store;
+use crate::storage::store::Store;
 
 /// A demoted entry whose value is only on disk, stored under the version it had before.
 pub(crate) struct Offloaded {

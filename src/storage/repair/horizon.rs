@@ -16,11 +16,9 @@ use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::protocol::retention::Retention;
 use crate::storage::observers::Cause;
-use crate::storage::state::eviction::EntryLocation;
+use crate::storage::state::EntryLocation;
 use crate::storage::store::Store;
-use crate::storage::table::packed::PackedRef;
-use crate::storage::table::protection::may_lack_ttl;
-use crate::storage::table::segment::Segment;
+use crate::storage::table::{PackedRef, Segment, may_lack_ttl};
 use crate::storage::write::Write;
 
 /// Tombstones are bounded by the memory limit divided by this.
@@ -34,7 +32,7 @@ impl Store {
     /// Sets whether evictions leave tombstones. A store without replicas needs none.
     #[doc(hidden)]
     pub fn set_eviction_tombstones(&mut self, enabled: bool) {
-        self.policy.set_eviction_tombstones(enabled);
+        self.policy.has_eviction_tombstones = enabled;
     }
 
     /// The horizon of a partition, or [`Version::ZERO`] if every replica has the writes that were dropped here.
@@ -115,7 +113,7 @@ impl Store {
     /// Replaces the value at `place` with a tombstone if a replica may still have an older one. Returns false, and
     /// changes nothing, if no tombstone is needed.
     pub(in crate::storage) fn evict_to_tombstone(&mut self, place: EntryLocation) -> bool {
-        if !self.policy.has_eviction_tombstones() || injected_bug!(StaleAfterEviction) {
+        if !self.policy.has_eviction_tombstones || injected_bug!(StaleAfterEviction) {
             return false;
         }
         let table = &self.data.tables[place.table];

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::hlc::{UnixMs, Version};
-use crate::storage::Store;
+use crate::storage::store::Store;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum KeyState {

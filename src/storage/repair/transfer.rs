@@ -12,8 +12,7 @@ use crate::protocol::native::encode_payload;
 use crate::storage::merge::Applied;
 use crate::storage::observers::Cause;
 use crate::storage::store::Store;
-use crate::storage::table::release;
-use crate::storage::table::value::{body_of, collection_of};
+use crate::storage::table::{body_of, collection_of, release};
 use crate::types::collection::{Collection, CollectionRef};
 
 /// The size of a chunk of a collection, and of the largest collection that repair and hints send whole.
@@ -160,7 +159,7 @@ mod tests {
     use super::*;
     use crate::base::encoding::CollectionType;
     use crate::protocol::native::decode_payload;
-    use crate::storage::table::value::is_well_formed;
+    use crate::storage::table::is_well_formed;
 
     fn copy(snapshot: &Snapshot, checksum_error: u64) -> Option<Snapshot> {
         let (mut assembler, mut next) = (Assembler::default(), Some(Cursor::default()));

@@ -15,9 +15,7 @@ use lru::LruCache;
 use crate::base::eviction::Order;
 use crate::base::hlc::Version;
 use crate::protocol::keyspace::Keyspaces;
-use crate::storage::table::Table;
-use crate::storage::table::packed::{Slot, Stamp};
-use crate::storage::table::segment::Segment;
+use crate::storage::table::{Segment, Slot, Stamp, Table};
 
 /// Ages are clamped to this many ticks: about seven cache turnovers with `lru` and sixty with `lfu`.
 pub(in crate::storage) const AGE_MAX: u16 = Stamp::COUNT / 2;

@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::op::{Op, OpKind, RenameStep};
-use crate::storage::table::value::ValueCopy;
+use crate::storage::table::ValueCopy;
 use crate::types::collection::Collection;
 
 /// The register that holds a value between the steps of a multi-key command.
@@ -32,16 +32,16 @@ pub(in crate::storage) enum Register {
 
 pub(in crate::storage) struct Execution {
     /// Number of following operations to skip.
-    skip: usize,
+    pub(crate) skip: usize,
     register: Register,
     /// Reused for the replies of generic commands.
-    reply_buffer: Vec<u8>,
+    pub(crate) reply_buffer: Vec<u8>,
     rng: SmallRng,
     /// In a Raft group: the size of the current call's history records, and whether a write was refused for it.
     pub(crate) history_bytes: usize,
     pub(crate) is_history_full: bool,
     /// Copies of locked values that may vanish before their transaction commits. `None` for an offloaded value.
-    kept: BTreeMap<Bytes, Option<ValueCopy>>,
+    pub(crate) kept: BTreeMap<Bytes, Option<ValueCopy>>,
 }
 
 impl Execution {
@@ -49,10 +49,6 @@ impl Execution {
         let (skip, reply_buffer, history_bytes, is_history_full, kept) = Default::default();
         let (register, rng) = (Register::Empty, SmallRng::seed_from_u64(seed));
         Self { skip, register, reply_buffer, rng, history_bytes, is_history_full, kept }
-    }
-
-    pub(crate) fn skip_next(&mut self, count: usize) {
-        self.skip = count;
     }
 
     /// Call this when `op` is refused, because a refused `RENAME` must keep its source.
@@ -71,22 +67,12 @@ impl Execution {
     }
 
     #[inline]
-    pub(crate) fn take_skip(&mut self) -> usize {
-        std::mem::take(&mut self.skip)
-    }
-
-    #[inline]
     pub(crate) fn replace_register(&mut self, new: Register) -> Register {
         std::mem::replace(&mut self.register, new)
     }
 
     pub(crate) fn has_bitop_result(&self) -> bool {
         matches!(self.register, Register::Folded(..))
-    }
-
-    #[inline]
-    pub(crate) fn take_buffer(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.reply_buffer)
     }
 
     #[inline]
@@ -102,10 +88,6 @@ impl Execution {
         &mut self.rng
     }
 
-    pub(crate) fn keep(&mut self, key: Bytes, copy: Option<ValueCopy>) {
-        self.kept.insert(key, copy);
-    }
-
     /// Returns true if `key` must be kept, but has not been copied yet.
     pub(crate) fn lacks_copy(&self, key: &[u8]) -> bool {
         self.kept.get(key).is_some_and(Option::is_none)
@@ -113,9 +95,5 @@ impl Execution {
 
     pub(crate) fn take_copy(&mut self, key: &[u8], version: Version) -> Option<ValueCopy> {
         self.kept.get_mut(key)?.take_if(|copy| copy.version() == version)
-    }
-
-    pub(crate) fn drop_kept(&mut self, key: &[u8]) {
-        self.kept.remove(key);
     }
 }

@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use super::policy::StorePolicy;
 use crate::base::memory::{Account, MemoryUse, NodeMemory, step_bytes};
-use crate::storage::table::protection::Protection;
-use crate::storage::table::segment::{Segment, Usage};
+use crate::storage::table::{Protection, Segment, Usage};
 
 /// A store that is in use keeps its last key for this many ticks above the limit, so that idle stores evict first.
 const LAST_KEY_TICKS: u8 = 3;

@@ -1,10 +1,19 @@
 //! The parts of a `Store` beside its data: policies, and the state of unfinished work. None refers to `Store`.
 
-pub(super) mod eviction;
-pub(super) mod execution;
-pub(super) mod frequencies;
-pub(super) mod memory;
-pub(super) mod policy;
-pub(super) mod progress;
-pub(super) mod reads;
-pub(super) mod scripts;
+mod eviction;
+mod execution;
+mod frequencies;
+mod memory;
+mod policy;
+mod progress;
+mod reads;
+mod scripts;
+
+pub(super) use self::eviction::{AGE_MAX, EntryLocation, EvictionGuard, Evictor, Victims};
+pub(super) use self::execution::{Execution, Register};
+pub(super) use self::frequencies::Frequencies;
+pub(super) use self::memory::Memory;
+pub(super) use self::policy::StorePolicy;
+pub(super) use self::progress::{Background, Cold, Recovery, SystemChanges};
+pub(super) use self::reads::ReadLog;
+pub(super) use self::scripts::Scripts;

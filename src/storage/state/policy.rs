@@ -6,19 +6,21 @@ use crate::base::eviction::{Eviction, Policy};
 use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
 use crate::protocol::keyspace::{Keyspaces, Mode};
-use crate::storage::table::protection::Protection;
+use crate::storage::table::Protection;
 
 pub(crate) struct StorePolicy {
     budget: usize,
     eviction: Policy,
     /// The store has no budget of its own, but its Raft leader evicts by `eviction`.
-    is_evicted_by_leader: bool,
-    has_volatile_horizons: bool,
+    pub(in crate::storage) is_evicted_by_leader: bool,
+    /// Every member understands a horizon that applies only to values with a TTL.
+    pub(crate) has_volatile_horizons: bool,
     /// Commands may not create a type of another format, because a member could not store it.
     pub(crate) allowed_formats: Formats,
     is_replicated: bool,
-    has_string_deltas: bool,
-    has_eviction_tombstones: bool,
+    /// Changes to strings may be recorded as deltas.
+    pub(crate) has_string_deltas: bool,
+    pub(crate) has_eviction_tombstones: bool,
     keyspaces: Arc<Keyspaces>,
 }
 
@@ -41,34 +43,8 @@ impl StorePolicy {
         (self.budget, self.eviction) = (budget, self.eviction.changed_to(eviction));
     }
 
-    pub(in crate::storage) fn set_evicted_by_leader(&mut self, enabled: bool) {
-        self.is_evicted_by_leader = enabled;
-    }
-
-    /// Sets whether every member understands a horizon that applies only to values with a TTL.
-    pub(crate) fn set_volatile_horizons(&mut self, enabled: bool) {
-        self.has_volatile_horizons = enabled;
-    }
-
     pub(in crate::storage) fn set_replicated(&mut self, enabled: bool) {
         self.is_replicated = enabled;
-    }
-
-    pub(in crate::storage) fn set_eviction_tombstones(&mut self, enabled: bool) {
-        self.has_eviction_tombstones = enabled;
-    }
-
-    pub(crate) fn has_eviction_tombstones(&self) -> bool {
-        self.has_eviction_tombstones
-    }
-
-    /// Sets whether changes to strings may be recorded as deltas. False initially.
-    pub(crate) fn set_string_deltas(&mut self, enabled: bool) {
-        self.has_string_deltas = enabled;
-    }
-
-    pub(crate) fn has_string_deltas(&self) -> bool {
-        self.has_string_deltas
     }
 
     /// A leaderless store that has data needs `Store::set_keyspaces` instead.
@@ -90,11 +66,6 @@ impl StorePolicy {
     #[inline]
     pub(crate) fn eviction(&self) -> Policy {
         self.eviction
-    }
-
-    #[inline]
-    pub(crate) fn is_evicted_by_leader(&self) -> bool {
-        self.is_evicted_by_leader
     }
 
     /// Returns true if other nodes may hold copies: then deletes leave tombstones, and digests are kept.

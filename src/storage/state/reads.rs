@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::storage::table::packed::Stamp;
+use crate::storage::table::Stamp;
 
 /// Keys that were read and have not been reported to the other replicas.
 #[derive(Debug, Default)]

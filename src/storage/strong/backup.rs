@@ -17,8 +17,7 @@ use crate::protocol::native::encode_payload;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::observers::Cause;
 use crate::storage::store::OUT_OF_MEMORY;
-use crate::storage::table::packed::{ContentBody, Value};
-use crate::storage::table::value::is_well_formed;
+use crate::storage::table::{ContentBody, Value, is_well_formed};
 
 const NOT_EMPTY: &str = "ERR a keyspace with history must be empty; drop it only if an interrupted restore filled it";
 const INVALID: &str = "ERR an entry is unreadable or belongs to another keyspace";

@@ -13,8 +13,7 @@ use crate::base::vec_map::VecMap;
 use crate::protocol::backup::ShardPage;
 use crate::storage::persistence::snapshot::SnapshotCursor;
 use crate::storage::store::Store;
-use crate::storage::table::packed::Packed;
-use crate::storage::table::{WalkCursor, stable_hash};
+use crate::storage::table::{Packed, WalkCursor, stable_hash};
 
 const COPIES_MAX: usize = 4;
 /// A page ends at this size, or after about this many keys were examined, which takes a few milliseconds.

@@ -5,10 +5,9 @@
 use super::StateMachine;
 use crate::base::eviction::Policy;
 use crate::base::hlc::Version;
-use crate::storage::Store;
-use crate::storage::state::eviction::EntryLocation;
-use crate::storage::table::packed::Stamp;
-use crate::storage::table::uses::Access;
+use crate::storage::state::EntryLocation;
+use crate::storage::store::Store;
+use crate::storage::table::{Access, Stamp};
 
 /// The keys that one batch evicts in the background, in about a millisecond.
 const EVICTED_PER_BATCH: usize = 1_000;
@@ -20,7 +19,7 @@ impl StateMachine {
     pub(crate) fn set_eviction(&mut self, policy: Policy) {
         let store = &mut self.store;
         if store.policy.eviction() != policy {
-            store.policy.set_evicted_by_leader(policy.eviction.evicts());
+            store.policy.is_evicted_by_leader = policy.eviction.evicts();
             store.set_policy(0, policy);
         }
         store.count_protected();
@@ -29,12 +28,12 @@ impl StateMachine {
     /// The memory that eviction cannot free. Flushed keys do not count, because they are being freed.
     pub(crate) fn unevictable_bytes(&self) -> usize {
         let store = &self.store;
-        if store.policy.is_evicted_by_leader() { store.usage().unevictable_bytes() } else { store.live_bytes() }
+        if store.policy.is_evicted_by_leader { store.usage().unevictable_bytes() } else { store.live_bytes() }
     }
 
     /// Returns true if the data is above its limit, and eviction can reduce it.
     pub(crate) fn must_evict(&self) -> bool {
-        self.store.policy.is_evicted_by_leader() && !self.fits(0) && self.store.has_victims()
+        self.store.policy.is_evicted_by_leader && !self.fits(0) && self.store.has_victims()
     }
 
     pub(super) fn evict_excess(&mut self) {
@@ -43,7 +42,7 @@ impl StateMachine {
 
     /// Evicts what a call has added above the limit, so that no rate of writes can outrun eviction.
     pub(super) fn evict_growth(&mut self, bytes_before: usize) {
-        while self.store.policy.is_evicted_by_leader()
+        while self.store.policy.is_evicted_by_leader
             && self.store.live_bytes() > bytes_before
             && !self.fits(0)
             && self.store.evict_one(EntryLocation::NOWHERE)
@@ -52,7 +51,7 @@ impl StateMachine {
 
     /// Evicts up to `keys_max` keys until `bytes` more fit.
     pub(super) fn evict_for(&mut self, bytes: usize, keys_max: usize) {
-        for _ in 0..if self.store.policy.is_evicted_by_leader() { keys_max } else { 0 } {
+        for _ in 0..if self.store.policy.is_evicted_by_leader { keys_max } else { 0 } {
             if self.fits(bytes) || !self.store.evict_one(EntryLocation::NOWHERE) {
                 break;
             }

@@ -15,9 +15,8 @@ use crate::protocol::journal::Change;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::native::decode_payload;
 use crate::protocol::{base64, dump, export};
-use crate::storage::Store;
-use crate::storage::table::packed::PackedRef;
-use crate::storage::table::value::collection_of;
+use crate::storage::store::Store;
+use crate::storage::table::{PackedRef, collection_of};
 
 /// A block ends once it has this many bytes or entries.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -39,6 +38,8 @@ pub enum ImageBlock {
     /// The value of a record in [`Section::Shards`].
     Verbatim(Vec<u8>),
 }
+
+pub(super) type Block = Result<ImageBlock, &'static str>;
 
 impl ShardImage {
     /// `hash_seed` must be random.
@@ -116,11 +117,7 @@ impl ShardImage {
         collection_of(stored).map(|collection| dump::pack_for_client(collection, self.store.wall)).transpose()
     }
 
-    fn blocks_of(
-        &self,
-        selects: fn(&[u8]) -> bool,
-        is_verbatim: bool,
-    ) -> impl Iterator<Item = Result<ImageBlock, &'static str>> {
+    fn blocks_of(&self, selects: fn(&[u8]) -> bool, is_verbatim: bool) -> impl Iterator<Item = Block> {
         let segments = self.store.data.tables.iter().flat_map(|table| table.segments());
         let entries = segments.flat_map(|segment| segment.iter_all()).map(|(entry, _)| entry);
         self.encode(Box::new(entries.filter(move |entry| selects(entry.key()))), is_verbatim)
@@ -130,7 +127,7 @@ impl ShardImage {
         &'a self,
         mut entries: Box<dyn Iterator<Item = PackedRef<'a>> + 'a>,
         is_verbatim: bool,
-    ) -> impl Iterator<Item = Result<ImageBlock, &'static str>> {
+    ) -> impl Iterator<Item = Block> {
         // The parts of a collection that is too large for one payload. Each is a block of its own.
         let mut parts: Option<(PackedRef<'_>, Box<dyn Iterator<Item = Bytes>>)> = None;
         let mut next_block = move || {

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::image::{ImageBlock, ShardImage};
+use super::image::{Block, ImageBlock, ShardImage};
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::UnixMs;
 use crate::base::metadata::ItemMetadata;
@@ -11,7 +11,7 @@ use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::protocol::causal::set::Item;
 use crate::protocol::journal::Change;
-use crate::storage::table::packed::PackedRef;
+use crate::storage::table::PackedRef;
 
 impl ShardImage {
     /// The keys of a partition that have a value at `now`, including system keys.
@@ -28,11 +28,7 @@ impl ShardImage {
     }
 
     /// Converts users' keys, or the records of one section. Keys whose values are offloaded are left out.
-    pub(crate) fn blocks_of_keys<'a>(
-        &'a self,
-        keys: &'a [Bytes],
-        now: UnixMs,
-    ) -> impl Iterator<Item = Result<ImageBlock, &'static str>> {
+    pub(crate) fn blocks_of_keys<'a>(&'a self, keys: &'a [Bytes], now: UnixMs) -> impl Iterator<Item = Block> {
         let loaded = keys.iter().filter_map(|key| self.store.stored(key)).filter(|stored| !stored.is_cold());
         let (causal, others): (Vec<_>, Vec<_>) = loaded.partition(|stored| stored.last_sibling_expiry().is_some());
         let (mut block, mut count) = (Vec::new(), 0);

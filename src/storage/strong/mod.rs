@@ -64,7 +64,7 @@ impl StateMachine {
         // Versions must rise along the log, however far ahead the clock of an earlier leader was.
         let mut store = Store::new(StoreConfig::unlimited(value_bytes_max, hash_seed), Hlc::new(origin, u64::MAX));
         store.enable_journal();
-        store.policy.set_string_deltas(true);
+        store.policy.has_string_deltas = true;
         store.data.hooks.unlogged_expiries = Some(Vec::new());
         store.recovery.keeps_unmatched_keys = true;
         // An empty table's digest is built at no cost, and is then kept up to date.

@@ -59,6 +59,6 @@ impl StateMachine {
     fn undo(&mut self, batch: Uncommitted) -> Option<()> {
         self.copies.clear();
         batch.calls.into_iter().for_each(|id| self.sessions.forget(id));
-        self.store.data.undo_batch(batch.changes, self.store.uses.repeat_access())
+        self.store.data.undo_batch(batch.changes)
     }
 }

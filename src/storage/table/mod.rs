@@ -8,11 +8,6 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::entries::{Key, KeyHash};
-use self::packed::{ContentBody, Packed, PackedRef};
-use self::protection::Protection;
-use self::segment::{Put, Segment, Usage};
-use self::uses::Access;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::prefetch::prefetch_all;
@@ -20,15 +15,26 @@ use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::types::collection::Collection;
 
-pub(super) mod entries;
-pub(super) mod packed;
-pub(super) mod page_usage;
-pub(super) mod protection;
+mod entries;
+mod packed;
+mod page_usage;
+mod protection;
 pub(super) mod release;
-pub(super) mod segment;
-pub(super) mod system;
-pub(super) mod uses;
+mod segment;
+mod system;
+mod uses;
 pub(super) mod value;
+
+pub(super) use self::entries::{Key, KeyHash};
+pub(super) use self::packed::{
+    Content, ContentBody, Header, Packed, PackedRef, Slot, Stamp, Value, stub, stub_value_len,
+};
+pub(super) use self::page_usage::{PageUsage, PairPosition, STEP_WORK};
+pub(super) use self::protection::{Protection, may_lack_ttl};
+pub(super) use self::segment::{Put, Segment, Usage};
+pub(super) use self::system::flushed_by;
+pub(super) use self::uses::{Access, AccessClock};
+pub(super) use self::value::{FieldExpiry, ValueCopy, body_of, collection_of, decode_large, is_well_formed, stub_with};
 
 /// Prefetch batch size: more than a core's outstanding cache misses, but small enough to fit in L1.
 pub const PREFETCH_BATCH: usize = 16;
@@ -46,6 +52,11 @@ pub struct KeyLocation {
 
 /// A partition and a key hash in it.
 pub(crate) type WalkCursor = (Partition, u64);
+
+/// A segment's index in its table, and a slot's index in the segment.
+pub(super) type At = (usize, usize);
+/// Selects entries.
+pub(super) type Filter<'a> = &'a dyn Fn(PackedRef<'_>) -> bool;
 
 /// One partition's segments, flush version and GC state.
 pub(super) struct Table {
@@ -191,7 +202,7 @@ impl Table {
     }
 
     /// The segment and slot index of the key's value, expired or not.
-    pub(super) fn locate(&self, key: Key<'_>) -> Option<(usize, usize)> {
+    pub(super) fn locate(&self, key: Key<'_>) -> Option<At> {
         let segment = self.segment_of(key);
         Some((segment, self.segments[segment].live().find(key)?))
     }
@@ -199,16 +210,6 @@ impl Table {
     /// The live entry at a location.
     pub(super) fn at(&self, (segment, place): (usize, usize)) -> Option<PackedRef<'_>> {
         self.segments.get(segment)?.live().get(place)
-    }
-
-    /// Records an access. Returns true if the entry's stamp changed.
-    pub(super) fn touch(&mut self, (segment, place): (usize, usize), used: Access) -> bool {
-        self.segments[segment].touch(place, used)
-    }
-
-    /// Sets an entry's memcached hit flag and returns its previous value.
-    pub(super) fn mark_hit(&mut self, (segment, place): (usize, usize)) -> bool {
-        self.segments[segment].mark_hit(place)
     }
 
     /// The live entry under `key`, expired or not.
@@ -268,7 +269,7 @@ impl Table {
     #[inline]
     pub(super) fn edit_collection(
         &mut self,
-        at: (usize, usize),
+        at: At,
         usage: &mut Usage,
         edit: impl FnOnce(&mut Collection) -> Option<Version>,
     ) {
@@ -315,12 +316,7 @@ impl Table {
     }
 
     /// Removes up to `limit` tombstones that are due, those of users' keys first.
-    pub(super) fn drop_tombstones(
-        &mut self,
-        is_due: &dyn Fn(PackedRef<'_>) -> bool,
-        limit: usize,
-        usage: &mut Usage,
-    ) -> Vec<Packed> {
+    pub(super) fn drop_tombstones(&mut self, is_due: Filter<'_>, limit: usize, usage: &mut Usage) -> Vec<Packed> {
         let mut dropped = Vec::new();
         for segment in 0..self.segments.len() {
             if dropped.len() < limit {

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use super::Filter;
 use super::entries::{Entries, Key, KeyHash, LINE_BYTES};
 use super::packed::{Content, ContentBody, Packed, PackedRef, Slot, Stamp};
 use super::page_usage::PageUsage;
@@ -500,7 +501,7 @@ impl Segment {
     }
 
     /// Removes and returns up to `limit` tombstones that are due.
-    pub(super) fn collect(&mut self, is_due: &dyn Fn(PackedRef<'_>) -> bool, limit: usize) -> Vec<Packed> {
+    pub(super) fn collect(&mut self, is_due: Filter<'_>, limit: usize) -> Vec<Packed> {
         if self.tombstone_entries.is_empty() {
             return Vec::new();
         }

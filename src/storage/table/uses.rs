@@ -24,7 +24,7 @@ const AHEAD_MAX: u16 = HALF_LIFE;
 const WEYL_STEP: u32 = 0x9E37_79B9;
 
 /// A logical clock driven by accesses.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::storage) struct AccessClock {
     now: Stamp,
     uses: usize,
@@ -44,7 +44,7 @@ pub(in crate::storage) struct Access {
 
 impl AccessClock {
     pub(crate) fn new(eviction: Eviction) -> Self {
-        Self { now: Stamp::default(), uses: 0, is_paused: false, is_lfu: eviction == Eviction::Lfu, rng: 0 }
+        Self { is_lfu: eviction == Eviction::Lfu, ..Self::default() }
     }
 
     /// Switches the policy. Existing stamps remain comparable.

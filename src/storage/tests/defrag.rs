@@ -5,7 +5,7 @@ use super::*;
 /// Everything in the slots of a store except addresses.
 fn slots(store: &Store) -> Vec<impl PartialEq> {
     let segments = store.data.tables.iter().flat_map(|table| table.segments());
-    let describe = |slot: &table::packed::Slot| {
+    let describe = |slot: &table::Slot| {
         let entry = slot.get().map(|entry| (entry.key().to_vec(), entry.entry().to_entry(), entry.was_hit()));
         (entry, slot.stamp(), slot.has_expiry())
     };

@@ -13,7 +13,7 @@ use crate::commands::request::Request;
 use crate::commands::{self, Context, Parsed};
 use crate::protocol::journal::Change;
 use crate::storage::persistence::snapshot::PAGE_BYTES;
-use crate::storage::table::value::collection_of;
+use crate::storage::table::{PackedRef, collection_of};
 
 const KEYS: [&str; 6] = ["{a}s", "{b}s", "{a}l", "{b}l", "{a}h", "{b}h"];
 
@@ -23,7 +23,7 @@ type ColdValues = BTreeMap<(Bytes, Version), Bytes>;
 fn logged_store() -> Store {
     let mut store = store_with(1, 1, Eviction::Disk);
     store.set_replicated(true);
-    store.policy.set_string_deltas(true);
+    store.policy.has_string_deltas = true;
     store.enable_journal();
     store
 }
@@ -70,15 +70,16 @@ fn load(store: &mut Store, cold: &ColdValues, key: &[u8]) {
     }
 }
 
+fn content(entry: PackedRef<'_>) -> Content {
+    (entry.version(), entry.deadline(), collection_of(entry).map_or_else(|| entry.value().to_vec(), |it| it.encode()))
+}
+
 /// The version, expiry time and content of each live key.
 fn contents(store: &mut Store, cold: &ColdValues, now: UnixMs) -> [Option<Content>; 6] {
     check_accounts(store);
     KEYS.map(|key| {
         load(store, cold, key.as_bytes());
-        let (table, key) = store.find(key.as_bytes());
-        let entry = store.data.tables[table].peek(key).filter(|entry| !entry.expired(now))?;
-        let value = collection_of(entry).map_or_else(|| entry.value().to_vec(), |collection| collection.encode());
-        Some((entry.version(), entry.deadline(), value))
+        store.stored(key.as_bytes()).filter(|entry| !entry.expired(now)).map(content)
     })
 }
 

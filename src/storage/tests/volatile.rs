@@ -10,7 +10,7 @@ const KEYS: u8 = 12;
 
 fn cache(origin: u32, bytes_max: usize, name: &str) -> Store {
     let mut store = store_of(origin, 0, true);
-    store.policy.set_volatile_horizons(true);
+    store.policy.has_volatile_horizons = true;
     store.set_policy(bytes_max, Policy::named(name).unwrap());
     store
 }
@@ -188,7 +188,7 @@ fn recovery_over_the_limit_evicts_only_keys_with_a_ttl() {
 fn tombstones_are_trimmed_only_if_every_member_knows_volatile_horizons() {
     for is_known in [true, false] {
         let mut store = replica(1, "volatile-lru");
-        store.policy.set_volatile_horizons(is_known);
+        store.policy.has_volatile_horizons = is_known;
         store.tick(T0);
         churn(&mut store, 0..100, 500);
         assert_eq!(store.horizon(Partition::of(b"{p}")) > Version::ZERO, is_known);

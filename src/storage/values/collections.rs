@@ -6,8 +6,7 @@ use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::protocol::delta::{Delta, DeltaChange};
 use crate::storage::store::{Store, Target};
-use crate::storage::table::packed::PackedRef;
-use crate::storage::table::value::{body_of, collection_of};
+use crate::storage::table::{At, PackedRef, body_of, collection_of};
 use crate::storage::write::{Edited, Mutated, Write, delta_record};
 use crate::types::collection::{Collection, CollectionRef};
 
@@ -50,13 +49,13 @@ impl Store {
     pub(in crate::storage) fn edit_collection<'a>(
         &mut self,
         write: Write<'_>,
-        at: (usize, usize),
+        at: At,
         edit: impl FnOnce(&mut Collection) -> Option<Edited<'a>>,
     ) {
         let (table, key) = (write.table, write.key);
         let Some(entry) = self.data.tables[table].at(at) else { return };
         if entry.large_collection().is_some() {
-            self.data.edit_collection(write, at, self.uses.repeat_access(), edit);
+            self.data.edit_collection(write, at, edit);
             self.stay_within_budget(table, key);
         } else if let Some(mut collection) = collection_of(entry).map(CollectionRef::to_collection)
             && let Some(Edited { version, deadline, delta }) = edit(&mut collection)

@@ -18,8 +18,7 @@ use crate::protocol::locks::Capacity;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::observers::Cause;
 use crate::storage::store::{Store, StoreConfig};
-use crate::storage::table::packed::PackedRef;
-use crate::storage::table::value::ValueCopy;
+use crate::storage::table::{PackedRef, ValueCopy};
 use crate::storage::write::Mutated;
 
 /// A transaction has one request timeout to prepare and another to commit, and may run a long script.
@@ -61,13 +60,13 @@ impl Store {
         };
         let keeps = self.stored(key).as_ref().is_some_and(may_vanish);
         if keeps {
-            self.execution.keep(key.clone(), self.copy_value(key));
+            self.execution.kept.insert(key.clone(), self.copy_value(key));
         }
         keeps
     }
 
     pub(crate) fn drop_kept(&mut self, key: &[u8]) {
-        self.execution.drop_kept(key);
+        self.execution.kept.remove(key);
     }
 
     /// The growth that the memory limit and the disk allow.

@@ -7,9 +7,7 @@ use bytes::Bytes;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
 use crate::storage::store::Store;
-use crate::storage::table::packed::Value;
-use crate::storage::table::segment::Segment;
-use crate::storage::table::value::{FieldExpiry, collection_of, stub_with};
+use crate::storage::table::{FieldExpiry, Segment, Value, collection_of, stub_with};
 use crate::types::hash::Fields;
 
 /// A search ends after examining this many entries, or finding this many expired fields.

@@ -10,8 +10,7 @@ mod strings;
 
 use super::observers::Cause;
 use super::store::{OutOfMemory, Store, Target};
-use super::table::entries::Key;
-use super::table::packed::{Content, ContentBody};
+use super::table::{Content, ContentBody, Key};
 use super::write::{Mutated, Write, delta_record};
 use crate::base::counters::Counter;
 use crate::base::entry::EntryRef;
@@ -28,7 +27,7 @@ impl Store {
             return Err(OutOfMemory);
         }
         let write = Write::new(Cause::Command, table, key);
-        let put = self.data.put(write, body, self.uses.first(), |seen| self.hlc.stamp(now, seen));
+        let put = self.data.put(write, body, |seen| self.hlc.stamp(now, seen));
         self.count_use(put.stamp_changed);
         self.frequencies.record(key.hash, now);
         self.stay_within_budget(table, key);
@@ -38,7 +37,7 @@ impl Store {
     /// Stores a value that already has a version, whether or not it fits.
     pub(super) fn insert_versioned(&mut self, write: Write<'_>, body: ContentBody<'_>, version: Version) {
         let (table, key) = (write.table, write.key);
-        let stamp_changed = self.data.insert(write, Content { version, body }, self.uses.first());
+        let stamp_changed = self.data.insert(write, Content { version, body });
         self.finish_insert(table, key, stamp_changed);
     }
 

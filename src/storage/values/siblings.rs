@@ -6,10 +6,9 @@ use crate::base::entry::{Body, Entry};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
 use crate::protocol::causal::set::{Context, SiblingSet};
-use crate::storage::observers::Cause;
-use crate::storage::observers::expiring_sets::ExpiringSets;
+use crate::storage::observers::{Cause, ExpiringSets};
 use crate::storage::store::Store;
-use crate::storage::table::packed::{ContentBody, Value};
+use crate::storage::table::{ContentBody, Value};
 use crate::storage::write::Write;
 
 const CHECKED_PER_TICK: usize = 1_000;

@@ -13,7 +13,7 @@ use crate::base::system_key::is_system;
 use crate::protocol::delta::{Delta, DeltaChange};
 use crate::protocol::patch::{self, Splice};
 use crate::storage::store::{OutOfMemory, Store, Target};
-use crate::storage::table::packed::{ContentBody, Header, PackedRef, Value};
+use crate::storage::table::{ContentBody, Header, PackedRef, Value};
 use crate::storage::write::{Mutated, Write, delta_record};
 
 /// A shorter string is always replicated and logged whole.
@@ -28,7 +28,7 @@ fn checked_patch(splices: &[u8], old_len: usize, len: usize, marks: ItemMetadata
 
 impl Store {
     fn records_delta_of(&self, len: usize) -> bool {
-        self.policy.has_string_deltas() && self.records_changes() && len >= DELTA_BYTES_MIN
+        self.policy.has_string_deltas && self.records_changes() && len >= DELTA_BYTES_MIN
     }
 
     /// Returns true if a change from `base` to a string of `len` bytes is recorded as a delta.
@@ -110,7 +110,7 @@ impl Store {
 
     fn patch_versioned(&mut self, write: Write<'_>, patch: &[Splice<'_>], header: Header) {
         let (table, key) = (write.table, write.key);
-        let stamp_changed = self.data.patch(write, patch, header, self.uses.first());
+        let stamp_changed = self.data.patch(write, patch, header);
         self.finish_insert(table, key, stamp_changed);
     }
 }

@@ -1,9 +1,8 @@
 //! The write path: the only code that changes a stored value.
 //!
-//! Every change has a [`Cause`]. [`Data::before`] shows the old entry to the undo log and the indexes, the table changes,
-//! and [`Data::after`] updates the digest, the indexes, the journal, `WATCH` and client-side caches. `remove.rs` does the
-//! same for entries that leave without a successor. The callers choose versions, enforce the memory limit
-//! (`memory/limit.rs`), and pass the access (`used`) that decides the entry's place in the eviction order.
+//! Every change has a [`Cause`]. [`Data::before`] shows the old entry to the undo log and the indexes, and
+//! [`Data::after`] updates the digest, the indexes, the journal, `WATCH` and client-side caches. `remove.rs` does both for
+//! entries that are removed. The callers choose versions, and enforce the memory limit (`memory/limit.rs`).
 
 mod remove;
 mod roll_back;
@@ -14,23 +13,13 @@ use std::borrow::Cow;
 
 pub(super) use self::roll_back::Savepoint;
 use self::tables::Tables;
-use self::undo::UndoLog;
-use super::observers::digest::Digests;
-use super::observers::events::EventQueue;
-use super::observers::expiring_sets::ExpiringSets;
-use super::observers::hooks::Hooks;
-use super::observers::invalidated::Invalidated;
-use super::observers::job_index::JobIndexes;
-use super::observers::journal::Journal;
-use super::observers::trackers::Trackers;
-use super::observers::watched::Watched;
-use super::observers::{Cause, Index};
-use super::table::Table;
-use super::table::entries::{Key, KeyHash};
-use super::table::packed::{Content, ContentBody, Header, Value};
-use super::table::segment::{Put, Usage};
-use super::table::uses::Access;
-use super::table::value::{body_of, decode_large};
+use self::undo::{Origin, Patch, UndoLog};
+use super::observers::{
+    Cause, Digests, EventQueue, ExpiringSets, Hooks, Index, Invalidated, JobIndexes, Journal, Trackers, Watched,
+};
+use super::table::{
+    AccessClock, At, Content, ContentBody, Header, Key, KeyHash, Put, Table, Usage, Value, body_of, decode_large,
+};
 use crate::base::database::is_reserved;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
@@ -40,8 +29,7 @@ use crate::base::system_key::is_system;
 use crate::protocol::patch::{self, Splice};
 use crate::types::collection::Collection;
 
-/// A callback that receives the key and its new entry after every change. Only the path of a plain `SET` is generic
-/// over it, so that the other operations are compiled once.
+/// A callback that receives the key and its new entry after every change.
 pub(super) type Mutated<'a> = &'a mut dyn FnMut(&[u8], EntryRef<'_>);
 
 /// The key that changes, why, and how the change is reported.
@@ -89,8 +77,10 @@ pub(super) struct Edited<'a> {
 }
 
 /// A store's tables, and everything that must learn of their changes.
+#[derive(Default)]
 pub(super) struct Data {
     pub(super) tables: Tables,
+    pub(super) uses: AccessClock,
     pub(super) undo: UndoLog,
     pub(super) journal: Journal,
     pub(super) digests: Digests,
@@ -109,21 +99,13 @@ pub(super) struct Data {
 }
 
 impl Data {
-    pub(super) fn new(tables: usize, hash: &KeyHash) -> Self {
+    pub(super) fn new(tables: usize, hash: &KeyHash, uses: AccessClock) -> Self {
         Self {
             tables: Tables { list: (0..tables).map(|_| Table::new(hash)).collect(), usage: Usage::default() },
-            undo: UndoLog::default(),
-            journal: Journal::default(),
+            uses,
             digests: Digests::new(tables),
             jobs: JobIndexes::new(tables),
-            indexes: Vec::new(),
-            expiring_sets: ExpiringSets::default(),
-            watched: Watched::new(),
-            invalidated: Invalidated::default(),
-            trackers: Trackers::default(),
-            events: EventQueue::default(),
-            hooks: Hooks::default(),
-            formats: Formats::NONE,
+            ..Self::default()
         }
     }
 
@@ -133,34 +115,33 @@ impl Data {
         &mut self,
         write: Write<'_>,
         body: ContentBody<'_>,
-        used: Access,
         stamp: impl FnMut(Version) -> Version,
     ) -> Put {
         self.before(&write, None);
-        let put = self.tables.list[write.table].put(write.key, used, body, stamp, &mut self.tables.usage);
+        let put = self.tables.list[write.table].put(write.key, self.uses.first(), body, stamp, &mut self.tables.usage);
         self.after_put(write, put, body);
         put
     }
 
     /// Stores a value that already has a version. Returns true if its access stamp changed.
-    pub(super) fn insert(&mut self, write: Write<'_>, content: Content<'_>, used: Access) -> bool {
+    pub(super) fn insert(&mut self, write: Write<'_>, content: Content<'_>) -> bool {
         let large = decode_large(content.body);
         let body = large.as_ref().map_or(content.body, |(collection, deadline)| body_of(collection, *deadline));
         let record = write.record.or(large.as_ref().map(|_| content.entry().body));
         self.before(&write, None);
-        let put = self.put_in_table(&write, Content { body, ..content }, used);
+        let put = self.put_in_table(&write, Content { body, ..content });
         self.after_put(write.logged_as(record), put, body);
         put.stamp_changed
     }
 
     /// Patches a string, in place if it is large. Returns true if its access stamp changed.
-    pub(super) fn patch(&mut self, write: Write<'_>, patch: &[Splice<'_>], header: Header, used: Access) -> bool {
+    pub(super) fn patch(&mut self, write: Write<'_>, patch: &[Splice<'_>], header: Header) -> bool {
         let Header { version, deadline, marks } = header;
         self.before(&write, Some(patch));
         let old = self.tables.list[write.table].take_string(write.key, &mut self.tables.usage);
         let body =
             ContentBody::Live { value: Value::Owned(&patch::apply(old.unwrap_or_default(), patch)), deadline, marks };
-        let put = self.put_in_table(&write, Content { version, body }, used);
+        let put = self.put_in_table(&write, Content { version, body });
         self.after_put(write, put, body);
         put.stamp_changed
     }
@@ -177,8 +158,7 @@ impl Data {
     pub(super) fn edit_collection<'a>(
         &mut self,
         write: Write<'_>,
-        at: (usize, usize),
-        used: Access,
+        at: At,
         edit: impl FnOnce(&mut Collection) -> Option<Edited<'a>>,
     ) {
         let Some(old) = self.tables[write.table].at(at) else { return };
@@ -192,7 +172,7 @@ impl Data {
         });
         let (version, deadline) = edited.as_ref().map_or((old_version, old_deadline), |it| (it.version, it.deadline));
         if let Some(packed) = repacked {
-            self.put_in_table(&write, Content { version, body: body_of(&packed, deadline) }, used);
+            self.put_in_table(&write, Content { version, body: body_of(&packed, deadline) });
         } else if deadline != old_deadline {
             self.tables.list[write.table].restamp(write.key, version, deadline, &mut self.tables.usage);
         }
@@ -222,23 +202,23 @@ impl Data {
         self.after(write, versions, version, Some(BodyRef::Tombstone));
     }
 
-    fn put_in_table(&mut self, write: &Write<'_>, Content { version, body }: Content<'_>, used: Access) -> Put {
-        self.tables.list[write.table].put(write.key, used, body, |_| version, &mut self.tables.usage)
+    fn put_in_table(&mut self, write: &Write<'_>, Content { version, body }: Content<'_>) -> Put {
+        self.tables.list[write.table].put(write.key, self.uses.first(), body, |_| version, &mut self.tables.usage)
     }
 
-    /// Call this before an entry changes. `patch` is the change, if it keeps the rest of a string.
+    /// Call this before an entry changes.
     #[inline]
-    fn before(&mut self, write: &Write<'_>, patch: Option<&[Splice<'_>]>) {
+    fn before(&mut self, write: &Write<'_>, patch: Patch<'_>) {
         if self.undo.is_recording() || self.is_indexed(write.key.bytes) {
             self.show_old(write.cause, write.table, write.key, patch);
         }
     }
 
     #[inline(never)]
-    fn show_old(&mut self, cause: Cause, table: usize, key: Key<'_>, patch: Option<&[Splice<'_>]>) {
+    fn show_old(&mut self, cause: Cause, table: usize, key: Key<'_>, patch: Patch<'_>) {
         let old = self.tables[table].packed(key);
         let watched = (cause == Cause::Command).then(|| self.watched.newest(key.hash, Version::ZERO));
-        self.undo.save(undo::Origin { cause, table, watched }, key.bytes, old, patch);
+        self.undo.save(Origin { cause, table, watched }, key.bytes, old, patch);
         if self.is_indexed(key.bytes) {
             self.update_index(table, is_system(key.bytes), &mut |index, table_itself| {
                 table_itself.peek(key).into_iter().for_each(|old| index.remove(cause, table, old));

@@ -9,9 +9,8 @@ use crate::base::system_key::is_system;
 use crate::protocol::journal::Change;
 use crate::protocol::keyspace::Keyspaces;
 use crate::storage::observers::{Cause, Keys};
-use crate::storage::state::memory::Memory;
-use crate::storage::table::packed::{Packed, PackedRef};
-use crate::storage::table::segment::Usage;
+use crate::storage::state::Memory;
+use crate::storage::table::{At, Filter, Packed, Usage};
 
 impl Data {
     /// Removes a value or tombstone.
@@ -26,7 +25,7 @@ impl Data {
     }
 
     /// Evicts the value at a location.
-    pub(crate) fn evict(&mut self, table: usize, at: (usize, usize)) {
+    pub(crate) fn evict(&mut self, table: usize, at: At) {
         let old = self.tables.list[table].remove(at, &mut self.tables.usage);
         self.removed(Cause::Eviction, table, old.as_slice(), false);
     }
@@ -53,12 +52,7 @@ impl Data {
     }
 
     /// Drops up to `limit` tombstones that are due, and returns their number.
-    pub(crate) fn drop_tombstones(
-        &mut self,
-        table: usize,
-        is_due: &dyn Fn(PackedRef<'_>) -> bool,
-        limit: usize,
-    ) -> usize {
+    pub(crate) fn drop_tombstones(&mut self, table: usize, is_due: Filter<'_>, limit: usize) -> usize {
         let dropped = self.tables.list[table].drop_tombstones(is_due, limit, &mut self.tables.usage);
         self.removed(Cause::Cleanup, table, &dropped, false);
         dropped.len()

@@ -4,9 +4,7 @@ use super::undo::{Origin, Position, Saved, UndoLog, is_written_since};
 use super::{Data, Write};
 use crate::base::hlc::Version;
 use crate::protocol::patch;
-use crate::storage::observers::Cause;
-use crate::storage::observers::journal::Checkpoint;
-use crate::storage::table::uses::Access;
+use crate::storage::observers::{Cause, Checkpoint};
 
 /// The state before writes that may be undone. Savepoints nest, and each must be released or rolled back.
 #[must_use]
@@ -36,25 +34,25 @@ impl Data {
 
     /// Undoes the writes since the savepoint, with their log records and events. An older value that has expired
     /// stays removed, or its expiry would be reported twice.
-    pub(crate) fn roll_back(&mut self, savepoint: Savepoint, used: Access) {
+    pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
         let since = self.undo.since.unwrap_or_default();
         let mut records = self.undo.split_off(savepoint.undo);
         self.undo.records.extend(records.extract_if(.., |(origin, saved)| {
             origin.cause == Cause::Expiry
                 && matches!(saved, Saved::Entry(old) if !is_written_since(old.get().version(), since))
         }));
-        self.restore(records, used);
+        self.restore(records);
         self.journal.roll_back(savepoint.journal);
         self.events.roll_back(savepoint.events);
         self.resume(savepoint.outer_since);
     }
 
     /// Undoes a batch that has ended. Returns `None`, and does nothing, if some of its changes were not saved.
-    pub(crate) fn undo_batch(&mut self, batch: UndoLog, used: Access) -> Option<()> {
+    pub(crate) fn undo_batch(&mut self, batch: UndoLog) -> Option<()> {
         if batch.is_incomplete || !batch.is_recording() {
             return None;
         }
-        self.restore(batch.records, used);
+        self.restore(batch.records);
         Some(())
     }
 
@@ -65,7 +63,7 @@ impl Data {
         }
     }
 
-    fn restore(&mut self, records: Vec<(Origin, Saved)>, used: Access) {
+    fn restore(&mut self, records: Vec<(Origin, Saved)>) {
         for (Origin { table, watched, .. }, saved) in records.into_iter().rev() {
             let key = self.tables[table].key(match &saved {
                 Saved::Entry(old) => old.get().key(),
@@ -75,12 +73,12 @@ impl Data {
             let write = Write::new(Cause::Undo, table, key);
             match &saved {
                 Saved::Entry(old) if old.get().is_tombstone() => self.delete(write, old.get().version(), true),
-                Saved::Entry(old) => _ = self.insert(write, old.get().content(), used),
+                Saved::Entry(old) => _ = self.insert(write, old.get().content()),
                 Saved::Absent(_) => self.remove(write),
                 Saved::Patched(old) => {
                     let (_, inverse, header) = &**old;
                     let inverse = patch::decode(inverse, usize::MAX).expect("this store has encoded it");
-                    self.patch(write, &inverse, *header, used);
+                    self.patch(write, &inverse, *header);
                 }
             }
             if let Some(version) = watched {

@@ -3,14 +3,9 @@
 use std::ops::Deref;
 
 use crate::base::hlc::UnixMs;
-use crate::storage::table::entries::Key;
-use crate::storage::table::packed::Stamp;
-use crate::storage::table::page_usage::{PageUsage, PairPosition};
-use crate::storage::table::protection::Protection;
-use crate::storage::table::segment::Usage;
-use crate::storage::table::uses::Access;
-use crate::storage::table::{GcState, Table};
+use crate::storage::table::{Access, At, GcState, Key, PageUsage, PairPosition, Protection, Stamp, Table, Usage};
 
+#[derive(Default)]
 pub(in crate::storage) struct Tables {
     /// Nothing outside `write/` gets a `&mut Table`, so no change can bypass the observers.
     pub(super) list: Vec<Table>,
@@ -36,15 +31,15 @@ impl Tables {
         &mut self.list[table].gc
     }
 
-    /// See [`Table::touch`].
+    /// See `Segment::touch`.
     #[inline]
-    pub(crate) fn touch(&mut self, table: usize, at: (usize, usize), used: Access) -> bool {
-        self.list[table].touch(at, used)
+    pub(crate) fn touch(&mut self, table: usize, at: At, used: Access) -> bool {
+        self.list[table].segment_mut(at.0).is_some_and(|segment| segment.touch(at.1, used))
     }
 
-    /// See [`Table::mark_hit`].
-    pub(crate) fn mark_hit(&mut self, table: usize, at: (usize, usize)) -> bool {
-        self.list[table].mark_hit(at)
+    /// See `Segment::mark_hit`.
+    pub(crate) fn mark_hit(&mut self, table: usize, at: At) -> bool {
+        self.list[table].segment_mut(at.0).is_some_and(|segment| segment.mark_hit(at.1))
     }
 
     /// See [`Table::protect`].
@@ -65,13 +60,7 @@ impl Tables {
     }
 
     /// Offers a line for relocation. Returns whether the segment has that line, or `None` if there is no such segment.
-    pub(crate) fn defragment(
-        &mut self,
-        table: usize,
-        segment: usize,
-        line: usize,
-        pages: &mut PageUsage,
-    ) -> Option<bool> {
+    pub(crate) fn defragment(&mut self, [table, segment, line]: [usize; 3], pages: &mut PageUsage) -> Option<bool> {
         Some(self.list[table].segment_mut(segment)?.defragment(line, pages))
     }
 

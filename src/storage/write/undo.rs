@@ -10,9 +10,12 @@ use bytes::Bytes;
 use crate::base::hlc::Version;
 use crate::protocol::patch::{self, Splice};
 use crate::storage::observers::Cause;
-use crate::storage::table::packed::{Header, Packed, PackedRef};
+use crate::storage::table::{Header, Packed, PackedRef};
 
 const SPARE_RECORDS_MAX: usize = 64;
+
+/// The change that follows, if it keeps the rest of a string.
+pub(super) type Patch<'a> = Option<&'a [Splice<'a>]>;
 
 /// The change that a record undoes.
 pub(super) struct Origin {
@@ -103,15 +106,9 @@ impl UndoLog {
         (self.bytes, self.patched) = Default::default();
     }
 
-    /// Saves the entry of `key` before it changes. `patch` is the change, if it keeps the rest of a string.
+    /// Saves the entry of `key` before it changes.
     #[inline]
-    pub(super) fn save(
-        &mut self,
-        origin: Origin,
-        key: &[u8],
-        old: Option<PackedRef<'_>>,
-        patch: Option<&[Splice<'_>]>,
-    ) {
+    pub(super) fn save(&mut self, origin: Origin, key: &[u8], old: Option<PackedRef<'_>>, patch: Patch<'_>) {
         match (self.since, origin.cause) {
             (None, _) | (_, Cause::Undo) => {}
             (_, Cause::Flush) => self.mark_incomplete(),
@@ -127,7 +124,7 @@ impl UndoLog {
             && (entry.collection_type().is_some() || !self.patched.contains(entry.key()))
     }
 
-    fn push(&mut self, origin: Origin, key: &[u8], old: Option<PackedRef<'_>>, patch: Option<&[Splice<'_>]>) {
+    fn push(&mut self, origin: Origin, key: &[u8], old: Option<PackedRef<'_>>, patch: Patch<'_>) {
         let (saved, bytes) = match old {
             None => (Saved::Absent(key.into()), 0),
             Some(old)

@@ -50,8 +50,7 @@ fn groups_are_consistent(stream: CollectionRef<'_>) -> bool {
 mod tests {
     use super::*;
     use crate::types::collection::{Collection, CollectionType};
-    use crate::types::stream::open_consumer;
-    use crate::types::stream::{Pending, append, assign_number};
+    use crate::types::stream::{Pending, append, assign_number, open_consumer};
 
     #[test]
     fn a_stream_is_invalid_without_any_section_but_its_entries() {

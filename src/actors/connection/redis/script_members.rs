@@ -7,8 +7,7 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::actors::connection::{ConnectionContext, ConnectionState, login};
-use crate::actors::pubsub::SubscriberCounts;
-use crate::actors::pubsub::members;
+use crate::actors::pubsub::{SubscriberCounts, members};
 use crate::base::user::{Denied, Right};
 use crate::commands::eval::{Script, Sha, sha1_hex};
 use crate::commands::{ErrorText, access};

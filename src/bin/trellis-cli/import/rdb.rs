@@ -10,10 +10,9 @@ use tokio::task::spawn_blocking;
 use trellis::base::database::{DATABASES, stored_key};
 use trellis::protocol::rdb::{self, Key, Reader, Record, Value};
 
-use super::super::Failure;
 use super::super::items::with_retries;
-use super::super::libraries;
 use super::super::resp::{Args, args};
+use super::super::{Failure, libraries};
 use super::loader::{Loader, Origin};
 use super::{CHUNK_BYTES, CHUNKS_AHEAD};
 

@@ -25,10 +25,9 @@ use crate::types::array::Array;
 use crate::types::collection::dict::Dict;
 use crate::types::collection::{Collection, CollectionRef, CollectionType};
 use crate::types::hash::Fields;
-use crate::types::shift_times;
 use crate::types::sorted_set::Ranking;
 use crate::types::stream::producers;
-use crate::types::{list, set};
+use crate::types::{list, set, shift_times};
 
 // The values of `RDB_TYPE_*` and `RDB_OPCODE_*` in the servers' `rdb.h`.
 const STRING: u8 = 0;

@@ -10,7 +10,7 @@ use crate::commands::eval::next_attempt;
 use crate::commands::generic;
 use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::state::execution::Execution;
+use crate::storage::state::Execution;
 use crate::storage::{Store, StoreConfig};
 
 const TIME_MAX_MS: u64 = 250;

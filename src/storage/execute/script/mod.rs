@@ -53,7 +53,7 @@ impl Store {
             result = Err(Failure::Stopped(OUT_OF_MEMORY.into()));
         }
         if let Err(Failure::Stopped(_)) = result {
-            self.roll_back(savepoint);
+            self.data.roll_back(savepoint);
         } else {
             self.data.release(savepoint);
             writes.iter().for_each(|(key, entry)| mutated(key, entry.as_ref()));
@@ -103,7 +103,7 @@ impl Store {
                 found = host.rerun().map(|error| (n, error));
                 drop(host);
                 if let Err(Failure::Stopped(_)) = result {
-                    self.roll_back(savepoint)
+                    self.data.roll_back(savepoint)
                 } else {
                     self.data.release(savepoint)
                 }
@@ -112,7 +112,7 @@ impl Store {
             }
             ignored.clear();
         }
-        self.roll_back(trial);
+        self.data.roll_back(trial);
         self.clear_register();
         *self.execution.rng() = rng;
         found

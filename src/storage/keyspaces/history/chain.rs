@@ -11,7 +11,7 @@ use crate::base::system_key::{self, Kind};
 use crate::protocol::history::{Chain, Data, Hash, Hex, Operation, Position, Transaction};
 use crate::protocol::keyspace::Keyspace;
 use crate::protocol::record::{decode, encode};
-use crate::storage::Store;
+use crate::storage::store::Store;
 
 /// Bounds the work of a write after the retention has been lowered.
 const TRIMMED_PER_WRITE: usize = 64;

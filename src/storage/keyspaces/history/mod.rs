@@ -34,28 +34,28 @@ impl Store {
         &mut self,
         to: Target<'_>,
         op: &Op,
-        replies: &mut ReplyBuf,
+        out: &mut ReplyBuf,
         mutated: Mutated<'_>,
     ) {
         let Some(rule) = self.policy.keyspaces().of(&op.key).filter(|rule| rule.history > 0).cloned() else {
-            return self.execute_observed(to, op, replies, mutated);
+            return self.execute_observed(to, op, out, mutated);
         };
         // A transaction holds the whole string.
-        self.policy.set_string_deltas(false);
+        self.policy.has_string_deltas = false;
         self.value_bytes_max = self.value_bytes_max.min(BYTES_MAX);
         if !rule.signers.is_empty() && op.act == (OpKind::System { writes: true }) {
             // A transient hook may not delete a signed key. It gets the reply to a read, since it would retry an error.
-            self.execute_observed(to, &SystemOp::VersionOf(Bytes::new()).on(op.key.clone()), replies, mutated);
+            self.execute_observed(to, &SystemOp::VersionOf(Bytes::new()).on(op.key.clone()), out, mutated);
         } else if let Some(refusal) = self.history_refusal(&rule, op) {
             self.execution.refuse(op);
-            replies.reply(ReplyRef::Error(refusal.into()));
+            out.reply(ReplyRef::Error(refusal.into()));
         } else if let Some(request) = history::request(op) {
-            match self.serve_history(&rule, &op.key, request, to.now, mutated) {
-                Ok(encoded) => replies.reply(ReplyRef::Bulk(&encoded)),
-                Err(error) => replies.push_value(&Value::error(error.0)),
+            match self.serve_history(&rule, to, request, mutated) {
+                Ok(encoded) => out.reply(ReplyRef::Bulk(&encoded)),
+                Err(error) => out.push_value(&Value::error(error.0)),
             }
         } else {
-            self.execute_and_record(&rule, to, op, replies, mutated);
+            self.execute_and_record(&rule, to, op, out, mutated);
         }
     }
 
@@ -78,11 +78,11 @@ impl Store {
         rule: &Keyspace,
         to: Target<'_>,
         op: &Op,
-        replies: &mut ReplyBuf,
+        out: &mut ReplyBuf,
         mutated: Mutated<'_>,
     ) {
         let (mut changes, now) = (Vec::new(), to.now);
-        self.execute_observed(to, op, replies, &mut |key, entry| {
+        self.execute_observed(to, op, out, &mut |key, entry| {
             changes.push((key.to_vec(), describe(entry, now)));
             mutated(key, entry);
         });

@@ -12,7 +12,7 @@ use crate::protocol::history::{
 use crate::protocol::keyspace::Keyspace;
 use crate::protocol::record::encode;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::Store;
+use crate::storage::store::{Store, Target};
 use crate::storage::write::Mutated;
 
 /// A page ends once it has read this many bytes of values.
@@ -23,13 +23,13 @@ impl Store {
     pub(super) fn serve_history(
         &mut self,
         rule: &Keyspace,
-        key: &Bytes,
+        to: Target<'_>,
         request: Request,
-        now: UnixMs,
         mutated: Mutated<'_>,
     ) -> Result<Vec<u8>, ErrorText> {
-        let (mut stored, (table, hashed)) = (StoredChain::load(self, rule, key), self.find(key));
-        let exists = self.locate(table, hashed, now, false).is_some();
+        let (key, now) = (Bytes::copy_from_slice(to.key.bytes), to.now);
+        let mut stored = StoredChain::load(self, rule, &key);
+        let exists = self.locate(to.table, to.key, now, false).is_some();
         stored.expire(self, now);
         match request {
             Request::List { after, limit, values } => Ok(encode(&self.history_page(stored, after, limit, values))),
@@ -37,13 +37,13 @@ impl Store {
             Request::Write(write) => {
                 let entry = check_write(rule, &stored.chain, &write)?;
                 let op = match write.value {
-                    Some(Data(value)) => Op { key: key.clone(), act: set(write.ttl_ms, now)?, value },
-                    None if exists => Op::new(key.clone(), OpKind::Delete),
+                    Some(Data(value)) => Op { key, act: set(write.ttl_ms, now)?, value },
+                    None if exists => Op::new(key, OpKind::Delete),
                     None => return Err("NOTFOUND key not found".into()),
                 };
                 let mut reply = ReplyBuf::default();
                 let is_repeat = self.has_immutable_value(&op.key, now);
-                self.execute_observed(self.target(key, now), &op, &mut reply, mutated);
+                self.execute_observed(to, &op, &mut reply, mutated);
                 ErrorText::check(&reply)?;
                 if !is_repeat {
                     stored.append(self, entry, now);

@@ -8,17 +8,12 @@ use crate::commands::eval::{Invocation, Script, sha1_hex};
 use crate::jobs::job::{self, Job};
 use crate::protocol::record::encode;
 use crate::storage::observers::Keys;
-use crate::storage::table::packed::PackedRef;
 
 type Values = BTreeMap<Vec<u8>, (usize, Content)>;
 
 /// An index that copies the values of users' keys, and collects the causes that it has seen.
 #[derive(Clone, Default)]
 struct Mirror(Arc<Mutex<(Values, BTreeSet<Cause>)>>);
-
-fn content(entry: PackedRef<'_>) -> Content {
-    (entry.version(), entry.deadline(), collection_of(entry).map_or_else(|| entry.value().to_vec(), |it| it.encode()))
-}
 
 impl Index for Mirror {
     fn remove(&mut self, cause: Cause, table: usize, old: PackedRef<'_>) {
@@ -60,7 +55,7 @@ fn run_and_undo(store: &mut Store, rng: &mut SmallRng, now: UnixMs, depth: u32) 
             run_and_undo(store, rng, now, depth - 1);
         }
     }
-    store.roll_back(savepoint);
+    store.data.roll_back(savepoint);
     assert!(live(store) == before);
 }
 
@@ -143,7 +138,7 @@ fn a_script_changes_a_large_string_in_place() {
         store.execute(&script(source), T0, &mut replies, &mut |_, _| {});
         assert_eq!(run(&mut store, &parse("BITCOUNT bits", T0), T0).0, "1000", "{:?}", replies.0);
         assert!(address(&store) == before && store.data.undo.bytes < 200_000);
-        store.roll_back(savepoint);
+        store.data.roll_back(savepoint);
         assert_eq!(run(&mut store, &parse("BITCOUNT bits", T0), T0).0, "0");
         assert_eq!(address(&store), before);
     }
@@ -159,7 +154,7 @@ fn a_small_string_is_saved_once_beside_a_patched_one() {
         call(&mut store, &format!("APPEND {key} x"), T0);
     }
     assert!(store.data.undo.bytes < 20_000);
-    store.roll_back(savepoint);
+    store.data.roll_back(savepoint);
     assert_eq!([store.value_bytes(b"large"), store.value_bytes(b"small")], [LARGE_VALUE_BYTES, 10_000]);
 }
 
