@@ -4,11 +4,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::native::Forward;
 use crate::base::hlc::Version;
 use crate::base::id::RequestId;
 use crate::base::lock::{LockMode, SlotSet};
-use crate::base::op::{OpKind, OpRef};
 
 /// A request to one node. Append only.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -95,27 +93,5 @@ impl Capacity {
     pub(crate) fn fits(&self, growth: Growth) -> bool {
         let bytes = if self.evicts { growth.largest } else { growth.total };
         bytes.max(0) as u64 <= self.bytes && growth.protected.max(0) as u64 <= self.protected_bytes
-    }
-}
-
-/// Ends a `Forward` whose operations belong to a transaction, and has the holder's sequence number. It gets no reply.
-const HOLDER_MARKER: OpRef<'_> = OpRef { key: b"", act: OpKind::System { writes: false }, value: b"" };
-
-impl<'a> Forward<'a> {
-    /// Names the transaction, if any, whose locks the operations may pass. Its router must be the sender.
-    #[inline]
-    pub(crate) fn push_holder(&mut self, holder: Option<RequestId>) {
-        self.ops.extend(holder.map(|holder| (holder.sequence, HOLDER_MARKER)));
-    }
-
-    /// Returns the operations, and the transaction that [`Self::push_holder`] has named.
-    #[inline]
-    pub(crate) fn split_holder(&self) -> (&[(u64, OpRef<'a>)], Option<RequestId>) {
-        match self.ops[..] {
-            [ref ops @ .., (sequence, last)] if last == HOLDER_MARKER => {
-                (ops, Some(RequestId { router: self.router, sequence }))
-            }
-            _ => (&self.ops, None),
-        }
     }
 }

@@ -1,8 +1,10 @@
 //! The requests that the released [`Ask`] has no variant for. They travel in `Ask::Rules` and `Ask::Admin`, where a
 //! prefix gives their type. Only this file knows the prefixes.
 
-use super::Ask;
 use super::frame::Call;
+use super::{Ask, Forward};
+use crate::base::id::RequestId;
+use crate::base::op::{OpKind, OpRef};
 
 /// A request with its encoded body. The handler decodes the body, because each has its own reply to an invalid one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +73,28 @@ impl<'a> PeerRequest<'a> {
             Self::StepDown => (b"step-down\n", b""),
             Self::Overview(question) => (b"overview/", question),
             Self::Keyspaces(body) | Self::Page(body) => (b"", body),
+        }
+    }
+}
+
+/// Ends a `Forward` whose operations belong to a transaction, and has the holder's sequence number. It gets no reply.
+const HOLDER_MARKER: OpRef<'_> = OpRef { key: b"", act: OpKind::System { writes: false }, value: b"" };
+
+impl<'a> Forward<'a> {
+    /// Names the transaction, if any, whose locks the operations may pass. Its router must be the sender.
+    #[inline]
+    pub(crate) fn push_holder(&mut self, holder: Option<RequestId>) {
+        self.ops.extend(holder.map(|holder| (holder.sequence, HOLDER_MARKER)));
+    }
+
+    /// Returns the operations, and the transaction that [`Self::push_holder`] has named.
+    #[inline]
+    pub(crate) fn split_holder(&self) -> (&[(u64, OpRef<'a>)], Option<RequestId>) {
+        match self.ops[..] {
+            [ref ops @ .., (sequence, last)] if last == HOLDER_MARKER => {
+                (ops, Some(RequestId { router: self.router, sequence }))
+            }
+            _ => (&self.ops, None),
         }
     }
 }
