@@ -123,7 +123,7 @@ impl Store {
             (_, BodyRef::Tombstone) => {
                 // Keep the tombstone even if no peer is known yet: the sender is one.
                 let keeps_tombstone = entry.version > self.data.tables[table].gc.up_to;
-                let expired_string = (entry.encoding() == Some(Encoding::String)).then_some(entry.body);
+                let expired_string = (entry.encoding() == Some(Encoding::String)).then_some(&entry.body);
                 self.data.delete(write.logged_as(expired_string), entry.version, keeps_tombstone);
                 if keeps_tombstone && let BodyRef::Live { deadline: Some(deadline), .. } = entry.body {
                     self.data.hooks.arrived_expired(key.bytes, entry.version, deadline, now);

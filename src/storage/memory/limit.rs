@@ -67,11 +67,16 @@ impl Store {
     /// Evicts down to the memory limit, sparing the key just written. Work beyond [`EVICTED_PER_WRITE`] entries is left
     /// to background ticks, so the store may temporarily exceed the limit by one value. Other stores evict instead if
     /// they have more keys.
+    #[inline]
     pub(in crate::storage) fn stay_within_budget(&mut self, table: usize, key: Key<'_>) {
-        let mut evicted = 0;
-        if self.policy.budget() == 0 || self.data.undo.is_recording() || self.data.journal.is_replaying() {
-            return;
+        if self.policy.budget() > 0 && !self.data.undo.is_recording() && !self.data.journal.is_replaying() {
+            self.evict_excess(table, key);
         }
+    }
+
+    #[inline(never)]
+    fn evict_excess(&mut self, table: usize, key: Key<'_>) {
+        let mut evicted = 0;
         self.memory.set_written(true);
         loop {
             self.sync_memory_if_changed();

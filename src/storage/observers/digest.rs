@@ -44,7 +44,9 @@ impl Default for Digest {
 
 impl Digest {
     /// Records a version change of one key. `None` means absent.
-    pub(crate) fn change(&mut self, stable_hash: u64, from: Option<Version>, to: Option<Version>) {
+    #[inline(never)]
+    fn change(&mut self, key: &[u8], from: Option<Version>, to: Option<Version>) {
+        let stable_hash = stable_hash(key);
         let entry_hash = |version: Option<Version>| version.map_or(0, |version| entry_hash(stable_hash, version));
         let change = entry_hash(to).wrapping_sub(entry_hash(from));
         let leaf = &mut self.leaves[leaf_of(stable_hash)];
@@ -76,12 +78,12 @@ impl Digests {
         Self { users: vec![None; tables], system: vec![None; tables] }
     }
 
-    #[inline]
+    #[cfg_attr(not(unoptimized), inline(always))]
     pub(crate) fn change(&mut self, table: usize, key: &[u8], from: Option<Version>, to: Option<Version>) {
         if is_system(key) {
-            self.system[table].get_or_insert_default().change(stable_hash(key), from, to);
+            self.system[table].get_or_insert_default().change(key, from, to);
         } else if let Some(digest) = &mut self.users[table] {
-            digest.change(stable_hash(key), from, to);
+            digest.change(key, from, to);
         }
     }
 
@@ -113,7 +115,7 @@ impl Digests {
         self.users[table].get_or_insert_with(|| {
             let mut digest = Box::<Digest>::default();
             for (entry, _) in tables[table].segments().iter().flat_map(Segment::iter_own) {
-                digest.change(stable_hash(entry.key()), None, Some(entry.version()));
+                digest.change(entry.key(), None, Some(entry.version()));
             }
             digest
         })
@@ -160,14 +162,14 @@ mod tests {
     fn changes_cancel_out_in_any_order() {
         let version = |time| Some(Version { time, origin: 1 });
         let (mut a, mut b) = (Digest::default(), Digest::default());
-        a.change(1, None, version(1));
-        a.change(u64::MAX, None, version(2));
-        a.change(1, version(1), version(3));
-        b.change(u64::MAX, None, version(2));
-        b.change(1, None, version(3));
+        a.change(b"a", None, version(1));
+        a.change(b"b", None, version(2));
+        a.change(b"a", version(1), version(3));
+        b.change(b"b", None, version(2));
+        b.change(b"a", None, version(3));
         assert_eq!(a, b);
-        b.change(1, version(3), None);
-        b.change(u64::MAX, version(2), None);
+        b.change(b"a", version(3), None);
+        b.change(b"b", version(2), None);
         assert_eq!(b, Digest::default());
     }
 

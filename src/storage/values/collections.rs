@@ -39,8 +39,8 @@ impl Store {
         let version = self.hlc.stamp(now, self.data.tables[table].version(key).unwrap_or_default());
         let encoded = if self.records_changes() { collection.view().encode() } else { Vec::new() };
         let marks = Encoding::Collection(collection.view().kind).metadata();
-        let write =
-            Write::command(table, key, mutated).logged_as(Some(BodyRef::Live { value: &encoded, deadline, marks }));
+        let record = BodyRef::Live { value: &encoded, deadline, marks };
+        let write = Write::command(table, key, mutated).logged_as(Some(&record));
         self.insert_versioned(write, body_of(collection, deadline), version);
     }
 
@@ -60,8 +60,8 @@ impl Store {
         } else if let Some(mut collection) = collection_of(entry).map(CollectionRef::to_collection)
             && let Some(Edited { version, deadline, delta }) = edit(&mut collection)
         {
-            let write = write.logged_as(Some(delta_record(&delta, deadline)));
-            self.insert_versioned(write, body_of(&collection, deadline), version);
+            let record = delta_record(&delta, deadline);
+            self.insert_versioned(write.logged_as(Some(&record)), body_of(&collection, deadline), version);
         }
     }
 
@@ -70,7 +70,7 @@ impl Store {
     pub(in crate::storage) fn apply_delta(&mut self, write: Write<'_>, entry: EntryRef<'_>) -> Option<()> {
         let BodyRef::Live { value, deadline, .. } = entry.body else { return None };
         let (delta, table, key, version) = (Delta::decode(value)?, write.table, write.key, entry.version);
-        let write = write.logged_as(Some(entry.body));
+        let write = write.logged_as(Some(&entry.body));
         if delta.base == Version::ZERO {
             return self.apply_patch(write, delta, entry);
         }

@@ -22,7 +22,7 @@ impl Store {
     /// Stores a string as this node's own write, if it fits.
     pub(super) fn write(&mut self, target: Target<'_>, body: ContentBody<'_>) -> Result<Version, OutOfMemory> {
         let Target { table, key, now } = target;
-        if !self.has_room(table, key, body) {
+        if self.memory.limit() > 0 && !self.has_room(table, key, body) {
             self.counters.inc(Counter::OutOfMemory);
             return Err(OutOfMemory);
         }
@@ -41,6 +41,7 @@ impl Store {
         self.finish_insert(table, key, stamp_changed);
     }
 
+    #[inline]
     fn finish_insert(&mut self, table: usize, key: Key<'_>, stamp_changed: bool) {
         if is_system(key.bytes) {
             self.system_key_stored(table, key);
@@ -97,6 +98,7 @@ impl Store {
     /// With a `base`, the change is logged as a delta.
     fn restamp_value(&mut self, write: Write<'_>, version: Version, deadline: Option<UnixMs>, base: Option<Version>) {
         let delta = base.map(|base| Delta { base, change: DeltaChange::Restamp }.encode());
-        self.data.restamp(write.logged_as(delta.as_ref().map(|it| delta_record(it, deadline))), version, deadline);
+        let record = delta.as_ref().map(|delta| delta_record(delta, deadline));
+        self.data.restamp(write.logged_as(record.as_ref()), version, deadline);
     }
 }

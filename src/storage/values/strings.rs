@@ -74,7 +74,8 @@ impl Store {
         let encode =
             |base| Delta { base, change: DeltaChange::Patch { splices: &patch::encode(patch), len, marks } }.encode();
         let delta = base.map(encode);
-        let write = Write::command(table, key, mutated).logged_as(delta.as_ref().map(|it| delta_record(it, deadline)));
+        let record = delta.as_ref().map(|delta| delta_record(delta, deadline));
+        let write = Write::command(table, key, mutated).logged_as(record.as_ref());
         match body {
             Some(body) => self.insert_versioned(write, body, version),
             None => self.patch_versioned(write, patch, Header { version, deadline, marks }),

@@ -37,14 +37,15 @@ pub(super) struct Write<'a> {
     cause: Cause,
     pub(super) table: usize,
     pub(super) key: Key<'a>,
-    record: Option<BodyRef<'a>>,
+    is_system: bool,
+    record: Option<&'a BodyRef<'a>>,
     mutated: Option<Mutated<'a>>,
 }
 
 impl<'a> Write<'a> {
     #[inline]
     pub(super) fn new(cause: Cause, table: usize, key: Key<'a>) -> Self {
-        Self { cause, table, key, record: None, mutated: None }
+        Self { cause, table, key, is_system: is_system(key.bytes), record: None, mutated: None }
     }
 
     /// A command's write, which `mutated` replicates.
@@ -55,12 +56,12 @@ impl<'a> Write<'a> {
 
     /// Logs and replicates `record`, if there is one, in place of the new value.
     #[inline]
-    pub(super) fn logged_as<'b>(self, record: Option<BodyRef<'b>>) -> Write<'b>
+    pub(super) fn logged_as<'b>(self, record: Option<&'b BodyRef<'b>>) -> Write<'b>
     where
         'a: 'b,
     {
-        let Self { cause, table, key, mutated, .. } = self;
-        Write { cause, table, key, record, mutated: mutated.map(|mutated| -> Mutated<'b> { mutated }) }
+        let Self { cause, table, key, is_system, mutated, .. } = self;
+        Write { cause, table, key, is_system, record, mutated: mutated.map(|mutated| -> Mutated<'b> { mutated }) }
     }
 }
 
@@ -127,10 +128,9 @@ impl Data {
     pub(super) fn insert(&mut self, write: Write<'_>, content: Content<'_>) -> bool {
         let large = decode_large(content.body);
         let body = large.as_ref().map_or(content.body, |(collection, deadline)| body_of(collection, *deadline));
-        let record = write.record.or(large.as_ref().map(|_| content.entry().body));
         self.before(&write, None);
         let put = self.put_in_table(&write, Content { body, ..content });
-        self.after_put(write.logged_as(record), put, body);
+        self.after_put(write, put, content.body);
         put.stamp_changed
     }
 
@@ -177,12 +177,8 @@ impl Data {
             self.tables.list[write.table].restamp(write.key, version, deadline, &mut self.tables.usage);
         }
         if let Some(Edited { delta, .. }) = edited {
-            return self.after(
-                write,
-                (Some(old_version), Some(version)),
-                version,
-                Some(delta_record(&delta, deadline)),
-            );
+            let versions = (Some(old_version), Some(version));
+            return self.after(write, versions, version, Some(delta_record(&delta, deadline)));
         }
         if !is_empty {
             self.undo.split_off(saved);
@@ -209,7 +205,7 @@ impl Data {
     /// Call this before an entry changes.
     #[inline]
     fn before(&mut self, write: &Write<'_>, patch: Patch<'_>) {
-        if self.undo.is_recording() || self.is_indexed(write.key.bytes) {
+        if self.undo.is_recording() || self.is_indexed(write.is_system) {
             self.show_old(write.cause, write.table, write.key, patch);
         }
     }
@@ -219,16 +215,16 @@ impl Data {
         let old = self.tables[table].packed(key);
         let watched = (cause == Cause::Command).then(|| self.watched.newest(key.hash, Version::ZERO));
         self.undo.save(Origin { cause, table, watched }, key.bytes, old, patch);
-        if self.is_indexed(key.bytes) {
+        if self.is_indexed(is_system(key.bytes)) {
             self.update_index(table, is_system(key.bytes), &mut |index, table_itself| {
                 table_itself.peek(key).into_iter().for_each(|old| index.remove(cause, table, old));
             });
         }
     }
 
-    #[inline]
+    #[cfg_attr(not(unoptimized), inline(always))]
     fn after_put(&mut self, write: Write<'_>, put: Put, body: ContentBody<'_>) {
-        if is_reserved(write.key.bytes) || is_system(write.key.bytes) {
+        if write.is_system || is_reserved(write.key.bytes) {
             self.formats.insert(Formats::V4);
         }
         if let ContentBody::Live { marks, .. } = body
@@ -243,7 +239,7 @@ impl Data {
 
     /// Call this after an entry has changed, with its old and new version in the table. The change is logged with
     /// `version`, and with the write's record, or else `body`, or else the stored value.
-    #[inline]
+    #[cfg_attr(not(unoptimized), inline(always))]
     fn after(
         &mut self,
         write: Write<'_>,
@@ -262,7 +258,9 @@ impl Data {
         }
         if cause.is_logged() {
             self.note_change(key.bytes);
-            let Some(body) = record.or(body).or_else(|| Some(self.tables[table].entry(key)?.body)) else { return };
+            let Some(body) = record.copied().or(body).or_else(|| Some(self.tables[table].entry(key)?.body)) else {
+                return;
+            };
             self.journal.entry(key.bytes, EntryRef { version, body });
             if let Some(mutated) = write.mutated {
                 mutated(key.bytes, EntryRef { version, body });
@@ -277,21 +275,22 @@ impl Data {
     }
 
     #[inline]
-    fn index_new(&mut self, &Write { cause, table, key, .. }: &Write<'_>) {
-        if self.is_indexed(key.bytes) {
-            self.update_index(table, is_system(key.bytes), &mut |index, table_itself| {
+    fn index_new(&mut self, &Write { cause, table, key, is_system, .. }: &Write<'_>) {
+        if self.is_indexed(is_system) {
+            self.update_index(table, is_system, &mut move |index, table_itself| {
                 table_itself.peek(key).into_iter().for_each(|new| index.insert(cause, table, new));
             });
         }
     }
 
-    /// Returns true if an index needs the old and new value of `key`, which take a lookup each.
+    /// Returns true if an index needs the old and new value of a key, which take a lookup each.
     #[inline]
-    fn is_indexed(&self, key: &[u8]) -> bool {
-        is_system(key) || !self.indexes.is_empty()
+    fn is_indexed(&self, is_system: bool) -> bool {
+        is_system || !self.indexes.is_empty()
     }
 
     /// Updates the index of system keys and accounts for its memory, or else updates those of users' keys.
+    #[inline(never)]
     fn update_index(&mut self, table: usize, is_system: bool, update: &mut dyn FnMut(&mut dyn Index, &Table)) {
         if is_system {
             self.tables.usage.system_bytes -= self.jobs.bytes(table);
