@@ -172,11 +172,12 @@ impl Store {
         let (mut buffer, mut args) = (std::mem::take(&mut self.execution.reply_buffer), generic::ArgRefs::new());
         let mut out = ReplyWriter::new(&mut buffer, sink.encoding());
         let result = dispatch::resolve(op, &mut args).and_then(|(command, run)| {
-            if command.needs_memory && !self.may_grow(target.table, target.key, op.value.len()) {
+            let has_limit = self.memory.limit() > 0;
+            if has_limit && command.needs_memory && !self.may_grow(target.table, target.key, op.value.len()) {
                 self.counters.inc(Counter::OutOfMemory);
                 return Err(OUT_OF_MEMORY.into());
             }
-            if self.memory.limit() > 0 && matches!(command.span, Span::SetStrings | Span::SetDocuments) {
+            if has_limit && matches!(command.span, Span::SetStrings | Span::SetDocuments) {
                 return self.run_all_or_nothing(target, mutated, &mut |tx| run(tx, &args, &mut out));
             }
             run(&mut KeyTransaction { store: self, target, mutated, is_generic: true }, &args, &mut out)

@@ -17,6 +17,7 @@ pub(in crate::storage) struct ExpiringSets {
 }
 
 impl ExpiringSets {
+    #[inline]
     pub(crate) fn track(&mut self, key: &[u8], body: ContentBody<'_>) {
         if let ContentBody::Live { value, marks, .. } = body
             && marks.encoding() == Encoding::Siblings

@@ -126,10 +126,11 @@ impl Data {
 
     /// Stores a value that already has a version. Returns true if its access stamp changed.
     pub(super) fn insert(&mut self, write: Write<'_>, content: Content<'_>) -> bool {
-        let large = decode_large(content.body);
-        let body = large.as_ref().map_or(content.body, |(collection, deadline)| body_of(collection, *deadline));
         self.before(&write, None);
-        let put = self.put_in_table(&write, Content { body, ..content });
+        let put = match decode_large(content.body) {
+            Some((collection, deadline)) => self.put_in_table(&write, content.version, &body_of(&collection, deadline)),
+            None => self.put_in_table(&write, content.version, &content.body),
+        };
         self.after_put(write, put, content.body);
         put.stamp_changed
     }
@@ -141,7 +142,7 @@ impl Data {
         let old = self.tables.list[write.table].take_string(write.key, &mut self.tables.usage);
         let body =
             ContentBody::Live { value: Value::Owned(&patch::apply(old.unwrap_or_default(), patch)), deadline, marks };
-        let put = self.put_in_table(&write, Content { version, body });
+        let put = self.put_in_table(&write, version, &body);
         self.after_put(write, put, body);
         put.stamp_changed
     }
@@ -172,7 +173,7 @@ impl Data {
         });
         let (version, deadline) = edited.as_ref().map_or((old_version, old_deadline), |it| (it.version, it.deadline));
         if let Some(packed) = repacked {
-            self.put_in_table(&write, Content { version, body: body_of(&packed, deadline) });
+            self.put_in_table(&write, version, &body_of(&packed, deadline));
         } else if deadline != old_deadline {
             self.tables.list[write.table].restamp(write.key, version, deadline, &mut self.tables.usage);
         }
@@ -198,8 +199,8 @@ impl Data {
         self.after(write, versions, version, Some(BodyRef::Tombstone));
     }
 
-    fn put_in_table(&mut self, write: &Write<'_>, Content { version, body }: Content<'_>) -> Put {
-        self.tables.list[write.table].put(write.key, self.uses.first(), body, |_| version, &mut self.tables.usage)
+    fn put_in_table(&mut self, write: &Write<'_>, version: Version, body: &ContentBody<'_>) -> Put {
+        self.tables.list[write.table].put(write.key, self.uses.first(), *body, |_| version, &mut self.tables.usage)
     }
 
     /// Call this before an entry changes.
