@@ -4,7 +4,7 @@
 //! `regex-lite` runs the result in linear time.
 
 use regex_lite::Regex;
-use regex_syntax::hir::{Class, Hir, HirKind};
+use regex_syntax::hir::{Capture, Class, Hir, HirKind};
 
 use super::select::Selector;
 use super::text;
@@ -47,6 +47,23 @@ fn expanded_size(hir: &Hir, counts_ranges: bool) -> usize {
     }
 }
 
+/// Puts a group around each repetition that is itself repeated. Without one, `(?:a+)?` would be printed as `a+?`.
+fn group_repetitions(hir: &Hir) -> Hir {
+    let group = |sub: Hir| Hir::capture(Capture { index: 0, name: None, sub: Box::new(sub) });
+    let all = |subs: &[Hir]| subs.iter().map(group_repetitions).collect();
+    match hir.kind() {
+        HirKind::Repetition(repeat) => {
+            let sub = group_repetitions(&repeat.sub);
+            let sub = if matches!(sub.kind(), HirKind::Repetition(_)) { group(sub) } else { sub };
+            Hir::repetition(repeat.with(sub))
+        }
+        HirKind::Capture(capture) => group(group_repetitions(&capture.sub)),
+        HirKind::Concat(subs) => Hir::concat(all(subs)),
+        HirKind::Alternation(subs) => Hir::alternation(all(subs)),
+        HirKind::Empty | HirKind::Literal(_) | HirKind::Class(_) | HirKind::Look(_) => hir.clone(),
+    }
+}
+
 impl Selector<'_> {
     /// Returns true if both values are strings, and the second matches a part of the first.
     pub(super) fn matches(&mut self, value: &[u8], source: &[u8]) -> Result<bool, ErrorText> {
@@ -78,7 +95,7 @@ impl Selector<'_> {
                 .skip(1)
                 .any(|group| group.trim_start_matches(['m', 's', 'x', 'u', 'U', 'R']).starts_with('i'));
             self.charge(COMPILE_WORK * content.len() + if may_fold { FOLD_WORK * classes } else { 0 })?;
-            if let Ok(hir) = regex_syntax::parse(&content) {
+            if let Ok(hir) = regex_syntax::parse(&content).map(|hir| group_repetitions(&hir)) {
                 let expanded = hir.to_string();
                 [pattern.states, pattern.ranges] = [false, true].map(|ranges| expanded_size(&hir, ranges));
                 // The engine keeps the position of each group for each state.

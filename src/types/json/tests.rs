@@ -278,6 +278,25 @@ fn text_becomes_canonical() {
 }
 
 #[test]
+fn a_repetition_can_be_repeated() {
+    let collection = edit::build(br#"["","v","v1","v12","ab","aab","b","xx","xxx","xxxx"]"#);
+    for (pattern, expected) in [
+        ("^v(?:[0-9]+)?$", &[1, 2, 3][..]),
+        ("^(?:a{2})?b$", &[5, 6]),
+        ("^(?:x{2,3})?$", &[0, 7, 8]),
+        ("^(?:x{2})+$", &[7, 9]),
+        ("^(q|(?:x{2})+)$", &[7, 9]),
+    ] {
+        let steps = path::parse(format!("$[?(@ =~ '{pattern}')]").as_bytes()).unwrap();
+        assert_eq!(
+            Selector::new(Document(collection.view())).locations(&steps).unwrap().concat(),
+            expected,
+            "{pattern}"
+        );
+    }
+}
+
+#[test]
 fn patterns_know_unicode() {
     let collection = edit::build("[\"\u{c9}t\u{e9}\",\"a-b\",\"\u{663}\",5]".as_bytes());
     let select = |pattern: &str| {
