@@ -84,6 +84,7 @@ fn a_refused_command_changes_nothing() {
     let text = format!(r#"[1,{},"{}",[{}]]"#, i64::MAX, "a".repeat(50_000), join(",", |_| "0".into()));
     assert_eq!(client.ask(&format!("JSON.SET doc $ '{text}'")), "+OK");
     let (deep, large) = ("[".repeat(256) + &"]".repeat(256), format!("'\"{}\"'", "x".repeat(50_000)));
+    let members = Vec::from_iter((0..3_000).map(|n| format!(r#""{n}":0"#))).join(",");
     for (request, error) in [
         ("JSON.NUMINCRBY doc $[*] 1".to_owned(), "numeric overflow"),
         (format!("JSON.SET doc $[0] {deep}"), "recursion limit"),
@@ -92,6 +93,11 @@ fn a_refused_command_changes_nothing() {
         ("JSON.DEL doc \"$[?(@ =~ '(a{99}){99}b')]\"".to_owned(), "would take too long"),
         (format!("JSON.DEL doc \"$[?(@ =~ '{}(?:a{{999}}){{99}}')]\"", "()".repeat(999)), "too large"),
         (format!("JSON.MERGE doc $[3][*] {large}"), "would take too long"),
+        (
+            format!("JSON.MERGE doc $ '{}{{{members}}}{}'", r#"{"a":"#.repeat(250), "}".repeat(250)),
+            "would take too long",
+        ),
+        (format!("JSON.DEL doc \"$[?(@ =~ '(?i)[{}a]')]\"", "a-z&&".repeat(200)), "would take too long"),
         (format!("BF.INSERT filter CAPACITY 30 EXPANSION 1 ITEMS {}", "a ".repeat(30_000)), "too many items"),
         (format!("JSON.DEL doc $[{}][*]", join(",", |_| "3,3".into())), "too many values"),
         (format!("JSON.DEL doc $[?{}@{}]", "(".repeat(99), ")".repeat(99)), "nest at most"),

@@ -28,6 +28,9 @@ const NOT_AT_ROOT: &str = "ERR new objects must be created at the root";
 const NOT_ONE_MEMBER: &str = "Err wrong static path";
 /// The work of merging a byte of a patch at each location after the first.
 const MERGE_WORK: usize = 64;
+/// Merging a member walks down from the root several times. This is the work of each level beyond the first few.
+const MERGE_LEVEL_WORK: usize = 512;
+const MERGE_LEVELS_FREE: usize = 8;
 
 /// A key, a path and a value.
 type Triple<'a> = [&'a [u8]; 3];
@@ -192,6 +195,15 @@ pub(super) fn mset(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrit
     Ok(())
 }
 
+/// The levels beyond [`MERGE_LEVELS_FREE`] of all members of a patch that is merged at this depth.
+fn deep_levels<'a>(patch: Document<'a>, value: &'a [u8], depth: usize) -> usize {
+    if Kind::of(value) != Kind::Object {
+        return 0;
+    }
+    let own = depth.saturating_sub(MERGE_LEVELS_FREE);
+    patch.members(value).map(|member| own + deep_levels(patch, member.value, depth + 1)).sum()
+}
+
 /// `JSON.MERGE key path patch [FORMAT JSON]`. As in Redis, a value that is new keeps the nulls of the patch.
 pub(super) fn merge(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     const EVENT: &str = "json.merge";
@@ -213,6 +225,9 @@ pub(super) fn merge(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
         selector.charge(MERGE_WORK * value.text.len() * (locations.len() - 1))?;
         let stored = edit::build(&value.text);
         let patch = Document(stored.view());
+        for location in &locations {
+            selector.charge(MERGE_LEVEL_WORK * deep_levels(patch, patch.root(), location.len()))?;
+        }
         locations.iter_mut().rev().for_each(|location| edit::merge(editor, location, patch, patch.root()));
         Ok(true)
     };

@@ -89,7 +89,9 @@ impl Selector<'_> {
             if content.len() > PATTERN_BYTES_MAX {
                 return Err(format!("ERR a regular expression may have at most {PATTERN_BYTES_MAX} bytes").into());
             }
-            let classes = ["[", r"\p", r"\P"].map(|start| content.matches(start).count()).iter().sum::<usize>();
+            // An operator folds the case of both its operands.
+            let folds = [("[", 1), (r"\p", 1), (r"\P", 1), ("&&", 2), ("--", 2), ("~~", 2)];
+            let classes: usize = folds.iter().map(|(text, folds)| folds * content.matches(text).count()).sum();
             let may_fold = content
                 .split('?')
                 .skip(1)
