@@ -161,6 +161,8 @@ fn authorize(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
         user.needs(Right::Admin)
     } else if is_path(overview::CLIENTS_PATH) {
         equivalents::admin_command(user, "client|list")
+    } else if is_path("/v1/settings") {
+        equivalents::admin_command(user, "config|get")
     } else if is_path(overview::SLOW_LOG_PATH) {
         equivalents::admin_command(user, "slowlog|get")
     } else if is_path(LIST) {

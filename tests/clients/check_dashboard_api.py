@@ -243,6 +243,7 @@ def check_admin_commands(node):
 
         for targets, command in [
             (["/v1/cluster/clients", "/v1/cluster/%63lients"], ["CLIENT", "LIST"]),
+            (["/v1/settings", "/v1/%73ettings"], ["CONFIG", "GET", "maxmemory"]),
             (["/v1/cluster/slowlog", "/v1/%63luster/slowlog"], ["SLOWLOG", "GET"]),
         ]:
             for target in targets:

@@ -141,6 +141,8 @@ fn authorize_admin(context: &ConnectionContext, from: &str, user: &User, request
         // The handlers of blob and watch requests check permissions themselves.
         if changes {
             user.needs(Right::Admin)?;
+        } else if request == b"v1/settings" {
+            equivalents::admin_command(user, "config|get")?;
         } else if !matches!(PeerRequest::in_admin(request, false), PeerRequest::Blob(_) | PeerRequest::Watch(_)) {
             equivalents::status(user)?;
         }
