@@ -41,10 +41,9 @@ pub const INFLIGHT_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// Maximum peer requests in flight. The pool is separate from the clients' so that two busy nodes cannot deadlock. Peer
 /// queries have another pool of this size, because forwarded requests may depend on them.
 pub const PEER_INFLIGHT_OPS_MAX: usize = 64 * 1024;
-/// Maximum operations per transaction. A single-partition transaction of this size blocks its store for about 100 ms,
-/// as in Redis, which has no limit.
+/// The operations per transaction that releases up to 0.4.0 accept. Only the bytes are limited now.
 pub const TRANSACTION_OPS_MAX: usize = 128 * 1024;
-/// Maximum bytes of commands between `MULTI` and `EXEC`.
+/// Maximum bytes of commands between `MULTI` and `EXEC`, as they are received and again once they are parsed.
 pub const TRANSACTION_BYTES_MAX: usize = INFLIGHT_BYTES_MAX / 2;
 /// Maximum bytes of a single-partition transaction with several commands. It must fit the replication queue so that it
 /// is replicated in full.

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::SessionCommand;
-use crate::base::limits::{
-    ATOMIC_BATCH_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPS_MAX, WATCHED_BYTES_MAX, WATCHED_KEYS_MAX,
-};
+use crate::base::limits::{ATOMIC_BATCH_BYTES_MAX, TRANSACTION_BYTES_MAX, WATCHED_BYTES_MAX, WATCHED_KEYS_MAX};
 use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
 use crate::base::watch::WatchedVersion;
@@ -122,11 +120,11 @@ impl Transaction {
     /// Queues a command that was counted. After a refusal it is not kept, because it will not be executed.
     ///
     /// # Errors
-    /// The error reply, if there are too many; nothing will be executed then.
+    /// The error reply, if the parsed commands take too much memory; nothing will be executed then.
     pub fn queue(&mut self, queued: Queued) -> Result<(), &'static str> {
         let ops = if let Ok(Parsed::Request(request)) = &queued.parsed { request.ops() } else { 1 };
         self.ops += ops;
-        if self.ops > TRANSACTION_OPS_MAX {
+        if self.ops * size_of::<Op>() + self.queue.len() * size_of::<Queued>() > TRANSACTION_BYTES_MAX {
             self.mark_aborted();
             return Err(TOO_LARGE);
         }

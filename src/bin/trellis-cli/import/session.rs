@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Parsed;
 use trellis::base::database::{DATABASES, stored_key};
-use trellis::base::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPS_MAX};
+use trellis::base::limits::TRANSACTION_BYTES_MAX;
 use trellis::commands::lookup;
 
 /// The connection state that the file has built up.
@@ -57,8 +57,8 @@ impl Session {
                 self.transaction = None;
             }
             Some(open) => {
-                open.bytes += args.iter().map(Bytes::len).sum::<usize>();
-                if open.queued.len() >= TRANSACTION_OPS_MAX || open.bytes > TRANSACTION_BYTES_MAX {
+                open.bytes += args.iter().map(|arg| size_of::<Bytes>() + arg.len()).sum::<usize>();
+                if open.bytes > TRANSACTION_BYTES_MAX {
                     return stop("the transaction is too large and was not imported");
                 }
                 open.queued.push(in_database(self.database, found));

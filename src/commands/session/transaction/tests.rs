@@ -140,10 +140,10 @@ proptest! {
 fn oversized_transactions_abort_and_free_memory() {
     let mut transaction = Transaction::default();
     transaction.open().unwrap();
-    let many = || Parsed::Request(Request::Many(Gather::Sum, vec![Op::new("k".into(), OpKind::Exists); 1 << 16]));
+    let half = TRANSACTION_BYTES_MAX / size_of::<Op>() / 2 + 1;
+    let many = || Parsed::Request(Request::Many(Gather::Sum, vec![Op::new("k".into(), OpKind::Exists); half]));
     assert_eq!(transaction.queue(queued(many())), Ok(()));
-    assert_eq!(transaction.queue(queued(many())), Ok(()));
-    assert_eq!(transaction.queue(queued(get("k"))), Err(TOO_LARGE));
+    assert_eq!(transaction.queue(queued(many())), Err(TOO_LARGE));
     assert_eq!((transaction.held_bytes(), transaction.queue(queued(get("k")))), (0, Ok(())));
     assert_eq!(transaction.take().err(), Some(ABORTED));
     transaction.open().unwrap();
