@@ -159,6 +159,24 @@ fn a_full_cluster_evicts_only_by_a_named_policy() {
 }
 
 #[test]
+fn a_write_that_alone_would_pass_the_limit_changes_nothing() {
+    for policy in ["allkeys-lru", "none"] {
+        let cluster = Cluster::strong(1, &["--max-memory", "1mb", "--eviction", policy]);
+        let client = &mut Client::of(&cluster.nodes[0].main);
+        let create = format!("JSON.SET doc $ '[{}\"\"]'", "\"\",".repeat(99));
+        assert_eq!(client.pipeline(&["SET other 1", &create, "BF.RESERVE filter 0.01 100000000"]), ["+OK"; 3]);
+        let append = format!("JSON.STRAPPEND doc $[*] '\"{}\"'", "x".repeat(20_000));
+        for grow in [append, format!("BF.MADD filter {}", Vec::from_iter((0..3_000).map(|n| n.to_string())).join(" "))]
+        {
+            assert!(client.ask(&grow).starts_with("-OOM"), "{policy}");
+            let replies = client.pipeline(&["MULTI", "INCR other", &grow, "EXEC"]);
+            assert!(replies[3].contains("OOM"), "{policy}: {replies:?}");
+            assert_eq!(client.pipeline(&["DBSIZE", "INCRBY other 0", "BF.CARD filter"]), [":3", ":1", ":0"]);
+        }
+    }
+}
+
+#[test]
 fn a_large_write_evicts_as_much_as_it_adds() {
     let cluster = Cluster::strong(1, &["--max-memory", "1mb", "--eviction", "allkeys-lru"]);
     let (client, value) = (&mut Client::of(&cluster.nodes[0].main), "v".repeat(100));

@@ -249,7 +249,11 @@ impl Transaction for KeyTransaction<'_> {
     }
 
     fn check_growth(&mut self, bytes: usize) -> Result<(), ErrorText> {
-        if self.store.may_grow(self.target.table, self.target.key, bytes) { Ok(()) } else { Err(OUT_OF_MEMORY.into()) }
+        if self.store.may_expand(self.target.table, self.target.key, bytes) {
+            Ok(())
+        } else {
+            Err(OUT_OF_MEMORY.into())
+        }
     }
 
     fn incomplete_type(&mut self) -> Option<CollectionType> {

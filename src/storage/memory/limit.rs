@@ -1,6 +1,6 @@
 //! Enforces the memory limit on a write: checks that it fits, and afterwards evicts other keys. The *budget* is the
-//! configured limit; the *limit* is higher while background eviction catches up. A Raft group's store has neither, and
-//! `strong/memory.rs` checks its writes.
+//! configured limit; the *limit* is higher while background eviction catches up. A Raft group's store has neither:
+//! `strong/memory.rs` admits its writes.
 
 use crate::base::counters::Counter;
 use crate::base::eviction::Eviction;
@@ -62,6 +62,19 @@ impl Store {
             }
             _ => self.node_bytes() + bytes <= max,
         }
+    }
+
+    /// Like [`Self::may_grow`], for growth that the size of a command does not show. Only this is checked while a Raft
+    /// leader executes a call that it has admitted.
+    pub(in crate::storage) fn may_expand(&self, table: usize, key: Key<'_>, bytes: usize) -> bool {
+        let Some(max) = self.memory.shard_limit else { return self.may_grow(table, key, bytes) };
+        let own = self.data.tables[table].peek(key).filter(|it| !self.memory.protection.covers(*it));
+        let kept = if self.policy.is_evicted_by_leader {
+            self.usage().unevictable_bytes() + own.map_or(0, PackedRef::memory)
+        } else {
+            self.live_bytes()
+        };
+        bytes == 0 || kept + bytes <= max
     }
 
     /// Evicts down to the memory limit, sparing the key just written. Work beyond [`EVICTED_PER_WRITE`] entries is left

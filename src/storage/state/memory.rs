@@ -21,6 +21,8 @@ const URGENT_TICKS: u8 = 2;
 #[derive(Default)]
 pub(in crate::storage) struct Memory {
     limit: usize,
+    /// In a Raft group: what the limit leaves for the store during the current call.
+    pub(crate) shard_limit: Option<usize>,
     /// `None` if the store has the whole limit to itself.
     account: Option<Account>,
     /// The number of stores that share the limit.

@@ -3,11 +3,13 @@
 use bytes::Buf;
 
 use super::StateMachine;
+use crate::base::error::Kind;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{BATCH_REPLY_BYTES_MAX, SCRIPT_TIME_MAX, VALUE_BYTES_MAX};
 use crate::base::op::Op;
 use crate::base::reply::{REPLIES_TOO_LARGE, ReplyRef, ReplySink};
 use crate::commands::database_op;
+use crate::commands::eval::is_script;
 use crate::commands::hash::expiry::purge_op;
 use crate::protocol::key_range::{KeyRange, Search, SearchCursor};
 use crate::protocol::native::encode_payload;
@@ -17,7 +19,7 @@ use crate::protocol::strong::listing::KeysTask;
 use crate::protocol::strong::log::FinishedCall;
 use crate::storage::execute::sequence::Sequence;
 use crate::storage::execute::slow::SCANNED_KEYS_MAX;
-use crate::storage::store::Target;
+use crate::storage::store::{OUT_OF_MEMORY, Target};
 use crate::storage::table::PREFETCH_BATCH;
 use crate::storage::values::field_expiry::Cursor;
 
@@ -212,6 +214,9 @@ impl StateMachine {
             {
                 return Ending::Aborted(String::from_utf8_lossy(&error.0).replace(['\r', '\n'], " "));
             }
+            if is_transaction && ops.len() > 1 && !is_script(&ops[n]) && lacks_memory(replies, n) {
+                return Ending::Aborted(OUT_OF_MEMORY.into());
+            }
         }
         if is_transaction && self.store.execution.is_history_full {
             return Ending::Aborted(ENTRY_TOO_LARGE.into());
@@ -243,4 +248,8 @@ impl StateMachine {
         }
         !std::mem::take(&mut self.store.scripts.needs_thread)
     }
+}
+
+fn lacks_memory(replies: &ReplyBuf, n: usize) -> bool {
+    replies.error(n).is_some_and(|error| error.kind == Kind::OutOfMemory)
 }

@@ -39,6 +39,7 @@ impl StateMachine {
         }
         // A script on its own can be undone, so one that frees memory still runs. History grows after that check.
         let is_undoable = matches!(ops, [op] if is_script(op) && !self.records_history(op));
+        self.store.memory.shard_limit = self.memory_bytes_max;
         let evictable = self.store.memory_bytes().saturating_sub(self.unevictable_bytes());
         self.store.scripts.memory_bytes_max = self.memory_bytes_max.filter(|_| is_undoable).map(|max| max + evictable);
         let fits =
