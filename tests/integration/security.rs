@@ -225,7 +225,7 @@ fn http_requires_authentication_except_for_public_pages() {
             // A read-only user cannot make changes.
             let reads = ["get", "head"].contains(&method.as_str());
             let (status, answer) = http(&node, "Authorization: Bearer auditor:auditor-pw\r\n", &request);
-            let is_for_admins = ["/v1/jobs", "/v1/job-counts"].contains(&path.as_str())
+            let is_for_admins = ["/v1/jobs", "/v1/job-counts", "/v1/settings"].contains(&path.as_str())
                 || ["/v1/routes", "/v1/hooks", "/v1/slowlog", "/v1/cluster/"]
                     .iter()
                     .any(|start| path.starts_with(start));
