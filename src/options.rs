@@ -133,7 +133,7 @@ struct Flags {
     /// --max-memory if that is less]
     #[arg(long, value_name = "SIZE", env = "TRELLIS_MAX_HINTS")]
     max_hints: Option<String>,
-    /// Maximum value size, 64kb to 512mb [default: 64mb]
+    /// Maximum value size, 64kb to 512mb [default: 512mb]
     #[arg(long, value_name = "SIZE", env = "TRELLIS_MAX_VALUE_SIZE")]
     max_value_size: Option<String>,
     /// Maximum client connections [default: 20000]

@@ -41,6 +41,8 @@ pub(crate) enum Feature {
     ReplicaPort = 19,
     /// The reports and digests that Raft replicas exchange, and the log that follows a copied snapshot.
     ReplicaChecks = 20,
+    /// The records of format 7, snapshot blocks in pieces, and a memory limit in the catalog.
+    LargeValues = 21,
 }
 
 impl Feature {
@@ -60,6 +62,7 @@ impl Feature {
         (Self::ExtendedCommands, "extended-commands"),
         (Self::ReplicaPort, "replica-port"),
         (Self::ReplicaChecks, "replica-checks"),
+        (Self::LargeValues, "large-values"),
     ];
 }
 
@@ -72,8 +75,13 @@ impl Features {
     pub(crate) const FORMAT_4_IN_USE: Self = Self(1 << 63);
     /// Not a feature: the member knows that the cluster has stored a type of format 6.
     pub(crate) const FORMAT_6_IN_USE: Self = Self(1 << 62);
-    const FORMATS_IN_USE: [(Formats, Self); 2] =
-        [(Formats::V4, Self::FORMAT_4_IN_USE), (Formats::V6, Self::FORMAT_6_IN_USE)];
+    /// Not a feature: the member knows that the cluster has logged a record of format 7.
+    const FORMAT_7_IN_USE: Self = Self(1 << 60);
+    const FORMATS_IN_USE: [(Formats, Self); 3] = [
+        (Formats::V4, Self::FORMAT_4_IN_USE),
+        (Formats::V6, Self::FORMAT_6_IN_USE),
+        (Formats::V7, Self::FORMAT_7_IN_USE),
+    ];
     /// Not a feature: all of the member's seeds answered before it knew of a cluster.
     pub(crate) const SEEDS_MET: Self = Self(1 << 61);
 

@@ -16,6 +16,8 @@ impl Formats {
     pub(crate) const V5: Self = Self(2);
     /// Arrays, JSON and Bloom filters. Includes [`Self::V4`].
     pub(crate) const V6: Self = Self(4 | 1);
+    /// Log records that describe a large change by its operation: copies, swaps and bits. Includes [`Self::V6`].
+    pub(crate) const V7: Self = Self(8 | 4 | 1);
     pub(crate) const ALL: Self = Self(u8::MAX);
 
     /// The formats that a stored value or a record needs.
@@ -54,13 +56,14 @@ impl Formats {
             ..=3 => Self::NONE,
             4 => Self::V4,
             5 => Self::V4.in_strong_mode(true),
-            _ => Self::V6,
+            6 => Self::V6,
+            _ => Self::V7,
         }
     }
 
     /// The number in the header of a file that needs these formats.
     pub(crate) fn number(self) -> u32 {
-        [(Self::V6, 6), (Self::V5, 5), (Self::V4, 4)]
+        [(Self::V7, 7), (Self::V6, 6), (Self::V5, 5), (Self::V4, 4)]
             .into_iter()
             .find(|(it, _)| self.contains(*it))
             .map_or(3, |it| it.1)

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// Maximum key length. An entry encodes the length in at most three bytes.
 pub const KEY_BYTES_MAX: usize = 64 * 1024;
-/// Default maximum value length.
-pub const VALUE_BYTES_DEFAULT: usize = 64 * 1024 * 1024;
+/// Default maximum value length, as in Redis.
+pub const VALUE_BYTES_DEFAULT: usize = VALUE_BYTES_MAX;
 /// Upper bound for the configured value length, as in Redis.
 pub const VALUE_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// Maximum inline command length, as in Redis.
@@ -16,6 +16,10 @@ pub const ARGS_MAX: usize = 1024 * 1024;
 pub const COMMAND_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Values of at least this size get their own allocation and are received and sent without copying.
 pub const LARGE_VALUE_BYTES: usize = 32 * 1024;
+/// A value of at least this size is not copied where that can be avoided. A rename of it is logged as an operation.
+pub(crate) const HUGE_VALUE_BYTES: usize = if cfg!(test) { 2 * LARGE_VALUE_BYTES } else { 4 << 20 };
+/// The largest Raft entry, and the largest replies to one call: the longest value and key, and some headers.
+pub(crate) const ENTRY_BYTES_MAX: usize = VALUE_BYTES_MAX + KEY_BYTES_MAX + 32 * 1024;
 /// Maximum subcommands per `BITFIELD`. They run atomically, in well under a millisecond.
 pub const BITFIELD_OPS_MAX: usize = 16 * 1024;
 /// Members that a union, intersection or difference may read, which takes up to half a minute.
@@ -118,7 +122,7 @@ pub const CLIENT_INFLIGHT_FRAMES_MAX: usize = 256;
 /// Watch streams that a node serves at once. They can take half of the admin port's connections.
 pub(crate) const WATCHES_MAX: usize = 128;
 
-/// Maximum bytes of partly received commands per arbiter: 16 values of the default maximum size. At the limit,
+/// Maximum bytes of partly received commands per arbiter: two values of the maximum size. At the limit,
 /// large commands get `BUSY`.
 pub const CONNECTIONS_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Reply bytes per batch above which the remaining operations are rejected.

@@ -6,11 +6,33 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use super::eviction::Eviction;
+use super::limits::HUGE_VALUE_BYTES;
 
 /// The limit divided by this is left for cached keys, so that sampling still finds them.
 const CACHE_SHARE: usize = 16;
 /// A store reports within a batch if its use has changed by this much.
 const STEP_BYTES_MAX: usize = 64 << 10;
+
+/// During a restore, the limit is higher by itself divided by this: restored keys may take more memory than they did.
+const RESTORE_SHARE: usize = 8;
+/// A node with a lower limit may use as much memory for its work as one with this limit.
+const WORKING_LIMIT_MIN: usize = 128 << 20;
+/// The allocator may hold the data's memory divided by this in partly used pages.
+const ALLOCATOR_SHARE: usize = 4;
+/// The program, its threads and its small buffers.
+const PROCESS_BYTES: usize = 32 << 20;
+
+// The copies of a huge value that may exist at once on one node, beside the request.
+/// A request that is forwarded, or a result and its log record.
+pub(crate) const PLAIN_COPIES: usize = 2;
+/// A string that is replicated without Raft.
+pub(crate) const REPLICATED_COPIES: usize = 3;
+/// The arguments of a write to a collection.
+pub(crate) const ARGUMENT_COPIES: usize = 5;
+/// A value that passes through a router from one partition to another, or through a transaction's draft.
+pub(crate) const ROUTED_COPIES: usize = 7;
+
+const LACKS_WORKING_MEMORY: &str = "OOM the command needs more memory to run than 'maxmemory' leaves, nothing was done";
 
 /// The memory of one account or of several. Every field but `evictable_keys` is a part of `bytes`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,6 +71,11 @@ pub(crate) fn unevictable_bytes_max(limit: usize) -> usize {
     limit - limit / CACHE_SHARE
 }
 
+/// Fails if a command cannot have this many copies of a value in `spare_bytes`. Only huge values are refused.
+pub(crate) fn check_copies(copies: usize, bytes: usize, spare_bytes: usize) -> Result<(), &'static str> {
+    if bytes < HUGE_VALUE_BYTES || copies * bytes <= spare_bytes { Ok(()) } else { Err(LACKS_WORKING_MEMORY) }
+}
+
 /// The precision with which a node keeps to this limit.
 pub(crate) fn step_bytes(limit: usize) -> usize {
     (limit / 256).min(STEP_BYTES_MAX)
@@ -60,6 +87,7 @@ pub(crate) struct NodeMemory {
     peak_bytes: AtomicUsize,
     /// 0 for none.
     limit: AtomicUsize,
+    is_restoring: AtomicBool,
     /// The policy evicts or offloads.
     can_free: AtomicBool,
     wake_stores: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -79,12 +107,29 @@ impl NodeMemory {
     }
 
     pub(crate) fn limit(&self) -> Option<usize> {
-        Some(self.limit.load(Relaxed)).filter(|limit| *limit > 0)
+        let limit = self.limit.load(Relaxed);
+        let margin = if self.is_restoring.load(Relaxed) { limit / RESTORE_SHARE } else { 0 };
+        (limit > 0).then(|| limit.saturating_add(margin))
+    }
+
+    /// Raises the limit a little, or lowers it again.
+    pub(crate) fn set_restoring(&self, is_restoring: bool) {
+        self.is_restoring.store(is_restoring, Relaxed);
     }
 
     /// The bound for a kind of buffer: the limit divided by `divisor`, but at least `min` and at most `max`.
     pub(crate) fn share(&self, divisor: usize, min: usize, max: usize) -> usize {
         self.limit().map_or(max, |limit| (limit / divisor).max(min).min(max))
+    }
+
+    /// What one command may use while it runs, so that the process stays below twice the limit.
+    pub(crate) fn spare_bytes(&self) -> usize {
+        let (limit, data) = (self.limit.load(Relaxed), self.totals[0].load(Relaxed));
+        if limit == 0 {
+            return usize::MAX;
+        }
+        let resident_max = limit.saturating_add(limit.max(WORKING_LIMIT_MIN));
+        resident_max.saturating_sub(data + data / ALLOCATOR_SHARE + PROCESS_BYTES)
     }
 
     pub(crate) fn total(&self) -> MemoryUse {

@@ -120,4 +120,10 @@ pub trait ReplySink {
     fn reply_encoded(&mut self, encoded: &[u8], _kind: ReplyKind) {
         self.reply(ReplyRef::Bulk(encoded));
     }
+
+    /// Like [`Self::reply_encoded`], for a large reply that need not be copied. It is not an error.
+    #[doc(hidden)]
+    fn reply_owned(&mut self, encoded: Bytes, kind: ReplyKind) {
+        self.reply_encoded(&encoded, kind);
+    }
 }

@@ -26,6 +26,8 @@ pub(crate) enum Kind {
     Blob = b'b',
     /// The latest catalog of users and function libraries.
     Catalog = b'C',
+    /// Only in a Raft log: a `SWAPDB` of a partition.
+    Swap = b'w',
     /// Only in backups: the definition of the named keyspace.
     Keyspace = b'k',
     /// Only in backups: entries of the named keyspace. The slot is the shard.

@@ -313,10 +313,15 @@ impl View {
         &self.formats
     }
 
-    /// The formats of the types that commands may create.
+    /// The formats that commands may use.
     pub(crate) fn allowed_formats(&self) -> Formats {
-        let is_allowed = self.supports(Feature::ExtendedCommands) || self.formats.get().contains(Formats::V6);
-        if is_allowed { Formats::ALL } else { Formats::V4 }
+        if self.supports(Feature::LargeValues) {
+            Formats::ALL
+        } else if self.supports(Feature::ExtendedCommands) || self.formats.get().contains(Formats::V6) {
+            Formats::V6
+        } else {
+            Formats::V4
+        }
     }
 
     /// Returns true if every member supports a feature.

@@ -163,15 +163,16 @@ fn add_items(
     }
     tx.update(CollectionType::Bloom, |editor| {
         let (mut chain, mut results) = (Chain::of(editor.view()).map_or_else(create, Ok)?, 0);
-        for item in items {
+        let added = chain.add(editor, items, &mut |is_new| {
             results += 1;
-            match chain.add(editor, item) {
-                Ok(is_new) => out.boolean(is_new),
-                Err(error) if !is_array => return Err(error.into()),
-                Err(error) => {
-                    out.error(error);
-                    break;
-                }
+            out.boolean(is_new);
+        });
+        match added {
+            Ok(()) => {}
+            Err(error) if !is_array => return Err(error.into()),
+            Err(error) => {
+                results += 1;
+                out.error(error);
             }
         }
         if is_array {

@@ -86,6 +86,8 @@ pub(super) fn internal(name: &[u8]) -> Option<&'static Command> {
         &super::bitop::COMMAND,
         &RESTORE,
         &IMPORT,
+        &super::local_copy::PROBE,
+        &super::local_copy::COPY,
         &history::READ,
         &history::SET,
         &history::DELETE,

@@ -54,6 +54,7 @@ pub(crate) mod keys;
 #[cfg(feature = "server")]
 pub(crate) mod libraries;
 pub(crate) mod list;
+pub(crate) mod local_copy;
 pub(crate) mod locking;
 mod module;
 pub(crate) mod moves;

@@ -1,7 +1,7 @@
 //! Commands that inspect or serialize a value: `OBJECT`, `MEMORY`, `DUMP` and `RESTORE`.
 
 use super::expiry_args::{self, ExpiryFormat};
-use super::properties::{Class, Special};
+use super::properties::{Class, Flag, Special};
 use super::request::Request;
 use super::restore::{self, BAD_PAYLOAD};
 use super::store::{Access, CommandResult, Reply, Transaction};
@@ -46,7 +46,8 @@ pub(super) const COMMANDS: &[Command] = &[
             "O(N)",
             "Create a key using the provided serialized value, previously obtained using DUMP.",
         )
-        .on_key(Class("write denyoom", "@keyspace @write @slow @dangerous"), "OW update"),
+        .on_key(Class("write denyoom", "@keyspace @write @slow @dangerous"), "OW update")
+        .with(Flag::Converts),
     Command::container("object", "generic", "2.2.3", "A container for object introspection commands").subcommands(&[
         of_key("object|encoding", |args, _| aspect(args, 2, Aspect::Encoding), "2.2.3")
             .summary("Inspect the internal encoding of a Redis object"),

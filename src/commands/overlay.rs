@@ -10,6 +10,7 @@ use super::spec::{Command, Run};
 use super::store::{Access, CROSS_SLOT, Metadata, NewValue, Stored, Transaction, WRONG_TYPE};
 use super::{ErrorText, MALFORMED};
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::memory::{ROUTED_COPIES, check_copies};
 use crate::base::notify::Classes;
 use crate::base::reply::{ReplyKind, Wire};
 use crate::base::wall::WallOffset;
@@ -203,6 +204,7 @@ impl Transaction for Overlay<'_> {
         if collection.memory() > COPIED_BYTES_MAX {
             return Err(TOO_LARGE.into());
         }
+        check_copies(ROUTED_COPIES, collection.memory(), self.tx.spare_bytes())?;
         self.effects.result = Copied::encode_collection(collection.view());
         Ok(())
     }

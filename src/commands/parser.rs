@@ -11,6 +11,7 @@ use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::number::c_text;
 use crate::base::op::{Expiry, Op, OpKind, SetReply, When};
 use crate::protocol::resp::Args;
+use crate::protocol::resp::decode::OVERSIZED;
 
 /// Looks up and parses the command in `args`. May move arguments out of `args`.
 ///
@@ -45,7 +46,16 @@ pub(crate) fn get_or_set(name: &[u8], key: &[u8], count: usize) -> Option<(&'sta
 
 fn parse_any(args: &mut Args, context: &Context) -> Result<(&'static Command, Parsed), ParseError> {
     let Some(mut command) = table::lookup(&args[0]) else {
-        return Err(ParseError { command: None, text: unknown_command(args), is_late: false });
+        let text = if args[0] == OVERSIZED {
+            format!(
+                "ERR a value may have at most {} bytes (--max-value-size), nothing was done",
+                context.value_bytes_max
+            )
+            .into()
+        } else {
+            unknown_command(args)
+        };
+        return Err(ParseError { command: None, text, is_late: false });
     };
     let fail = |command, text| Err(ParseError { command: Some(command), text, is_late: false });
     if !command.subcommands.is_empty() && args.len() > 1 {

@@ -38,6 +38,8 @@ pub(crate) enum Flag {
     StoresData,
     /// It announces earlier writes despite [`Flag::StoresData`].
     Announces,
+    /// Parsing it converts a payload, which takes several times that payload's memory.
+    Converts,
 }
 
 /// The replies which prove that a command has changed each of its keys.

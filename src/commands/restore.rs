@@ -105,7 +105,7 @@ fn run(tx: &mut dyn Transaction, args: &[&[u8]], is_trusted: bool, out: &mut Rep
     Ok(())
 }
 
-fn notify(tx: &mut dyn Transaction, answer: SetReply, existed: bool) {
+pub(super) fn notify(tx: &mut dyn Transaction, answer: SetReply, existed: bool) {
     if existed {
         // Redis deletes the destination first, so it is always new.
         tx.notify(Classes::NEW, "new");

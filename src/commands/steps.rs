@@ -158,7 +158,14 @@ pub(crate) fn bulk(replies: &ReplyBuf, n: usize) -> Option<Bytes> {
     if replies.kind(n) != Some(ReplyKind::Value) {
         return None;
     }
-    let encoded = Bytes::from(replies.slices(n..n + 1).collect::<Vec<_>>().concat());
+    let encoded = match replies.shared(n) {
+        // Only the header and the line end are outside it.
+        Some(value) if value.len() < replies.slices_len(n..n + 1) => {
+            return replies.slices(n..n + 1).next()?.starts_with(b"$").then(|| value.clone());
+        }
+        Some(shared) => shared.clone(),
+        None => Bytes::from(replies.slices(n..n + 1).collect::<Vec<_>>().concat()),
+    };
     let head = memchr::memchr(b'\n', &encoded)? + 1;
     (encoded.first() == Some(&b'$') && encoded.len() >= head + 2).then(|| encoded.slice(head..encoded.len() - 2))
 }

@@ -69,6 +69,21 @@ pub(crate) trait Transaction {
         Ok(())
     }
 
+    /// The memory that the command may use while it runs.
+    fn spare_bytes(&self) -> usize {
+        usize::MAX
+    }
+
+    /// Returns true if the store has this version of a stored key, which may be in any partition.
+    fn has_version(&self, _key: &[u8], _version: Version) -> bool {
+        false
+    }
+
+    /// Replaces the value with such a version, including its expiry time. Emits no event but `new`.
+    fn put_version(&mut self, _key: &[u8], _version: Version) -> Result<(), ErrorText> {
+        Err(CROSS_SLOT.into())
+    }
+
     /// The type of the collection that is being restored in parts, if there is one. [`Self::read`] refuses it.
     fn incomplete_type(&mut self) -> Option<CollectionType> {
         None

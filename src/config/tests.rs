@@ -25,7 +25,7 @@ fn defaults_match_the_documentation() {
     assert_eq!((config.replication, config.consistency), (Replication::Copies(3), Level::One));
     assert_eq!((config.memory_bytes_max, config.eviction), (None, Eviction::Lru));
     assert_eq!(config.hints_bytes_max, 64 << 20);
-    assert_eq!((config.value_bytes_max, config.connections_max), (64 << 20, 20_000));
+    assert_eq!((config.value_bytes_max, config.connections_max), (512 << 20, 20_000));
     assert_eq!((config.threads, config.vnodes, config.weight), (8, 128, 1));
     assert_eq!((config.heartbeat_interval, config.failure_timeout), (Duration::from_secs(1), Duration::from_secs(5)));
     assert_eq!((config.forget_after, config.client_timeout), (Some(Duration::from_secs(600)), None));
@@ -160,7 +160,7 @@ fn memory_and_values_are_sizes() {
     let error = with(|s| (s.max_memory, s.threads) = (text("4mb"), text("5"))).unwrap_err().to_string();
     assert!(error.starts_with("max-memory (4194304 bytes) is less than 1mb for each of the threads (5)"), "{error}");
     assert!(with(|s| (s.max_memory, s.threads) = (text("4mb"), text("4"))).is_ok());
-    assert!(refuses("63mb", "1") && !refuses("64mb", "8") && !refuses("0", "2"));
+    assert!(refuses("511mb", "1") && !refuses("512mb", "8") && !refuses("0", "2"));
     for bad in ["0", "1", "65535", "513mb", "big"] {
         assert!(with(|s| s.max_value_size = text(bad)).is_err(), "{bad}");
     }

@@ -110,7 +110,7 @@ pub struct Disk {
 impl Disk {
     /// Queues changes for the log, in order. The callback runs on the writer thread.
     pub fn post(&self, bytes: Vec<u8>, callback: Option<PersistCallback>) {
-        self.post_batch(ChangeBatch { bytes, collections: Vec::new() }, callback);
+        self.post_batch(ChangeBatch::from(bytes), callback);
     }
 
     /// Like [`Self::post`], for changes that may include large collections.

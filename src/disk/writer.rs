@@ -25,7 +25,7 @@ use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
 use crate::base::mutex::lock;
 use crate::config::Fsync;
-use crate::protocol::journal::{BLOCK_HEAD_BYTES, FileHead, Kind, NodeRecord, close_block, open_block};
+use crate::protocol::journal::{BLOCK_HEAD_BYTES, FileHead, Kind, NodeRecord, block_head, close_block, open_block};
 
 /// Soft size limit of a block, which takes a few milliseconds to write.
 const BLOCK_BYTES: usize = 4 * 1024 * 1024;
@@ -511,17 +511,14 @@ impl Writer {
     fn on_page(&mut self, number: u64, page: &[u8], last: bool) {
         let now = self.now();
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.number == number) else { return };
-        let mut block = Vec::with_capacity(BLOCK_HEAD_BYTES + page.len());
-        open_block(&mut block);
-        block.extend_from_slice(page);
-        close_block(&mut block, snapshot.nonce, now, 0);
-        self.space.prepare_write(block.len() as u64);
-        snapshot.counted.add(block.len() as u64);
-        if let Err(error) = snapshot.sink.append(&block) {
+        let (head, bytes) = (block_head(&[page], snapshot.nonce, now, 0), (BLOCK_HEAD_BYTES + page.len()) as u64);
+        self.space.prepare_write(bytes);
+        snapshot.counted.add(bytes);
+        if let Err(error) = snapshot.sink.append(&head).and_then(|()| snapshot.sink.append(page)) {
             return self.abort_snapshot(&error);
         }
         let before = snapshot.bytes;
-        snapshot.bytes += block.len() as u64;
+        snapshot.bytes += bytes;
         snapshot.stores -= usize::from(last);
         let (sink, is_complete) = (snapshot.sink.clone(), snapshot.stores == 0);
         if snapshot.bytes / SNAPSHOT_SYNC_BYTES > before / SNAPSHOT_SYNC_BYTES {

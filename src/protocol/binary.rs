@@ -8,6 +8,15 @@ pub(super) fn append(value: &impl Serialize, out: &mut Vec<u8>) {
     postcard::serialize_with_flavor(value, Append(out)).expect("writing to a Vec cannot fail");
 }
 
+/// Returns what precedes and follows a field of `len` bytes, so that it need not be copied into an encoder. In
+/// `encoded`, that field is empty and followed by `tail_bytes`.
+pub(super) fn split_at_field(encoded: &[u8], tail_bytes: usize, len: usize) -> (Vec<u8>, &[u8]) {
+    let (head, tail) = encoded.split_at(encoded.len() - tail_bytes);
+    let mut head = head[..head.len() - 1].to_vec();
+    append(&len, &mut head);
+    (head, tail)
+}
+
 struct Append<'a>(&'a mut Vec<u8>);
 
 impl Flavor for Append<'_> {

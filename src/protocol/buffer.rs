@@ -1,6 +1,6 @@
 //! Grows the buffer of a large frame or value as its bytes arrive.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use crate::base::limits::LARGE_VALUE_BYTES;
 
@@ -11,8 +11,13 @@ pub(super) const LARGE_START_BYTES: usize = 2 * LARGE_VALUE_BYTES;
 pub(super) fn make_room(bytes: &mut BytesMut, more: usize, whole: usize) {
     if bytes.capacity() - bytes.len() < more {
         let room = (bytes.capacity() * 4).max(LARGE_START_BYTES).max(bytes.len() + more).min(whole);
-        let mut larger = BytesMut::with_capacity(room);
-        larger.extend_from_slice(bytes);
-        *bytes = larger;
+        *bytes = with_capacity(std::mem::take(bytes), room);
     }
+}
+
+/// Grows a buffer to exactly this capacity. The allocator may do that without a copy.
+pub(super) fn with_capacity(bytes: BytesMut, capacity: usize) -> BytesMut {
+    let mut grown = Vec::from(bytes);
+    grown.reserve_exact(capacity - grown.len());
+    Bytes::from(grown).into()
 }

@@ -20,9 +20,10 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::native::{decode_extended, encode_payload};
+use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::wall::WallOffset;
-use crate::types::collection::{CollectionRef, CollectionType};
+use crate::types::collection::{CollectionRef, CollectionType, SECTIONS_MAX};
 use crate::types::{has_times, shift_times};
 
 const VERSION: u8 = 0x54;
@@ -34,7 +35,7 @@ pub(crate) const PART_BYTES: usize = 2 << 20;
 pub(crate) const COLLECTION_BYTES_MAX: usize = VALUE_BYTES_MAX - 1024;
 /// A backup holds a collection that uses more memory in parts.
 #[doc(hidden)]
-pub const WHOLE_BYTES_MAX: usize = 128 << 20;
+pub const WHOLE_BYTES_MAX: usize = 8 << 20;
 pub(crate) const TOO_LARGE: &str = "ERR a collection of 512 MiB or more cannot be serialized";
 const HEAD_BYTES: usize = 5;
 const SUM_BYTES: usize = 8;
@@ -47,8 +48,21 @@ pub fn pack(value: &[u8], flags: u32) -> Bytes {
 }
 
 pub(crate) fn pack_collection(collection: CollectionRef<'_>) -> Result<Bytes, &'static str> {
-    let encoded = Some(collection.encode()).filter(|bytes| bytes.len() + DUMP_BYTES <= COLLECTION_BYTES_MAX);
-    Ok(pack_as(COLLECTION_VERSION, &encoded.ok_or(TOO_LARGE)?, collection.kind as u32))
+    let mut payload = Vec::new();
+    append_collection(collection, &mut payload).map(|()| payload.into())
+}
+
+pub(crate) fn append_collection(collection: CollectionRef<'_>, out: &mut Vec<u8>) -> Result<(), &'static str> {
+    let (start, bytes) = (out.len(), collection.encoded_len() + DUMP_BYTES);
+    if bytes > COLLECTION_BYTES_MAX {
+        return Err(TOO_LARGE);
+    }
+    out.reserve_exact(bytes);
+    out.push(COLLECTION_VERSION);
+    out.extend_from_slice(&(collection.kind as u32).to_le_bytes());
+    collection.encode_into(out);
+    out.extend_from_slice(&xxh3_64(&out[start..]).to_le_bytes());
+    Ok(())
 }
 
 /// Like [`pack_collection`], with wall times.
@@ -113,6 +127,29 @@ impl<'a> Part<'a> {
     }
 }
 
+/// A part of a collection that is read from a shard. The parts of one key follow each other.
+#[doc(hidden)]
+#[non_exhaustive]
+pub struct CollectionPart {
+    /// The stored key.
+    pub key: Bytes,
+    /// Whether this part completes the collection.
+    pub is_last: bool,
+    pub(crate) version: Version,
+    /// In wall time.
+    pub(crate) expires_at: Option<UnixMs>,
+    pub(crate) payload: Bytes,
+    /// The pairs in each section of the whole collection.
+    pub(crate) lens: [usize; SECTIONS_MAX],
+}
+
+impl CollectionPart {
+    /// The type's name, as `TYPE` gives it.
+    pub fn type_name(&self) -> Option<&'static str> {
+        collection_type(&self.payload).map(CollectionType::name)
+    }
+}
+
 /// The payloads of a collection's parts.
 pub(crate) fn pack_parts(collection: CollectionRef<'_>, wall: WallOffset) -> impl Iterator<Item = Bytes> {
     let (mut rest, mut is_first) = (collection.edits_from(0, 0).peekable(), true);
@@ -125,6 +162,13 @@ pub(crate) fn pack_parts(collection: CollectionRef<'_>, wall: WallOffset) -> imp
         let checksum = rest.peek().is_none().then(|| collection.checksum());
         Some(Part { is_first: std::mem::take(&mut is_first), checksum, edits: &edits, wall }.pack(collection.kind))
     })
+}
+
+/// Splits the payload of a collection that is too large to restore at once. Returns `None` for any other.
+#[doc(hidden)]
+pub fn split(payload: &[u8]) -> Option<Vec<Bytes>> {
+    let collection = unpack_collection(Some(payload).filter(|it| it.len() > WHOLE_BYTES_MAX)?)?.to_collection();
+    Some(pack_parts(collection.view(), WallOffset::default()).collect())
 }
 
 /// Returns `None` unless the payload is a part of a collection, and otherwise whether it is the last.

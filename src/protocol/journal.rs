@@ -10,7 +10,7 @@
 //! from a torn write. The nonce is random per file, so a client cannot store a value that looks like a valid block.
 
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
 use crate::base::entry::EntryRef;
 use crate::base::formats::Formats;
@@ -21,7 +21,7 @@ use crate::base::slot::{PARTITIONS, Partition};
 /// The format version of new files.
 pub const FORMAT: u32 = 3;
 /// The highest version. Only the `node` file and a backup manifest declare one above [`FORMAT`]; see [`Formats`].
-const FORMAT_MAX: u32 = 6;
+const FORMAT_MAX: u32 = 7;
 /// The oldest readable version. Later versions only add change types.
 const FORMAT_MIN: u32 = 2;
 /// Bytes of a file's header.
@@ -202,6 +202,16 @@ pub fn close_block(block: &mut [u8], nonce: u64, time: UnixMs, synced: u64) {
     }
     let sum = xxh3_64_with_seed(&block[BLOCK_HEAD_BYTES..], xxh3_64(&block[..32]));
     block[32..40].copy_from_slice(&sum.to_le_bytes());
+}
+
+/// The header of a block whose content is written in parts.
+pub(crate) fn block_head(parts: &[&[u8]], nonce: u64, time: UnixMs, synced: u64) -> [u8; BLOCK_HEAD_BYTES] {
+    let (length, mut head) = (parts.iter().map(|part| part.len() as u64).sum(), [0; BLOCK_HEAD_BYTES]);
+    head[..32].copy_from_slice([nonce, length, time, synced].map(u64::to_le_bytes).as_flattened());
+    let mut sum = Xxh3::with_seed(xxh3_64(&head[..32]));
+    parts.iter().for_each(|part| sum.update(part));
+    head[32..].copy_from_slice(&sum.digest().to_le_bytes());
+    head
 }
 
 /// A change to a store. Append-only: variants are encoded by position.

@@ -39,6 +39,7 @@ pub(crate) mod record;
 pub mod resp;
 pub(crate) mod retention;
 #[cfg(feature = "server")]
+pub(crate) mod shared;
 pub(crate) mod strong;
 pub(crate) mod waiters;
 pub(crate) mod watch;

@@ -5,6 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::buffer::with_capacity;
 use crate::types::collection::pair::{put_bytes, put_varint, take_bytes, take_varint};
 
 /// [`diff`] compares strings in blocks of this size.
@@ -83,16 +84,15 @@ pub(crate) fn apply(value: Bytes, patch: &[Splice<'_>]) -> Bytes {
         return value;
     }
     let len = len_after(value.len(), patch);
-    let copy = |old: &[u8]| {
-        let spare = if len > old.len() { old.len() / SPARE_DIVISOR } else { 0 };
-        let mut buffer = BytesMut::with_capacity(len.max(old.len() + spare));
-        buffer.extend_from_slice(old);
-        buffer
-    };
+    let capacity = len.max(value.len() + if len > value.len() { value.len() / SPARE_DIVISOR } else { 0 });
     let mut buffer = match value.try_into_mut() {
         Ok(buffer) if buffer.capacity() >= len => buffer,
-        Ok(full) => copy(&full),
-        Err(shared) => copy(&shared),
+        Ok(full) => with_capacity(full, capacity),
+        Err(shared) => {
+            let mut buffer = BytesMut::with_capacity(capacity);
+            buffer.extend_from_slice(&shared);
+            buffer
+        }
     };
     for splice in patch {
         let (old_end, new_end) = (splice.offset + splice.remove, splice.offset + splice.insert.len());

@@ -13,14 +13,13 @@ use std::f64::consts::LN_2;
 
 use smallvec::SmallVec;
 
+use super::collection::bits::{BLOCK_BYTES, address, to_block};
 use super::collection::pair::prefix;
 use super::collection::{CollectionRef, Editor, SECTIONS_MAX};
 use super::murmur::murmur_hash_64a;
 
 const HEADER: usize = 0;
 const BLOCKS: usize = 1;
-const BLOCK_BYTES: usize = 64;
-const BLOCK_BITS: u64 = 8 * BLOCK_BYTES as u64;
 /// The memory of a block and its key.
 pub(crate) const BLOCK_MEMORY: usize = 96;
 const SEED: u64 = 0xc6a4_a793_5bd1_e995;
@@ -37,6 +36,9 @@ const TIGHTENING: f64 = 0.5;
 const COUNT_MAX: usize = 1_100;
 const BYTES_MAX: u64 = 1 << 44;
 const FILTER_BYTES: usize = 53;
+/// The bits that are sorted and set together. The item's index fills the low bits of each one's number.
+const SORTED_BITS_MAX: usize = 2 << 20;
+const INDEX_BITS: u32 = u64::BITS - (8 * BYTES_MAX).ilog2();
 
 pub(crate) const BAD_DATA: &str = "ERR received bad data";
 pub(crate) const OTHER_HASH: &str = "ERR the filter uses another hash function than 64-bit MurmurHash64A";
@@ -109,13 +111,15 @@ fn hash(item: &[u8]) -> [u64; 2] {
     [a, murmur_hash_64a(item, a)]
 }
 
-/// The key of a bit's block, the bit's byte in it, and its mask.
-fn address(bit: u64) -> ([u8; 8], usize, u8) {
-    ((bit - bit % BLOCK_BITS).to_be_bytes(), (bit % BLOCK_BITS / 8) as usize, 1 << (bit % 8))
-}
-
-fn to_block(stored: Option<&[u8]>) -> [u8; BLOCK_BYTES] {
-    stored.and_then(|block| block.try_into().ok()).unwrap_or([0; BLOCK_BYTES])
+/// Returns true if one of the first filters of a chain, which have `end` bytes together, has an item's bits.
+fn has_bits(filters: &[Filter], mut end: u64, collection: CollectionRef<'_>, hash: [u64; 2]) -> bool {
+    let is_set = |(key, byte, mask): ([u8; 8], usize, u8)| {
+        collection.section(BLOCKS).value_of(&key).and_then(|block| block.get(byte)).is_some_and(|it| it & mask != 0)
+    };
+    filters.iter().rev().any(|filter| {
+        end -= filter.bytes;
+        filter.bits(end, hash).map(address).all(is_set)
+    })
 }
 
 /// The header of a Bloom filter.
@@ -217,18 +221,7 @@ impl Chain {
     }
 
     pub(crate) fn contains(&self, collection: CollectionRef<'_>, item: &[u8]) -> bool {
-        self.has_bits(collection, hash(item))
-    }
-
-    fn has_bits(&self, collection: CollectionRef<'_>, hash: [u64; 2]) -> bool {
-        let (blocks, mut start) = (collection.section(BLOCKS), self.bytes());
-        let is_set = |(key, byte, mask): ([u8; 8], usize, u8)| {
-            blocks.value_of(&key).and_then(|block| block.get(byte)).is_some_and(|byte| byte & mask != 0)
-        };
-        self.filters.iter().rev().any(|filter| {
-            start -= filter.bytes;
-            filter.bits(start, hash).map(address).all(is_set)
-        })
+        has_bits(&self.filters, self.bytes(), collection, hash(item))
     }
 
     pub(crate) fn last(&self) -> Filter {
@@ -249,28 +242,50 @@ impl Chain {
         Ok(())
     }
 
-    /// Returns false if the item seems to be present. The caller must [`Self::store`] the header afterwards.
-    pub(crate) fn add(&mut self, editor: &mut Editor<'_>, item: &[u8]) -> Result<bool, &'static str> {
-        let (hash, last) = (hash(item), self.last());
-        if self.has_bits(editor.view(), hash) {
-            return Ok(false);
-        } else if last.items >= last.capacity {
-            self.grow()?;
-        }
-        let (end, last) = (self.bytes(), self.filters.last_mut().expect("a chain has a filter"));
-        for (key, byte, mask) in last.bits(end - last.bytes, hash).map(address) {
-            let (position, stored) = editor.section(BLOCKS).locate(&key);
-            let (mut block, is_new) = (to_block(stored), stored.is_none());
-            if block[byte] & mask == 0 {
-                block[byte] |= mask;
-                match is_new {
-                    true => editor.insert(BLOCKS, position, &key, &block),
-                    false => editor.replace(BLOCKS, position, &key, &block),
+    /// Adds items until an error, and reports for each whether it seemed to be absent. The caller must [`Self::store`]
+    /// the header afterwards.
+    pub(crate) fn add(
+        &mut self,
+        editor: &mut Editor<'_>,
+        mut items: &[&[u8]],
+        report: &mut dyn FnMut(bool),
+    ) -> Result<(), &'static str> {
+        while let [first, rest @ ..] = items {
+            let last = self.last();
+            let count_max = (SORTED_BITS_MAX / last.hashes as usize).min(1 << INDEX_BITS).min(items.len());
+            match last.capacity.saturating_sub(last.items).min(count_max as u64) as usize {
+                0 if self.contains(editor.view(), first) => {
+                    report(false);
+                    items = rest;
+                }
+                0 => self.grow()?,
+                count => {
+                    self.add_to_last(editor, &items[..count], report);
+                    items = &items[count..];
                 }
             }
         }
-        last.items += 1;
-        Ok(true)
+        Ok(())
+    }
+
+    /// Sets the bits in order, which visits each block once. An item is new if it is the first to set one of them.
+    fn add_to_last(&mut self, editor: &mut Editor<'_>, items: &[&[u8]], report: &mut dyn FnMut(bool)) {
+        let start = self.bytes() - self.last().bytes;
+        let (last, earlier) = self.filters.split_last_mut().expect("a chain has a filter");
+        let mut numbers = SmallVec::<[u64; 32]>::new();
+        for (hash, index) in items.iter().map(|item| hash(item)).zip(0..) {
+            if !has_bits(earlier, start, editor.view(), hash) {
+                numbers.extend(last.bits(start, hash).map(|bit| bit << INDEX_BITS | index));
+            }
+        }
+        numbers.sort_unstable();
+        let mut are_new = SmallVec::<[bool; 16]>::from_elem(false, items.len());
+        editor
+            .set_bits(BLOCKS, &numbers, INDEX_BITS, &mut |number| are_new[number as usize % (1 << INDEX_BITS)] = true);
+        for is_new in are_new {
+            last.items += u64::from(is_new);
+            report(is_new);
+        }
     }
 }
 
@@ -327,7 +342,7 @@ mod tests {
 
     fn filled(mut chain: Chain, items: &[String]) -> (Chain, Collection) {
         let mut collection = Collection::new(CollectionType::Bloom);
-        items.iter().for_each(|item| _ = chain.add(&mut collection.edit(None), item.as_bytes()).unwrap());
+        items.iter().for_each(|item| chain.add(&mut collection.edit(None), &[item.as_bytes()], &mut |_| {}).unwrap());
         chain.store(&mut collection.edit(None));
         (chain, collection)
     }
@@ -363,6 +378,31 @@ mod tests {
             assert!(items.iter().all(|item| chain.contains(copy.view(), item.as_bytes())), "seed {seed}");
             let false_positives = (0..20_000_u32).filter(|n| chain.contains(copy.view(), &n.to_le_bytes())).count();
             assert!(false_positives <= 480, "seed {seed}: {false_positives}");
+        }
+    }
+
+    #[test]
+    fn a_batch_has_the_results_of_single_items_and_its_log_repeats_it() {
+        for seed in 0..4 {
+            let mut rng = SmallRng::seed_from_u64(seed);
+            let items: Vec<_> = (0..6_000).map(|_| rng.random_range(0..5_000).to_string()).collect();
+            let mut chain = Chain::new(rng.random_range(3_000..4_000), 0.01, 2, true).unwrap();
+            let (mut single, mut expected) = (Collection::new(CollectionType::Bloom), Vec::new());
+            let (mut batched, mut replica, mut single_chain) = (single.clone(), single.clone(), chain.clone());
+            for item in &items {
+                expected.push(!single_chain.contains(single.view(), item.as_bytes()));
+                single_chain.add(&mut single.edit(None), &[item.as_bytes()], &mut |_| {}).unwrap();
+            }
+            let (mut log, mut results) = (Vec::new(), Vec::new());
+            let mut editor = batched.edit(Some(&mut log));
+            editor.allows_format_7 = seed % 2 == 0;
+            let items: Vec<_> = items.iter().map(String::as_bytes).collect();
+            chain.add(&mut editor, &items, &mut |is_new| results.push(is_new)).unwrap();
+            assert_eq!(editor.uses_format_7, editor.allows_format_7, "seed {seed}");
+            drop(editor);
+            replica.apply_encoded(&log).unwrap();
+            assert!(results == expected && chain == single_chain && chain.filters.len() == 2, "seed {seed}");
+            assert!([batched, replica].iter().all(|it| it.view().encode() == single.view().encode()), "seed {seed}");
         }
     }
 

@@ -18,7 +18,7 @@ use super::collection::pair::{Pair, prefix};
 use super::collection::{Collection, CollectionRef, CollectionType, Editor, Position, SECTIONS_MAX, Section};
 
 /// Holds the [`order_key`] of each member, sorted. Values are empty.
-const BY_SCORE: usize = 2;
+pub(crate) const BY_SCORE: usize = 2;
 const SMALL_LEN_MAX: usize = 128;
 const SMALL_MEMBER_BYTES_MAX: usize = 64;
 /// A member above this length is long.
@@ -56,7 +56,7 @@ fn order_key((score, member): Scored<'_>) -> SmallVec<[u8; 64]> {
     key
 }
 
-fn decode_order_key(key: &[u8]) -> Scored<'_> {
+pub(crate) fn decode_order_key(key: &[u8]) -> Scored<'_> {
     let bits = prefix(key);
     (f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN }), key.get(8..).unwrap_or_default())
 }

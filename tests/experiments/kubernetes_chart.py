@@ -94,7 +94,7 @@ VALID_VALUES = [
         "sentinel": {"enabled": True},
         "serviceMonitor": {"enabled": True, "secretName": "metrics", "labels": {"release": "prometheus"}},
         "persistence": {"size": "1Ti", "storageClassName": "fast"},
-        "resources": {"limits": {"memory": "3G"}},
+        "resources": {"limits": {"memory": "4G"}},
         "backup": {"claimName": "no", "every": "*/5 * * * *"},
         "serviceAccount": {"name": "no"},
         "spread": {"zones": "required"},
@@ -119,11 +119,11 @@ INVALID_VALUES = {
 }
 # `max-memory`, a memory limit that is enough, and one that is too small.
 MEMORY_LIMITS = [
-    ("1gb", "1536Mi", "1535Mi"),
-    ("1.5GiB", "2.25Gi", "2.25G"),
-    ("2g", "3e9", "2999999k"),
-    ("100M", 150_000_000, 149_999_999),
-    (2_000_000_000, "3G", "2999999999000m"),
+    ("1gb", "2048Mi", "2047Mi"),
+    ("1.25GiB", "2.5Gi", "2.5G"),
+    ("2g", "4e9", "3999999k"),
+    ("100M", 200_000_000, 199_999_999),
+    (2_000_000_000, "4G", "3999999999000m"),
 ]
 
 

@@ -46,6 +46,7 @@ mod jobs;
 mod json_and_bloom;
 mod keyspace_policy;
 mod keyspaces;
+mod large_values;
 mod lease_reuse;
 mod limits;
 mod local_reads;

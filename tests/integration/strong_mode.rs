@@ -269,3 +269,36 @@ fn a_conversion_is_refused_if_both_copies_do_not_fit() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("MiB of free memory"), "{output:?}");
     assert_eq!((&node.json("/v1/status")["mode"], command(node, "DBSIZE")), (&"lww".into(), ":150".into()));
 }
+
+#[test]
+fn a_memory_limit_is_set_on_every_member_and_reported_until_it_is_reset() {
+    let cluster = Cluster::strong(3, &["--max-memory", "16mb"]);
+    let has_limit = |bytes: u64| {
+        until("the limit", || {
+            cluster.nodes.iter().all(|node| node.json("/v1/status")["memory_max_bytes"] == bytes).then_some(())
+        });
+        cluster.nodes[0].json("/v1/status")["warnings"].as_array().expect("a list").clone()
+    };
+    assert_eq!(command(&cluster.nodes[2], "CONFIG SET maxmemory 64mb"), "+OK");
+    let warnings = Json::from(has_limit(64 << 20)).to_string();
+    assert!(["n7", "n8", "n9", "settings reset maxmemory"].iter().all(|part| warnings.contains(part)), "{warnings}");
+    assert!(cli(&cluster.nodes[1].main, "settings reset maxmemory").status.success());
+    assert_eq!(has_limit(16 << 20), [Json::Null; 0]);
+}
+
+#[test]
+fn a_full_node_renames_but_does_not_copy_and_its_backup_restores_whole() {
+    let [old, new] = [(); 2].map(|()| Cluster::strong(1, &["--max-memory", "2mb"]));
+    let node = &old.nodes[0];
+    assert_eq!(command(node, "SETRANGE large 500000 x"), ":500001");
+    let replies = fill(node, 0..4_000, |n| format!("ZADD scores {n} {n:0500}"));
+    assert!(replies[3_999].starts_with("-OOM"), "{}", replies[3_999]);
+    assert_eq!(command(node, "RENAME large renamed"), "+OK");
+    assert!(command(node, "COPY renamed copy").starts_with("-OOM"));
+    for (node, action) in [(node, "backup"), (&new.nodes[0], "restore")] {
+        let output = cli(&node.main, &format!("{action} {}", old.path("backup")));
+        assert!(output.status.success(), "{output:?}");
+    }
+    assert_eq!(command(&new.nodes[0], "ZCARD scores"), command(node, "ZCARD scores"));
+    assert!(command(&new.nodes[0], "SETRANGE more 100000 x").starts_with("-OOM"), "the margin has ended");
+}

@@ -4,6 +4,9 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use trellis::base::limits::TRANSACTION_BYTES_MAX;
+use trellis::base::op::Op;
+
 use crate::running::{Client, Node, until};
 
 /// Returns true for the transient errors that a busy machine can cause. No other error is acceptable.
@@ -210,19 +213,21 @@ fn a_transaction_without_its_replicas_fails_as_a_whole() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow")]
 fn a_transaction_has_bounds_and_is_counted_when_it_is_refused() {
     let node = Node::start(&["0"]);
     let mut client = Client::of(&node.main);
-    let many = format!("EXISTS{}", " k".repeat(20_000));
+    let many = format!("EXISTS{}", " k".repeat(30_000));
+    let fitting = TRANSACTION_BYTES_MAX / size_of::<Op>() / 30_000;
     let mut commands = vec!["MULTI"];
-    commands.extend(std::iter::repeat_n(many.as_str(), 7));
+    commands.extend(std::iter::repeat_n(many.as_str(), fitting + 1));
     commands.extend(["SET k v", "EXEC", "EXISTS k", "CLIENT LIST"]);
-    let replies = client.pipeline(&commands);
-    assert_eq!(replies[6], "+QUEUED");
-    assert!(replies[7].starts_with("-ERR the transaction is too large"), "{}", replies[7]);
+    let replies = client.pipeline(&commands).split_off(fitting);
+    assert_eq!(replies[0], "+QUEUED");
+    assert!(replies[1].starts_with("-ERR the transaction is too large"), "{}", replies[1]);
     let aborted = "-EXECABORT Transaction discarded because of previous errors.";
-    assert_eq!((replies[9].as_str(), replies[10].as_str()), (aborted, ":0"));
-    assert!(replies[11].contains(" flags=N ") && replies[11].contains(" multi=-1 "), "{}", replies[11]);
+    assert_eq!((replies[3].as_str(), replies[4].as_str()), (aborted, ":0"));
+    assert!(replies[5].contains(" flags=N ") && replies[5].contains(" multi=-1 "), "{}", replies[5]);
     let (_, metrics) = node.http("GET", "/metrics");
     assert!(metrics.contains("\ntrellis_transactions_refused_total 1\n"), "{metrics}");
 }

@@ -25,7 +25,7 @@ image:
 # Settings of docs/reference/CONFIGURATION.md, by their names in the configuration file. `memcached-port` and
 # `grpc-port` are also added to the service.
 config:
-  # About half of the memory limit below. More than two thirds is refused.
+  # At most half of the memory limit below.
   max-memory: 1gb
 
 # Keyspaces to create if they are missing, such as {name: queues, prefix: "bull:", mode: strong}.

@@ -594,7 +594,7 @@ pub struct Open(pub Handles);
 
 handlers!(
     fn handle(self: &mut Router, Open(handles): Open, ctx: &mut Context<Self>) -> Addr<Connections> {
-        let router = RouterHandle::new(self, ctx, handles.live.eviction(), handles.settings.value_bytes_max);
+        let router = RouterHandle::new(self, ctx, &handles.live, handles.settings.value_bytes_max);
         Connections::new(handles, router).start()
     }
 );

@@ -10,7 +10,6 @@ use super::keyspaces::mode_problem;
 use super::report::Report;
 use crate::actors::blobs::ClusterChunks;
 use crate::actors::connection::handles::Handles;
-use crate::actors::runtime::overrides::Setting;
 use crate::actors::strong::{LocalGroup, LocalReport};
 use crate::base::error::Reason;
 use crate::base::feature::Feature;
@@ -121,7 +120,8 @@ impl Handles {
 
     /// The faults that do not keep the node from serving: of settings, files set aside, the certificate and backups.
     fn operator_problems(&self) -> Vec<String> {
-        let mut problems = Vec::from_iter(lock(&self.live.overrides).iter().filter_map(Setting::problem));
+        let mut problems =
+            Vec::from_iter(lock(&self.live.overrides).iter().filter_map(|it| it.problem(self.live.is_strong())));
         problems.extend(self.groups().into_iter().flat_map(|groups| groups.set_aside_folders().to_vec()));
         problems.extend(self.identity.tls.as_ref().and_then(|tls| tls.expiry_warning()));
         if let Some(backups) = &self.live.backups {

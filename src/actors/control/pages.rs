@@ -46,7 +46,14 @@ async fn page(handles: &Handles, path: &str) -> (u16, Value) {
 async fn action(handles: &Handles, path: &str) -> (u16, Value) {
     match path {
         "v1/cluster/form" => Box::pin(other_clusters::form(handles)).await,
-        "v1/cluster/restore" => other_clusters::note_restore(handles).await,
+        "v1/cluster/restore" => {
+            Box::pin(overview::set_restoring(handles, true)).await;
+            other_clusters::note_restore(handles).await
+        }
+        "v1/cluster/restored" => {
+            Box::pin(overview::set_restoring(handles, false)).await;
+            (200, json!({}))
+        }
         _ if let Some(rest) = path.strip_prefix(duplicates::YIELD_ACTION) => duplicates::yield_if_later(handles, rest),
         _ if let Some(name) = path.strip_prefix("v1/settings/").and_then(|rest| rest.strip_suffix("/reset")) => {
             Box::pin(overview::reset_setting(handles, name)).await
@@ -93,6 +100,7 @@ async fn status(handles: &Handles, report: &Report) -> Value {
             "left_ms": moving.left_ms,
         })
     });
+    let warnings = [reach::warnings(&report.view), Box::pin(overview::overridden_limits(handles)).await].concat();
     let (stored, lost) = (handles.blobs().state.chunks.len(), chunks.lost());
     json!({
         "node_id": handles.identity.node.as_str(),
@@ -107,7 +115,7 @@ async fn status(handles: &Handles, report: &Report) -> Value {
         "state": report.state(),
         "not_ready": health.not_ready,
         "problems": health.problems,
-        "warnings": reach::warnings(&report.view),
+        "warnings": warnings,
         "ring_epoch": report.view.epoch,
         "members": members,
         "keys": report.store.keys,

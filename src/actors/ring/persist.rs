@@ -45,8 +45,9 @@ impl RingActor {
             if !self.rules.is_empty() {
                 disk.formats().insert(Formats::V4);
             }
-            if self.view.load().formats().get().contains(Formats::V6) {
-                disk.formats().insert(Formats::V6);
+            let formats = self.view.load().formats().get();
+            if formats.contains(Formats::V6) {
+                disk.formats().insert(formats);
             }
             disk.formats().set_strong_mode(self.rules.has_built_in());
             disk.save_node_record(extended_record(&self.config.identity, &self.membership, &self.view.load()));

@@ -14,6 +14,12 @@ use crate::protocol::keyspace::Mode;
 const SEPARATE_CLUSTERS: &str =
     "the nodes have formed separate clusters, and one has strong keys; `trellis-cli status` says how to keep either";
 
+/// The formats that rule out older members, the feature of the members that know them, and the reason.
+const FORMAT_REQUIREMENTS: [(Formats, Feature, &str); 2] = [
+    (Formats::V7, Feature::LargeValues, "logged a large rename, copy, swap or BF.MADD needs release 0.5.0"),
+    (Formats::V6, Feature::ExtendedCommands, "stored an array, a JSON document or a Bloom filter needs release 0.4.0"),
+];
+
 impl RingActor {
     /// Call this before a claim. The first claim of a strong cluster comes with its rule, so no node serves without it.
     pub(super) fn begin_forming_if_first(&mut self) {
@@ -42,13 +48,12 @@ impl RingActor {
                 return Err(format!("a cluster in strong mode needs release 0.4.0 or later, but {error}"));
             }
         }
-        for member in
-            theirs.iter().filter(is_new).take_while(|_| self.view.load().formats().get().contains(Formats::V6))
-        {
-            if let Err(error @ Unsupported::OlderRelease(_)) = features.check(member, Feature::ExtendedCommands) {
-                return Err(format!(
-                    "a cluster that has stored an array, a JSON document or a Bloom filter needs release 0.4.0 or later, but {error}"
-                ));
+        let formats = self.view.load().formats().get();
+        for (_, feature, requirement) in FORMAT_REQUIREMENTS.iter().filter(|(format, ..)| formats.contains(*format)) {
+            for member in theirs.iter().filter(is_new) {
+                if let Err(error @ Unsupported::OlderRelease(_)) = features.check(member, *feature) {
+                    return Err(format!("a cluster that has {requirement} or later, but {error}"));
+                }
             }
         }
         let foundings = |membership: &Membership| -> BTreeSet<u64> {

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::context::RouterContext;
 use crate::base::counters::Counter;
 use crate::base::error::{Kind, RequestError};
+use crate::base::memory::check_copies;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::commands::request::LcsOptions;
 use crate::commands::steps::{LCS_WRONG_TYPE, bulk};
@@ -38,8 +39,9 @@ pub(super) async fn reply(
         return out.append(replies, n..n + 1);
     }
     let [a, b] = &values[..] else { unreachable!("two values are compared") };
-    if Lcs::table_bytes(a.len(), b.len()).is_none_or(|bytes| bytes > ask.table_bytes_max) {
-        return out.reply(ReplyRef::Error(TABLE_TOO_LARGE.into()));
+    let table_bytes = Lcs::table_bytes(a.len(), b.len()).filter(|bytes| *bytes <= ask.table_bytes_max);
+    if let Err(error) = table_bytes.map_or(Err(TABLE_TOO_LARGE), |bytes| check_copies(1, bytes, router.spare_bytes())) {
+        return out.reply(ReplyRef::Error(error.into()));
     }
     let Ok(Ok(_permit)) = router.clock.timeout_at(deadline, router.lcs_permit.acquire()).await else {
         router.count(Counter::Timeout, 1);

@@ -37,6 +37,7 @@ pub(crate) use self::messages::{CallGroup, ClientOptions, Refill};
 use crate::actors::replication::Replication;
 use crate::actors::ring::RingActor;
 use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::settings::RuntimeSettings;
 use crate::actors::runtime::view;
 use crate::actors::store::shards::Local;
 use crate::actors::strong::{GroupClient, Groups};
@@ -84,7 +85,9 @@ impl Router {
 }
 
 impl RouterHandle {
-    pub(crate) fn new(actor: &Router, ctx: &Context<Router>, eviction: Eviction, value_bytes_max: usize) -> Self {
+    pub(crate) fn new(actor: &Router, ctx: &Context<Router>, live: &RuntimeSettings, value_bytes_max: usize) -> Self {
+        let eviction = live.eviction();
+        actor.router.memory.get_or_init(|| live.memory.clone());
         actor.router.value_bytes_max.set(value_bytes_max);
         Self::with_mailbox(actor.dispatcher.clone(), ctx.address().recipient(), eviction != Eviction::Disk)
     }

@@ -1,11 +1,14 @@
 //! The settings that `CONFIG SET` can change, and where the value of each comes from.
 
+use crate::commands::session::settings::parse;
+
 pub(crate) const POLICY: &str = "maxmemory-policy";
 pub(crate) const EVENTS: &str = "notify-keyspace-events";
+pub(crate) const MEMORY: &str = "maxmemory";
 
 /// Returns true if `CONFIG SET` changes this setting on all members.
-pub(crate) fn is_cluster_wide(name: &str) -> bool {
-    name == POLICY || name == EVENTS
+pub(crate) fn is_cluster_wide(name: &str, is_strong: bool) -> bool {
+    name == POLICY || name == EVENTS || name == MEMORY && is_strong
 }
 
 /// A setting. Its values are in the form that `CONFIG SET` accepts, except for the policy `disk`.
@@ -60,12 +63,24 @@ impl Setting {
         is_new
     }
 
-    pub(crate) fn problem(&self) -> Option<String> {
-        let name = self.name;
-        (is_cluster_wide(name) && self.current().1 == Source::Node && self.node != self.cluster).then(|| {
+    pub(crate) fn problem(&self, is_strong: bool) -> Option<String> {
+        let (name, release) = (self.name, if self.name == MEMORY { "0.5.0" } else { "0.4.0" });
+        (is_cluster_wide(name, is_strong) && self.current().1 == Source::Node && self.node != self.cluster).then(|| {
             format!(
-                "CONFIG SET changed {name} only on this node, because it needs a majority and release 0.4.0 on every \
+                "CONFIG SET changed {name} only on this node, because it needs a majority and release {release} on every \
                  member: repeat it, or run `trellis-cli settings reset {name}`"
+            )
+        })
+    }
+
+    /// Returns a warning if the cluster's memory limit replaces a different one that this member was given.
+    pub(crate) fn warning(&self, member: &str) -> Option<String> {
+        let ((value, source), own) = (self.current(), &self.own);
+        let differs = || parse(MEMORY, value.as_bytes()) != parse(MEMORY, own.as_bytes());
+        (self.name == MEMORY && source == Source::Cluster && self.is_configured && differs()).then(|| {
+            format!(
+                "CONFIG SET maxmemory {value} overrides the max-memory of {member}, which is {own}: change its \
+                 configuration, or run `trellis-cli settings reset maxmemory`"
             )
         })
     }
@@ -86,9 +101,9 @@ mod tests {
         setting.node = Some("allkeys-lfu".into());
         setting.follow(Some("noeviction".into()));
         assert_eq!(setting.current(), ("allkeys-lfu", Source::Node));
-        assert!(setting.problem().is_some());
+        assert!(setting.problem(false).is_some());
         setting.follow(Some("volatile-ttl".into()));
-        assert_eq!((setting.current(), setting.problem()), (("volatile-ttl", Source::Cluster), None));
+        assert_eq!((setting.current(), setting.problem(false)), (("volatile-ttl", Source::Cluster), None));
         setting.follow(None);
         assert_eq!(setting.current(), ("allkeys-lru", Source::Configuration));
     }
@@ -97,6 +112,6 @@ mod tests {
     fn nothing_overrides_offloading() {
         let setting =
             Setting { cluster: Some("allkeys-lru".into()), node: Some("noeviction".into()), ..policy("disk") };
-        assert_eq!((setting.current(), setting.problem()), (("disk", Source::Configuration), None));
+        assert_eq!((setting.current(), setting.problem(false)), (("disk", Source::Configuration), None));
     }
 }

@@ -70,6 +70,10 @@ pub struct RuntimeSettings {
     /// The policy is not just the default.
     names_policy: AtomicBool,
     is_strong: AtomicBool,
+    /// The node was started without a share of the data.
+    pub(crate) is_gateway: bool,
+    /// Changes whenever a restore begins, continues or ends.
+    pub(crate) restore_turn: AtomicU64,
     /// The value of `--mode`, if it was given.
     pub(crate) mode: Option<Mode>,
     slower_than_us: AtomicI64,
@@ -115,6 +119,8 @@ impl RuntimeSettings {
             event_classes: ArcSwap::from_pointee(Classes::NONE),
             names_policy: AtomicBool::new(false),
             is_strong: AtomicBool::new(false),
+            is_gateway: false,
+            restore_turn: AtomicU64::new(0),
             mode: None,
             slower_than_us: AtomicI64::new(SLOWER_THAN_US),
             slowlog_len: AtomicU64::new(SLOWLOG_LEN),
@@ -194,7 +200,9 @@ impl RuntimeSettings {
     /// Returns true if the catalog has a new value. Ignores one that only a later release understands.
     pub(crate) fn follow_catalog(&self, setting: &mut Setting) -> bool {
         let (name, catalog) = (setting.name, self.catalog.load());
-        let value = catalog.get(Section::Cluster, name).filter(|it| is_cluster_wide(name) && parse(name, it).is_some());
+        // Only strong mode stores a memory limit there. A gateway keeps its own.
+        let follows = is_cluster_wide(name, !self.is_gateway);
+        let value = catalog.get(Section::Cluster, name).filter(|it| follows && parse(name, it).is_some());
         setting.follow(value.map(|value| String::from_utf8_lossy(value).into_owned()))
     }
 
@@ -268,6 +276,10 @@ impl RuntimeSettings {
         }
     }
 
+    pub(crate) fn is_strong(&self) -> bool {
+        self.is_strong.load(Ordering::Relaxed)
+    }
+
     /// The policy of the main shard. As in Redis, it evicts only if it was told to.
     pub(crate) fn shard_policy(&self) -> Policy {
         let policy = self.policy();
@@ -280,7 +292,7 @@ impl RuntimeSettings {
 
     /// The policy of the keys that no keyspace selects.
     fn default_keys_policy(&self) -> Policy {
-        if self.is_strong.load(Ordering::Relaxed) { self.shard_policy() } else { self.policy() }
+        if self.is_strong() { self.shard_policy() } else { self.policy() }
     }
 
     /// Settings as `CONFIG GET` shows them, in order of name.

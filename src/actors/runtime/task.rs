@@ -2,6 +2,7 @@
 //! which adds up to a tenth of the crate's code. They remain in use where every request would pay for the allocation.
 
 use std::any::Any;
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -29,6 +30,19 @@ pub(crate) fn spawn_blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'stati
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(move || Box::new(work()));
     let task = tokio::task::spawn_blocking(work);
     async { Ok(*task.await?.downcast().expect("the task returns the result of `work`")) }
+}
+
+/// Like [`spawn_blocking`], on a thread that ends afterwards.
+pub(crate) fn spawn_thread<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+    work: F,
+) -> impl Future<Output = io::Result<T>> + use<T, F> {
+    let (sender, receiver) = oneshot::channel::<Box<dyn Any + Send>>();
+    let work: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(Box::new(work()))));
+    let started = std::thread::Builder::new().name("slow call".into()).spawn(work);
+    async move {
+        started?;
+        Ok(*receiver.await.map_err(io::Error::other)?.downcast().expect("the thread sends the result of `work`"))
+    }
 }
 
 /// Runs the futures concurrently and returns their results in order. Like [`future::join_all`], it creates them at once.

@@ -36,7 +36,7 @@ pub(crate) fn purge_free_pages() {
 
 /// The defragmentation schedule of one shard.
 #[derive(Default)]
-pub(super) struct Defrag {
+pub(crate) struct Defrag {
     /// The running pass and its start time.
     pass: Option<(DefragPass, UnixMs)>,
     /// This shard's part of `STORED_BYTES`.
@@ -48,9 +48,19 @@ pub(super) struct Defrag {
     check_at: UnixMs,
 }
 
+impl Drop for Defrag {
+    fn drop(&mut self) {
+        STORED_BYTES.fetch_sub(self.reported_bytes, Ordering::Relaxed);
+    }
+}
+
 impl Defrag {
+    pub(crate) fn is_running(&self) -> bool {
+        self.pass.is_some()
+    }
+
     /// Runs one step if there is fragmentation. Returns when the next step is due.
-    pub(super) fn tick(&mut self, store: &mut Store, now: UnixMs) -> Option<UnixMs> {
+    pub(crate) fn tick(&mut self, store: &mut Store, now: UnixMs) -> Option<UnixMs> {
         let purge = PURGE.get()?;
         let before = std::mem::replace(&mut self.reported_bytes, store.memory_bytes());
         STORED_BYTES.fetch_add(self.reported_bytes.wrapping_sub(before), Ordering::Relaxed);

@@ -73,10 +73,9 @@ mod watch;
 
 pub(crate) use blocking::{UpdateWaits, WakeWaits};
 use cold_gc::ColdGc;
-use defrag::Defrag;
 #[doc(hidden)]
 pub use defrag::enable_defrag;
-pub(crate) use defrag::purge_free_pages;
+pub(crate) use defrag::{Defrag, purge_free_pages};
 pub use events::{EventSink, KeyspaceEvents, Notify};
 pub(crate) use eviction::{Backfill, Discard, MakeRoom, SetPolicy};
 pub(crate) use merge_frame::MergeFrame;

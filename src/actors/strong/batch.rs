@@ -4,9 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::state::{Calls, Exit, Group, HeldEvents, Proposed, Queued, Respond};
+use futures_util::future::LocalBoxFuture;
+use tokio::task::yield_now;
+
+use super::state::{Calls, Exit, Group, Groups, HeldEvents, Proposed, Queued, Respond};
 use crate::base::hlc::UnixMs;
-use crate::base::limits::{LINK_BYTES_PER_SEC_MIN, VALUE_BYTES_MAX};
+use crate::base::limits::{ENTRY_BYTES_MAX, LINK_BYTES_PER_SEC_MIN};
 use crate::cluster::raft::Reset;
 use crate::protocol::strong::call::{Call, GroupRequest, GroupResponse};
 use crate::storage::strong::StateMachine;
@@ -27,13 +30,13 @@ struct Output {
 }
 
 impl Output {
-    /// `None` if the last call has aborted. This copies all changes, so a slow call runs it off the data thread.
+    /// `None` if the last call has aborted. This moves all changes, so a slow call runs it off the data thread.
     fn collect(machine: &mut StateMachine, last: Option<&Call>, now: UnixMs) -> Option<Self> {
         if last.is_some_and(|call| machine.has_aborted(call)) {
             return None;
         }
         let events = machine.take_events(now);
-        Some(Self { events, effects: machine.encode_effects() })
+        Some(Self { events, effects: machine.take_effects() })
     }
 }
 
@@ -107,11 +110,22 @@ impl Group {
         let request = queued.0.clone();
         self.calls.executing.push((queued, GroupResponse::Unknown));
         self.replica.is_executing = true;
-        let work = move |machine: &mut StateMachine| {
-            let response = as_call(&request).map(|call| machine.finish(call, now));
-            (response, Output::collect(machine, as_call(&request), now))
+        let work = move |groups: &Arc<Groups>, mut machine: Box<StateMachine>| -> LocalBoxFuture<'static, _> {
+            let groups = groups.clone();
+            Box::pin(async move {
+                let mut response = None;
+                while let (Some(call), true) = (as_call(&request), machine.is_swapping()) {
+                    yield_now().await;
+                    response = machine.resume(call, now, groups.clock.unix_ms());
+                }
+                let finish = move || {
+                    let response = response.or_else(|| as_call(&request).map(|call| machine.finish(call, now)));
+                    ((response, Output::collect(&mut machine, as_call(&request), now)), machine)
+                };
+                groups.on_own_thread(finish).await
+            })
         };
-        self.lend(work, move |group, (response, output)| {
+        self.lend_to(work, move |group, (response, output)| {
             group.replica.is_executing = false;
             let still_leads = group.replica.is_serving() && group.replica.term() == term && !group.replica.is_rewound();
             match (group.calls.executing.last_mut(), response) {
@@ -125,7 +139,7 @@ impl Group {
     fn propose_batch(&mut self, output: Option<Output>, now: UnixMs) -> Result<(), Exit> {
         let Some(Output { events, effects }) = output else { return self.discard_batch(now) };
         let bytes = effects.as_ref().map_or(0, Vec::len);
-        if bytes > VALUE_BYTES_MAX {
+        if bytes > ENTRY_BYTES_MAX {
             if let Some(call) = self.calls.last_executed() {
                 self.machine.abort_oversized(call);
             }

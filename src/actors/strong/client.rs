@@ -21,7 +21,8 @@ use crate::cluster::raft::TICK;
 use crate::cluster::raft::placement::wanted_nodes;
 use crate::commands::eval::without_sources;
 use crate::protocol::keyspace::GroupId;
-use crate::protocol::native::{Answer, Ask, decode_payload, encode_payload, frame};
+use crate::protocol::native::{Answer, decode_payload, frame};
+use crate::protocol::shared;
 use crate::protocol::strong::call::{Call, EncodedReplies, GroupRequest, GroupResponse, Task};
 
 /// The delay between attempts grows by one step each time.
@@ -66,14 +67,18 @@ impl Groups {
         }
         let Some(peer) = self.view.load().find(node).map(|(peer, _)| peer) else { return GroupResponse::Refused(None) };
         // A late attempt is harmless, so the call may fail as soon as the link is silent.
-        let call =
-            frame::Call::ask(&Ask::Group(&encode_payload(&(group, &**request)))).begun_before(Some(Duration::ZERO));
+        let call = frame::Call::group(&(group, &**request), &request.large_values()).begun_before(Some(Duration::ZERO));
         let is_overloaded = |line: &str| RequestError::parse(line.as_bytes()).reason == Reason::Overloaded;
-        match call_peer(links, peer, call).await.as_deref().map(frame::decode_answer) {
-            Ok(Some(Answer::Reply(reply))) => decode_payload(reply).unwrap_or(GroupResponse::Unknown),
-            Ok(Some(Answer::Failed(line))) if is_overloaded(line) => GroupResponse::Refused(None),
+        match call_peer(links, peer, call).await {
+            Ok(answer) => match frame::decode_answer(&answer) {
+                Some(Answer::Reply(reply)) => {
+                    shared::within(&answer, || decode_payload(reply).unwrap_or(GroupResponse::Unknown))
+                }
+                Some(Answer::Failed(line)) if is_overloaded(line) => GroupResponse::Refused(None),
+                _ => GroupResponse::Unknown,
+            },
             Err(PeerError::Link(LinkError::Unreachable | LinkError::Busy)) => GroupResponse::Refused(None),
-            _ => GroupResponse::Unknown,
+            Err(_) => GroupResponse::Unknown,
         }
     }
 

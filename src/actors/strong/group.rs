@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep_until;
 
 use super::state::{Calls, Exit, Group, Groups, Input, Machine, Sending, Snapshots, Writing};
+use crate::actors::store::Defrag;
 use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
 use crate::base::memory::Account;
@@ -39,6 +40,7 @@ impl Group {
         let clock = groups.clock;
         Self {
             memory: Account::new(groups.settings.memory.clone()),
+            defrag: Defrag::default(),
             machine: Machine::new(machine, &groups),
             groups,
             id,
@@ -69,8 +71,9 @@ impl Group {
         let (mut timer, mut inputs) = (std::pin::pin!(sleep_until(self.ticked_at)), Vec::new());
         loop {
             self.step()?;
-            let is_idle =
-                self.replica.is_idle() && self.expire_at > self.groups.clock.unix_ms() + SWEEP_EVERY.as_millis() as u64;
+            let is_idle = self.replica.is_idle()
+                && !self.defrag.is_running()
+                && self.expire_at > self.groups.clock.unix_ms() + SWEEP_EVERY.as_millis() as u64;
             let tick_at = self.ticked_at + if is_idle { SWEEP_EVERY } else { self.groups.clock.round_trip.tick(TICK) };
             let wake_at = self.sending.due.map_or(tick_at, |due| due.min(tick_at));
             if timer.deadline() != wake_at {
@@ -168,6 +171,8 @@ impl Group {
             clock.note_progress(since);
         } else if self.machine.free_flushed() {
             self.replica.wake();
+        } else {
+            self.defragment(now);
         }
         if !self.replica.is_leader() {
             self.expire_at = UnixMs::MAX;
@@ -207,7 +212,7 @@ impl Group {
 
     fn maintain_data(&mut self) -> Result<(), Exit> {
         if self.machine.store.formats().contains(Formats::V6) {
-            self.groups.view.load().formats().insert(Formats::V6);
+            self.groups.view.load().formats().insert(self.machine.store.formats());
         }
         if let Some(start) = self.replica.begin_epoch(|effects| self.machine.apply(effects))? {
             tracing::warn!(group = %self.id, index = start.index, "recovering the Raft group from this replica");

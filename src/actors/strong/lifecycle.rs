@@ -5,19 +5,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::join;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::Semaphore;
+use tokio::sync::mpsc::{self, UnboundedReceiver};
+use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use super::loading::{load, replace_files};
+use super::loading::{self, Piece, replace_files};
+use super::machine::{SLICE_BYTES, apply_entry};
 use super::state::{Exit, Group, Groups, Input, LocalReport};
+use crate::actors::store::purge_free_pages;
 use crate::base::reply::DISK_ERROR;
 use crate::cluster::raft::placement::Placement;
 use crate::cluster::raft::{Log, Replica, Reset, SetAsideCause, SnapshotOffer, Start};
 use crate::cluster::rules::Mark;
 use crate::disk::FileSystem;
-use crate::disk::raft::{Marker, ReplicaFiles};
+use crate::disk::raft::{Marker, ReplicaFiles, damaged};
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::protocol::strong::log::{HardState, LogBlock};
@@ -109,22 +114,10 @@ impl Lifecycle {
 
     async fn run_once(&mut self) -> Result<(), Exit> {
         let (groups, id) = (self.groups.clone(), self.id);
-        let mut files = self.files.clone();
         if groups.view.load().keyspaces.is_dropped(id.keyspace) {
             return self.remove_dropped().await;
         }
-        let mut machine = StateMachine::new(id, groups.value_bytes_max, self.rng.random(), self.rng.random());
-        let evicts = groups.policy_of(id).eviction.evicts();
-        let (data_dir, shard) = (groups.data_dir.clone().unwrap_or_default(), groups.shard_name(id));
-        let load = move || {
-            files.set_aside_lone_logs(&data_dir, &format!("logs of {shard}, because their snapshot is missing"))?;
-            let loaded = load(&mut files, &mut machine)?;
-            if evicts {
-                machine.store.stamp_by_version();
-            }
-            Ok((loaded, files, machine))
-        };
-        let ((mut log, was_repaired), files, machine) = self.blocking(load).await?;
+        let (mut log, was_repaired, files, machine) = self.load().await?;
         let has_restarted = std::mem::take(&mut self.is_first_load) && log.state.replica != 0;
         let start = Start { restart_draw: if has_restarted { Some(self.rng.random()) } else { None }, was_repaired };
         if log.state.replica == 0 {
@@ -139,6 +132,44 @@ impl Lifecycle {
         self.was_active |= group.was_active;
         self.refuse_during(group.finish()).await??;
         self.clean_up(group, exit).await
+    }
+
+    /// Returns the log, whether the files have been repaired, the files and the data.
+    async fn load(&mut self) -> Result<(Log, bool, ReplicaFiles, StateMachine), Exit> {
+        let (groups, id, mut files) = (self.groups.clone(), self.id, self.files.clone());
+        let mut machine = StateMachine::new(id, groups.value_bytes_max, self.rng.random(), self.rng.random());
+        let (data_dir, shard) = (groups.data_dir.clone().unwrap_or_default(), groups.shard_name(id));
+        // The simulator has no other thread, so it cannot wait for room.
+        let (sender, mut batches) = mpsc::channel(if groups.arbiters.is_empty() { Semaphore::MAX_PERMITS } else { 1 });
+        let read = groups.blocking(move || {
+            files.set_aside_lone_logs(&data_dir, &format!("logs of {shard}, because their snapshot is missing"))?;
+            Ok((loading::read(&mut files, &sender)?, files))
+        });
+        let store = async move {
+            while let Some(batch) = batches.recv().await {
+                let mut budget = SLICE_BYTES;
+                for piece in batch {
+                    match piece {
+                        Piece::Entry(entry) => apply_entry(&mut machine, &entry, &mut budget).await?,
+                        piece => piece.apply(&mut machine)?,
+                    }
+                }
+                yield_now().await;
+            }
+            Some(machine)
+        };
+        let (read, stored) = self.refuse_during(Box::pin(join(read, store))).await?;
+        let ((log, mut files), evicts) = (read?, groups.policy_of(id).eviction.evicts());
+        let mut machine = stored.ok_or_else(|| damaged(&format!("a file of Raft group {id}")))?;
+        let Some(mut log) = log else { return Ok((Log::default(), false, files, machine)) };
+        self.blocking(move || {
+            if evicts {
+                machine.store.stamp_by_version();
+            }
+            let was_repaired = loading::finish(&mut files, &mut log, &mut machine)?;
+            Ok((log, was_repaired, files, machine))
+        })
+        .await
     }
 
     /// Members with older disks may abort a keyspace that has become active since. No user has dropped its keys.
@@ -192,6 +223,8 @@ impl Lifecycle {
             files.remove_marker(Marker::Repaired)
         };
         self.blocking(work).await.inspect_err(|_| self.installed = None)?;
+        // Another thread has freed this thread's memory, and the next load must not come on top of it.
+        purge_free_pages();
         if is_final { Err(Exit::Closed) } else { Ok(()) }
     }
 }

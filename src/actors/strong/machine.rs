@@ -1,9 +1,16 @@
-//! Lends a replica's data to another thread for slow work, so that its heartbeats and the node's other shards continue.
+//! Lends a replica's data out for slow work, so that its heartbeats and the node's other shards continue.
+//!
+//! Work that replaces many keys runs on this thread in slices, because only this thread can reuse their memory.
 
+use std::collections::VecDeque;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
 use super::state::{Continuation, Exit, Group, Groups, KeyCounts, Loan, Machine, Visit};
@@ -11,8 +18,12 @@ use crate::base::database::{DATABASES, KeyCount};
 use crate::cluster::raft::{Reset, Update};
 use crate::storage::strong::StateMachine;
 
-/// Entries larger than the compaction threshold divided by this are applied on another thread.
-const SLOW_ENTRY_SHARE: u64 = 16;
+/// Entries that are together larger than the compaction threshold divided by this are applied in slices.
+const SLICED_ENTRIES_SHARE: u64 = 16;
+/// The same for one entry, which is applied on another thread. It may be a single change.
+const SLOW_ENTRY_SHARE: u64 = 4;
+/// The changes in one slice.
+pub(super) const SLICE_BYTES: usize = 256 << 10;
 /// The simulated clock stands still while a script runs, so each reading counts as this much work instead.
 const SIMULATED_US_PER_READING: u64 = 100;
 
@@ -79,10 +90,18 @@ impl Group {
         work: impl FnOnce(&mut StateMachine) -> T + Send + 'static,
         then: impl FnOnce(&mut Self, T) -> Result<(), Exit> + 'static,
     ) {
+        self.lend_to(move |groups, mut machine| groups.on_own_thread(move || (work(&mut machine), machine)), then);
+    }
+
+    /// Like [`Self::lend`], for the future that `start` returns.
+    pub(super) fn lend_to<T: 'static>(
+        &mut self,
+        start: impl FnOnce(&Arc<Groups>, Box<StateMachine>) -> LocalBoxFuture<'static, io::Result<(T, Box<StateMachine>)>>,
+        then: impl FnOnce(&mut Self, T) -> Result<(), Exit> + 'static,
+    ) {
         let counts = self.machine.key_counts();
-        let mut machine = self.machine.present.take().expect("no other thread may have the state machine");
-        let (done, simulated_us) =
-            (self.groups.blocking(move || Ok((work(&mut machine), machine))), self.machine.simulated_us.clone());
+        let machine = self.machine.present.take().expect("the state machine is not lent yet");
+        let (done, simulated_us) = (start(&self.groups, machine), self.machine.simulated_us.clone());
         let work = async move {
             let result = done.await;
             if let us @ 1.. = simulated_us.swap(0, Relaxed) {
@@ -122,30 +141,75 @@ impl Group {
         if updates.iter().any(|update| matches!(update, Update::UndoAfter(_))) {
             self.snapshots.is_invalid = true;
         }
-        let bytes = updates.iter().map(Update::bytes).sum::<usize>() as u64;
-        let is_slow = |update: &Update| matches!(update, Update::Apply(entry) if self.machine.is_slow_to_apply(entry));
-        let is_slow = bytes >= self.groups.compaction_bytes / SLOW_ENTRY_SHARE || updates.iter().any(is_slow);
-        let work = move |machine: &mut StateMachine| {
-            let mut digest = None;
-            for update in updates {
-                match update {
-                    Update::Apply(effects) => machine.apply(&effects).ok_or(Reset::Reload)?,
-                    Update::UndoAfter(index) => machine.undo_after(index).ok_or(Reset::Reload)?,
-                    Update::Digest(index) => digest = Some((index, machine.digest())),
-                }
-            }
-            machine.confirm(applied);
-            Ok(digest)
+        let is_slow = |update: &Update| {
+            update.bytes() as u64 >= self.groups.compaction_bytes / SLOW_ENTRY_SHARE
+                || matches!(update, Update::Apply(entry) if self.machine.is_slow_to_apply(entry))
         };
-        let finish = |group: &mut Self, result: Result<Option<(u64, u64)>, Reset>| {
+        let is_slow = updates.iter().any(is_slow);
+        let is_sliced = updates.iter().map(Update::bytes).sum::<usize>() as u64
+            >= self.groups.compaction_bytes / SLICED_ENTRIES_SHARE
+            || updates.iter().any(|update| matches!(update, Update::Apply(entry) if StateMachine::may_swap(entry)));
+        let finish = |group: &mut Self, result: Result<Digest, Reset>| {
             result
                 .map(|digest| digest.into_iter().for_each(|(index, digest)| group.replica.report_digest(index, digest)))
         };
-        if !is_slow {
-            let result = work(&mut self.machine);
+        let work = move |machine: &mut StateMachine, updates: VecDeque<Update>| {
+            let mut digest = None;
+            updates.into_iter().try_for_each(|update| apply(machine, update, &mut digest))?;
+            machine.confirm(applied);
+            Ok(digest)
+        };
+        if is_slow {
+            self.lend(move |machine| work(machine, updates), move |group, result| Ok(finish(group, result)?));
+        } else if is_sliced {
+            let start = move |_: &Arc<Groups>, mut machine: Box<StateMachine>| -> LocalBoxFuture<'static, _> {
+                Box::pin(async move {
+                    let result = apply_in_slices(&mut machine, updates).await;
+                    Ok((result.inspect(|_| machine.confirm(applied)), machine))
+                })
+            };
+            self.lend_to(start, move |group, result| Ok(finish(group, result)?));
+        } else {
+            let result = work(&mut self.machine, updates);
             return finish(self, result);
         }
-        self.lend(work, move |group, result| Ok(finish(group, result)?));
         Ok(())
     }
+}
+
+/// A log index and the digest of the data at it, if one was requested.
+type Digest = Option<(u64, u64)>;
+
+fn apply(machine: &mut StateMachine, update: Update, digest: &mut Digest) -> Result<(), Reset> {
+    match update {
+        Update::Apply(effects) => machine.apply(&effects).ok_or(Reset::Reload)?,
+        Update::UndoAfter(index) => machine.undo_after(index).ok_or(Reset::Reload)?,
+        Update::Digest(index) => *digest = Some((index, machine.digest())),
+    }
+    Ok(())
+}
+
+async fn apply_in_slices(machine: &mut StateMachine, updates: VecDeque<Update>) -> Result<Digest, Reset> {
+    let (mut digest, mut budget) = (None, SLICE_BYTES);
+    for update in updates {
+        let Update::Apply(entry) = update else {
+            apply(machine, update, &mut digest)?;
+            continue;
+        };
+        apply_entry(machine, &entry, &mut budget).await.ok_or(Reset::Reload)?;
+    }
+    Ok(digest)
+}
+
+/// Yields whenever `budget` is used up. Returns `None` if the entry is malformed.
+pub(super) async fn apply_entry(machine: &mut StateMachine, entry: &Bytes, budget: &mut usize) -> Option<()> {
+    let mut start = machine.begin_apply(entry)?;
+    while start < entry.len() {
+        start = machine.apply_some(entry, start, budget)?;
+        if *budget == 0 {
+            yield_now().await;
+            *budget = SLICE_BYTES;
+        }
+    }
+    Some(())
 }

@@ -5,6 +5,7 @@ use crate::actors::store::StoreStats;
 use crate::base::counters::Counter;
 use crate::base::database::KeyCount;
 use crate::base::eviction::{Eviction, Policy};
+use crate::base::hlc::UnixMs;
 use crate::base::memory::MemoryUse;
 use crate::base::mutex::lock;
 use crate::cluster::raft::Limits;
@@ -14,6 +15,9 @@ use crate::protocol::strong::call::ShardStatistics;
 
 /// The logs of all replicas may use the memory limit divided by this.
 const LOG_SHARE: usize = 4;
+/// The same while a follower catches up.
+const CATCH_UP_SHARE: usize = 3;
+const DEFRAG_MS_PER_TICK: u64 = 3;
 /// A log may always be this long, so that a follower that is a few batches behind needs no snapshot.
 const LOG_BYTES_MIN: usize = 256 << 10;
 
@@ -42,6 +46,7 @@ impl Group {
     pub(super) fn apply_limits(&mut self) {
         let (data, space) = (self.machine.store.memory_bytes(), self.groups.space.as_deref());
         self.machine.memory_bytes_max = self.memory.unevictable_max();
+        self.machine.set_spare_bytes(self.memory.node.spare_bytes());
         if self.is_main_shard {
             self.machine.set_eviction(self.groups.policy_of(self.id));
             if self.machine.must_evict() && self.replica.is_leader() {
@@ -54,11 +59,18 @@ impl Group {
         let log_bytes_max = self.log_bytes_max(data);
         self.replica.set_limits(Limits {
             log_bytes_max: log_bytes_max.min(self.groups.kept_log_bytes_max),
-            catch_up_bytes_max: log_bytes_max.max(data.min(self.memory.node.limit().unwrap_or(0) / 2)),
+            catch_up_bytes_max: log_bytes_max.max(data.min(self.memory.node.limit().unwrap_or(0) / CATCH_UP_SHARE)),
             is_disk_full: self.machine.store.is_disk_full,
             is_disk_exhausted: space.is_some_and(|space| space.is_exhausted()),
         });
         self.report_memory(data, self.machine.unevictable_bytes(), self.replica.log_bytes());
+    }
+
+    /// Call this once a tick.
+    pub(super) fn defragment(&mut self, now: UnixMs) {
+        while self.defrag.tick(&mut self.machine.store, now).is_some()
+            && self.groups.clock.unix_ms() < now + DEFRAG_MS_PER_TICK
+        {}
     }
 
     /// A log takes what the other logs leave of their share, and at most half of the memory that data may still use.

@@ -20,11 +20,11 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::actors::replication::Replication;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::settings::RuntimeSettings;
-use crate::actors::runtime::task::{join_all, spawn_blocking};
+use crate::actors::runtime::task::{join_all, spawn_blocking, spawn_thread};
 use crate::actors::runtime::view::SharedView;
 use crate::actors::store::group_events::GroupEvents;
 use crate::actors::store::shards::Local;
-use crate::actors::store::{StoreActor, WakeWaits};
+use crate::actors::store::{Defrag, StoreActor, WakeWaits, purge_free_pages};
 use crate::base::counters::Counters;
 use crate::base::database::KeyCount;
 use crate::base::hlc::UnixMs;
@@ -132,6 +132,21 @@ impl Groups {
         Box::pin(async { task.await? })
     }
 
+    /// Like [`Self::blocking`], for work on the data. The allocator would keep its memory for a thread of the pool.
+    pub(super) fn on_own_thread<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> LocalBoxFuture<'static, io::Result<T>> {
+        if self.arbiters.is_empty() {
+            return self.blocking(|| Ok(work()));
+        }
+        Box::pin(spawn_thread(|| {
+            let result = work();
+            purge_free_pages();
+            result
+        }))
+    }
+
     /// Asks replicas for a value that needs no visit. Omits those that give none in time.
     pub(super) async fn collect<T>(&self, groups: Vec<GroupId>, input: fn(oneshot::Sender<T>) -> Input) -> Vec<T> {
         let replies = groups.into_iter().map(|group| {
@@ -195,6 +210,7 @@ pub(super) struct Group {
     pub(super) files: ReplicaFiles,
     pub(super) snapshots: Snapshots,
     pub(super) memory: Account,
+    pub(super) defrag: Defrag,
     pub(super) blocked_waker: Option<actix::Recipient<WakeWaits>>,
     pub(super) calls: Calls,
     pub(super) writing: Writing,
@@ -354,8 +370,8 @@ pub(super) struct Transfers {
     pub(super) lacked_room_at: Option<u64>,
 }
 
-/// The number of a block, and where to send it.
-pub(super) type BlockRequest = (u64, Respond);
+/// The number of a block, the index that the receiver has applied, and where to send the block.
+pub(super) type BlockRequest = (u64, u64, Respond);
 
 /// The state of one replica, or of all on a node.
 #[derive(Default)]

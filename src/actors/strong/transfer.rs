@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use tokio::sync::mpsc;
@@ -22,6 +23,8 @@ use crate::protocol::strong::log::{Checkpoint, HardState};
 /// The blocks in flight, and their size if they are all as large as the last one.
 const WINDOW_BLOCKS_MAX: usize = 128;
 const WINDOW_BYTES: usize = 16 << 20;
+/// A larger block is sent in pieces, which bounds the bytes in flight.
+const PIECE_BYTES: usize = 256 << 10;
 /// A copy that did not fit is repeated once the disk has this much more room.
 const MORE_ROOM_BYTES: u64 = 1 << 20;
 
@@ -60,7 +63,7 @@ impl Group {
             });
         }
         if let Some(upload) = self.snapshots.transfers.uploads.get(&reader) {
-            let _ = upload.try_send((number, respond));
+            let _ = upload.try_send((number, self.replica.applied().index, respond));
         }
     }
 
@@ -111,13 +114,25 @@ async fn send_blocks(
     mut requests: mpsc::Receiver<BlockRequest>,
 ) -> io::Result<()> {
     let mut copy = groups.blocking(move || CopyReader::open(&files, last_index)).await?;
+    let piece_bytes = if groups.view.load().supports(Feature::LargeValues) { PIECE_BYTES } else { usize::MAX };
+    let mut rest = Bytes::new();
     for number in 0.. {
         let request = groups.clock.timeout_at(groups.clock.monotonic() + 2 * REQUEST_TIMEOUT, requests.recv()).await;
-        let Some((_, respond)) = request.ok().flatten().filter(|(requested, _)| *requested == number) else { break };
-        let block;
-        (block, copy) = groups.blocking(move || Ok((copy.next_block()?, copy))).await?;
-        let is_other = number == 0 && !decode_payload(&block).is_ok_and(|at: Checkpoint| at.index == index);
-        if is_other || respond.send(GroupResponse::Block(block.into())).is_err() || copy.is_complete() {
+        let Some((_, applied, respond)) = request.ok().flatten().filter(|(requested, ..)| *requested == number) else {
+            break;
+        };
+        // The copy follows the log on disk, so that the log in memory need only outlast the receiver's load.
+        copy.last_index = copy.last_index.max(applied);
+        if rest.is_empty() {
+            (rest, copy) = groups.blocking(move || Ok((Bytes::from(copy.next_block()?), copy))).await?;
+        }
+        let is_other = number == 0 && !decode_payload(&rest).is_ok_and(|at: Checkpoint| at.index == index);
+        let response = if rest.len() > piece_bytes {
+            GroupResponse::BlockPiece(rest.split_to(piece_bytes))
+        } else {
+            GroupResponse::Block(std::mem::take(&mut rest))
+        };
+        if is_other || respond.send(response).is_err() || copy.is_complete() && rest.is_empty() {
             break;
         }
     }
@@ -137,13 +152,23 @@ impl Download {
             groups.ask_through(&groups.bulk_links, &offer.node, *id, &request).await
         };
         let (mut numbers, mut responses, mut window) = (0.., FuturesOrdered::new(), 1_usize);
+        let mut pieces = Vec::new();
         while !copy.is_complete() {
             responses.extend(numbers.by_ref().take(window.saturating_sub(responses.len())).map(&request));
             let response = groups.clock.timeout_at(groups.clock.monotonic() + REQUEST_TIMEOUT, responses.next()).await;
-            let Ok(Some(GroupResponse::Block(bytes))) = response else {
-                return Ok((DownloadEnd::Interrupted, copy.files));
+            let (mut bytes, is_last) = match response {
+                Ok(Some(GroupResponse::Block(bytes))) => (bytes, true),
+                Ok(Some(GroupResponse::BlockPiece(bytes))) => (bytes, false),
+                _ => return Ok((DownloadEnd::Interrupted, copy.files)),
             };
             window = (window + 1).min(WINDOW_BYTES / bytes.len().max(1)).clamp(1, window_max);
+            if !is_last || !pieces.is_empty() {
+                pieces.extend_from_slice(&bytes);
+                if !is_last {
+                    continue;
+                }
+                bytes = std::mem::take(&mut pieces).into();
+            }
             let space = if *keeps_old_files { groups.space.clone() } else { None };
             let append = move || {
                 let end = if space.is_some_and(|space| !space.has_room_beside_margin(bytes.len() as u64)) {

@@ -14,11 +14,13 @@ pub(crate) use self::siblings::CausalKeys;
 
 use std::io::{self, Write};
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::Value as Json;
 
+use tokio::sync::Notify;
 use trellis::actors::runtime::clock::Clock;
 use trellis::base::database::{split, stored_key};
 use trellis::base::hlc::UnixMs;
@@ -43,6 +45,9 @@ const KEY_EXISTS: &str = "BUSYKEY";
 /// Temporary TTL of a stale item between storing it and marking it stale. Limits how long it appears fresh if marking
 /// fails.
 const UNMARKED_MS: UnixMs = 30_000;
+
+const BEGIN_RESTORE: &[u8] = b"POST v1/cluster/restore";
+const MARGIN_RENEWED_EVERY: Duration = Duration::from_secs(20);
 
 /// Defaults the consistency level to quorum.
 pub(crate) fn at_quorum(cluster: &Cluster) -> (Cluster, Level) {
@@ -157,6 +162,32 @@ struct BlockResult {
 /// is set. In this order, jobs find their routes and keys, the keys trigger no restored hook, and the password in use
 /// stays valid until the end.
 pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool, with_users: bool) -> Result<(), Failure> {
+    // Restored keys may need a little more memory than they had. The members grant that for a minute at a time.
+    let has_begun = Notify::new();
+    let renew = async {
+        has_begun.notified().await;
+        loop {
+            tokio::time::sleep(MARGIN_RENEWED_EVERY).await;
+            let _ = cluster.page(BEGIN_RESTORE).await;
+        }
+    };
+    let result = tokio::select! {
+        result = Box::pin(restore_all(cluster, dir, replaces, with_users, &has_begun)) => result,
+        () = renew => unreachable!("the loop has no end"),
+    };
+    if !matches!(result, Err(Failure::Usage(_) | Failure::Unreachable(_))) {
+        let _ = cluster.page(b"POST v1/cluster/restored").await;
+    }
+    result
+}
+
+async fn restore_all(
+    cluster: &Cluster,
+    dir: &Path,
+    replaces: bool,
+    with_users: bool,
+    has_begun: &Notify,
+) -> Result<(), Failure> {
     let (cluster, _) = at_quorum(cluster);
     let from = dir.to_owned();
     // Verify the whole backup before writing any key.
@@ -165,7 +196,8 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool, with_
     counts.blobs = blobs::restore(&cluster, dir, &mut reader).await?;
     let created = keyspaces::create(&cluster, &mut reader, replaces).await?;
     // The cluster then keeps serving if the one that it replaces returns. This needs an admin and release 0.5.0.
-    let _ = cluster.page(b"POST v1/cluster/restore").await;
+    let _ = cluster.page(BEGIN_RESTORE).await;
+    has_begun.notify_one();
     counts.keyspaces = created.len();
     let causal = CausalKeys::load(&cluster).await?;
     records::restore(&cluster, &mut reader, Section::Routes, replaces, &mut counts).await?;
@@ -245,6 +277,21 @@ async fn store(
     let mut summary = BlockResult { expired: all - left.len(), ..BlockResult::default() };
     let with_siblings = left.extract_if(.., |(entry, _)| entry.marks.cas.is_none() && causal.contains(&entry.key));
     siblings::restore(cluster, with_siblings.map(|(entry, _)| entry).collect(), replaces, &mut summary).await;
+    for (entry, _) in std::mem::take(&mut left) {
+        // Older releases saved large collections whole. A node needs several times their size to store them at once.
+        let Some(payloads) = entry.marks.cas.and_then(|_| dump::split(&entry.value)) else {
+            left.push((entry, false));
+            continue;
+        };
+        for value in payloads {
+            let part = Box::pin(store(cluster, causal, vec![Entry { value, ..entry.clone() }], now, replaces)).await;
+            (summary.stored, summary.existing) = (summary.stored + part.stored, summary.existing + part.existing);
+            if !part.failed.is_empty() {
+                summary.failed.extend(part.failed);
+                break;
+            }
+        }
+    }
     let mut stored = Vec::new();
     for attempt in 1..=ATTEMPTS_MAX {
         let commands = left.iter().map(|(entry, _)| command(entry, replaces)).collect();

@@ -11,6 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use trellis::base::database::stored_key;
 use trellis::base::hlc::UnixMs;
 use trellis::client::{Error, ErrorKind, Item, Level, Value};
+use trellis::protocol::dump::CollectionPart;
 
 use super::cluster::Cluster;
 
@@ -71,6 +72,8 @@ pub(crate) struct Group {
     pub(crate) collections: Vec<(Bytes, Item)>,
     /// A key that is alone in its group and was not read.
     pub(crate) too_large: Option<Bytes>,
+    /// A part of a large collection, which is alone in its group.
+    pub(crate) part: Option<CollectionPart>,
     /// The times to live count from exactly `at`.
     pub(crate) is_exact: bool,
     _permit: Option<OwnedSemaphorePermit>,
@@ -118,7 +121,15 @@ async fn group_by_size(cluster: &Cluster, keys: Vec<Bytes>) -> Result<Vec<(Vec<B
 
 impl Group {
     pub(crate) fn exact_at(at: UnixMs) -> Self {
-        Self { at, items: Vec::new(), collections: Vec::new(), too_large: None, is_exact: true, _permit: None }
+        Self {
+            at,
+            items: Vec::new(),
+            collections: Vec::new(),
+            too_large: None,
+            part: None,
+            is_exact: true,
+            _permit: None,
+        }
     }
 
     pub(crate) async fn read(&mut self, cluster: &Cluster, keys: Vec<Bytes>) -> Result<(), Error> {

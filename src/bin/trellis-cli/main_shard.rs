@@ -12,6 +12,7 @@ use trellis::base::glob;
 use trellis::base::hlc::UnixMs;
 use trellis::client::{Error, Item};
 use trellis::protocol::backup::{Request, Shard, ShardTask};
+use trellis::protocol::dump::CollectionPart;
 use trellis::storage::ShardImage;
 
 use super::backup::{reason, send};
@@ -31,6 +32,12 @@ pub(crate) struct MainShard {
     /// The database and prefix of each keyspace.
     keyspaces: Vec<(u8, Bytes)>,
     started_at: UnixMs,
+}
+
+/// What a read returns at a time.
+pub(crate) enum Piece {
+    Keys(Box<ShardImage>),
+    Part(CollectionPart),
 }
 
 /// Why a read has stopped.
@@ -58,7 +65,8 @@ impl From<Stop> for Failure {
 
 impl MainShard {
     /// Reads the first page. If there is no such shard, or the user may not read it, says so and returns `None`.
-    pub(crate) async fn open(cluster: &Cluster) -> Result<Option<Self>, Failure> {
+    /// Large collections are returned whole, unless it is opened `in_parts`.
+    pub(crate) async fn open(cluster: &Cluster, in_parts: bool) -> Result<Option<Self>, Failure> {
         let (status, rule) = cluster.page(format!("GET v1/keyspaces/{NAME}").as_bytes()).await?;
         if status == 403 {
             terminal::report(NOT_ADMIN);
@@ -77,6 +85,7 @@ impl MainShard {
         let keyspaces = list["keyspaces"].as_array().into_iter().flatten().filter_map(range).collect();
         let started_at = cluster.client.time().await.map_err(|error| cluster.failure(&error))?;
         let image = ShardImage::new(rand::random());
+        let image = if in_parts { image.passing_parts() } else { image };
         let mut shard = Self { copy: rand::random(), page: Some(0), image, keyspaces, started_at };
         match shard.read_page(cluster).await {
             Err(Stop::NotAdmin) => terminal::report(NOT_ADMIN),
@@ -100,10 +109,12 @@ impl MainShard {
     }
 
     /// Returns some of the keys, or `None` after the last.
-    pub(crate) async fn next(&mut self, cluster: &Cluster) -> Result<Option<ShardImage>, Stop> {
+    pub(crate) async fn next(&mut self, cluster: &Cluster) -> Result<Option<Piece>, Stop> {
         loop {
-            if let Some(part) = self.image.take_part(self.page.is_none(), rand::random()) {
-                return Ok(Some(part));
+            if let Some(keys) = self.image.take_part(self.page.is_none(), rand::random()) {
+                return Ok(Some(Piece::Keys(Box::new(keys))));
+            } else if let Some(part) = self.image.take_collection_part() {
+                return Ok(Some(Piece::Part(part)));
             } else if self.page.is_none() {
                 return Ok(None);
             }
@@ -127,9 +138,17 @@ impl MainShard {
     }
 
     async fn next_group(&mut self, cluster: &Cluster, pattern: &[u8]) -> Result<Option<Group>, Failure> {
-        let Some(part) = self.next(cluster).await? else { return Ok(None) };
-        let mut group = Group::exact_at(self.started_at);
-        for (key, entry) in part.values(&|key| glob::matches(pattern, split(key).1)) {
+        let (mut group, selects) =
+            (Group::exact_at(self.started_at), |key: &[u8]| glob::matches(pattern, split(key).1));
+        let keys = match self.next(cluster).await? {
+            Some(Piece::Keys(keys)) => keys,
+            Some(Piece::Part(part)) => {
+                group.part = selects(&part.key).then_some(part);
+                return Ok(Some(group));
+            }
+            None => return Ok(None),
+        };
+        for (key, entry) in keys.values(&selects) {
             let entry = entry.map_err(|error| Failure::Request(format!("{}: {error}", key.escape_ascii())))?;
             let Body::Live { value, deadline, marks } = entry.body else { continue };
             let ttl = deadline.map(|at| Duration::from_millis(at.saturating_sub(self.started_at)));
@@ -144,14 +163,14 @@ impl MainShard {
 }
 
 /// Streams the items that match `pattern`: those of the main shard, and then those of `keys` that it does not have. See
-/// [`items::of_keys`] for `bytes_max`.
+/// [`items::of_keys`] for `bytes_max`. Unless that is the maximum, the main shard's large collections come in parts.
 pub(crate) async fn groups<'a>(
     cluster: &'a Cluster,
     pattern: &'a [u8],
     keys: impl Stream<Item = Result<Bytes, Error>> + 'a,
     bytes_max: usize,
 ) -> Result<LocalBoxStream<'a, Result<Group, Failure>>, Failure> {
-    let shard = MainShard::open(cluster).await?;
+    let shard = MainShard::open(cluster, bytes_max < usize::MAX).await?;
     let others = items::of_keys(cluster, MainShard::other_keys(shard.as_ref(), keys), bytes_max);
     let own = stream::try_unfold(shard, move |shard| async move {
         let Some(mut shard) = shard else { return Ok(None) };

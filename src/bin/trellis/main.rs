@@ -1,5 +1,7 @@
 //! The server binary: loads settings, sets up logging, runs the node and handles signals.
 
+#[cfg(target_os = "linux")]
+mod allocator;
 mod dev;
 #[cfg(target_os = "linux")]
 mod huge_pages;
@@ -28,6 +30,10 @@ use trellis::net::{Listener, Net, PlainListener};
 use trellis::options::OptionsError;
 use trellis::{admin, options, telemetry};
 
+#[cfg(target_os = "linux")]
+#[global_allocator]
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
+#[cfg(not(target_os = "linux"))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -105,9 +111,6 @@ fn main() -> ExitCode {
         tracing::warn!(target: "trellis::build", "{UNOPTIMIZED}");
     }
     memory::warn_about_limit(&config);
-    if config.refuses_large_values() {
-        tracing::warn!("max-memory is less than max-value-size: values above max-memory get OOM");
-    }
     let fault = FAULT.get_or_init(Notify::new);
     std::panic::set_hook(Box::new(move |panic| {
         fault.notify_one();

@@ -26,8 +26,8 @@ fn warning(max_memory: Option<u64>, available: Option<(u64, &str)>) -> Option<St
         .map(|(bytes, limiter)| format!("; the {limiter} allows {}mb, so set about {}mb", bytes >> 20, bytes >> 21));
     let problem = match (max_memory, available) {
         (None, _) => "max-memory is not set: the node can grow until the kernel kills it",
-        // Resident memory can reach about 1.5 times the limit.
-        (Some(max), Some((bytes, _))) if max > bytes / 3 * 2 => "max-memory is too high: the kernel may kill the node",
+        // Resident memory can reach twice the limit.
+        (Some(max), Some((bytes, _))) if max > bytes / 2 => "max-memory is too high: the kernel may kill the node",
         _ => return None,
     };
     Some(format!("{problem}{}", advice.unwrap_or_default()))
@@ -67,7 +67,7 @@ mod tests {
     fn an_unset_or_high_limit_gets_advice() {
         let cgroup = Some((2 << 30, "cgroup"));
         assert_eq!([warning(Some(1 << 30), cgroup), warning(Some(1 << 40), None)], [None, None]);
-        for (max_memory, problem) in [(None, "is not set"), (Some(3 << 29), "is too high")] {
+        for (max_memory, problem) in [(None, "is not set"), (Some(5 << 28), "is too high")] {
             let text = warning(max_memory, cgroup).unwrap();
             assert!(
                 text.contains(problem) && text.ends_with("the cgroup allows 2048mb, so set about 1024mb"),

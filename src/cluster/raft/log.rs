@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use raft::eraftpb::{self, Entry, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
@@ -45,7 +46,7 @@ impl Log {
     }
 
     /// Adds a block read from disk, and passes the effects that it commits to `apply`. Fails if entries are missing.
-    pub(crate) fn recover(&mut self, block: LogBlock, mut apply: impl FnMut(&[u8]) -> Option<()>) -> Option<()> {
+    pub(crate) fn recover(&mut self, block: LogBlock, mut apply: impl FnMut(&Bytes) -> Option<()>) -> Option<()> {
         self.state = block.state;
         let applied = self.applied.index;
         for entry in block.entries.into_iter().filter(|entry| entry.index > applied) {

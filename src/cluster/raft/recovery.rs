@@ -2,6 +2,8 @@
 //!
 //! A fenced replica keeps its data until the new epoch has a leader, so that a failed recovery can be repeated.
 
+use bytes::Bytes;
+
 use super::{Replica, Reset};
 use crate::protocol::strong::log::{Checkpoint, Members};
 use crate::protocol::strong::message::{Body, Envelope};
@@ -32,7 +34,7 @@ impl Replica {
 
     /// If this replica was chosen to start the next epoch, applies the rest of its log and returns the position at
     /// which it becomes the only voter. The lost voters may have committed any of these entries.
-    pub(crate) fn begin_epoch(&self, mut apply: impl FnMut(&[u8]) -> Option<()>) -> Result<Option<Checkpoint>, Reset> {
+    pub(crate) fn begin_epoch(&self, mut apply: impl FnMut(&Bytes) -> Option<()>) -> Result<Option<Checkpoint>, Reset> {
         if !self.is_fenced() || self.latest_epoch.first_voter != self.id() {
             return Ok(None);
         }

@@ -1,5 +1,6 @@
 //! The JSON commands that only read.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use super::{NO_KEY, NO_PATH, NOT_A_STRING, NOT_AN_ARRAY, document};
@@ -148,7 +149,11 @@ pub(super) fn get(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrite
         return Ok(());
     }
     let json = text_of(&mut selector, &paths)?;
-    out.bulk(&spacing.apply(&json, VALUE_BYTES_MAX).ok_or("ERR the indented reply would exceed 512 MiB")?);
+    let indented = match spacing.apply(&json, VALUE_BYTES_MAX).ok_or("ERR the indented reply would exceed 512 MiB")? {
+        Cow::Owned(indented) => Some(indented),
+        Cow::Borrowed(_) => None,
+    };
+    out.bulk_owned(indented.unwrap_or(json));
     Ok(())
 }
 

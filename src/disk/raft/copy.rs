@@ -7,8 +7,10 @@
 use std::collections::VecDeque;
 use std::io;
 
+use bytes::Bytes;
+
 use super::{BlockReader, BlockWriter, ReplicaFiles, damaged};
-use crate::protocol::native::{decode_payload, encode_payload};
+use crate::protocol::native::encode_payload;
 use crate::protocol::strong::log::{HardState, LogBlock, LogEntry};
 
 /// The log is sent in blocks of about this size, however it was written.
@@ -32,7 +34,7 @@ pub(crate) struct CopyReader {
     next_state: HardState,
     entries: VecDeque<LogEntry>,
     /// The copy ends once this entry is committed in it, or with the log.
-    last_index: u64,
+    pub(crate) last_index: u64,
 }
 
 impl CopyReader {
@@ -78,7 +80,7 @@ impl CopyReader {
     fn read_log(&mut self) -> io::Result<bool> {
         while let Some(log) = self.logs.front_mut() {
             if let Some(block) = log.next_block()? {
-                let LogBlock { state, entries } = decode_payload(&block).map_err(|_| damaged(&log.name))?;
+                let LogBlock { state, entries } = LogBlock::decode(block).ok_or_else(|| damaged(&log.name))?;
                 (self.next_state, self.entries) = (state, entries.into());
                 return Ok(true);
             }
@@ -125,13 +127,13 @@ impl CopyWriter {
     }
 
     /// Syncs the files after the last block. Returns false if the block does not belong to the copy.
-    pub(crate) fn append(&mut self, block: &[u8]) -> io::Result<bool> {
-        match (self.part, block) {
+    pub(crate) fn append(&mut self, block: &Bytes) -> io::Result<bool> {
+        match (self.part, &block[..]) {
             (Part::Pages, _) | (Part::Trailer, [_, ..]) => self.files.snapshot.append(block)?,
-            (Part::Log, [_, ..]) => match decode_payload(block) {
-                Ok(LogBlock { state, entries }) if state.term <= self.state.term => {
+            (Part::Log, [_, ..]) => match LogBlock::decode(block.clone()) {
+                Some(LogBlock { state, entries }) if state.term <= self.state.term => {
                     let state = HardState { commit: state.commit, ..self.state };
-                    self.files.log.append(&encode_payload(&LogBlock { state, entries }))?;
+                    self.files.log.append_log(&LogBlock { state, entries })?;
                 }
                 _ => return Ok(false),
             },

@@ -21,7 +21,6 @@ pub(crate) use self::writer::BlockWriter;
 use super::{FileSystem, set_aside};
 use crate::protocol::journal::{FileHead, Kind};
 use crate::protocol::keyspace::GroupId;
-use crate::protocol::native::{decode_payload, encode_payload};
 use crate::protocol::strong::log::LogBlock;
 
 /// The subdirectory of the data directory.
@@ -183,7 +182,7 @@ impl ReplicaFiles {
             let mut log = self.open(number, "log")?;
             let mut next = Some(log.expect_block()?);
             while let Some(block) = next {
-                decode_payload(&block).ok().and_then(&mut apply).ok_or_else(|| damaged(&log.name))?;
+                LogBlock::decode(block).and_then(&mut apply).ok_or_else(|| damaged(&log.name))?;
                 next = log.next_block()?;
             }
             if number == self.last {
@@ -198,7 +197,7 @@ impl ReplicaFiles {
 
     pub(crate) fn append(&mut self, block: &LogBlock, sync: bool) -> io::Result<()> {
         let Some(log) = &self.log else { return self.start_log(block) };
-        log.append(&encode_payload(block))?;
+        log.append_log(block)?;
         if sync { self.sync() } else { Ok(()) }
     }
 
@@ -206,7 +205,7 @@ impl ReplicaFiles {
         self.sync()?;
         self.earlier_log_bytes += self.log.as_ref().map_or(0, |previous| previous.len());
         let log = self.create(FileHead::of(Kind::Log, 0))?;
-        log.append(&encode_payload(block))?;
+        log.append_log(block)?;
         self.last += 1;
         self.publish(&log, "log")?;
         self.log = Some(Arc::new(log));
@@ -245,7 +244,7 @@ impl ReplicaFiles {
 
     /// Ends the new log with `block`, and makes both new files current, or neither.
     pub(crate) fn install(&mut self, new: NewFiles, block: &LogBlock) -> io::Result<()> {
-        new.log.append(&encode_payload(block))?;
+        new.log.append_log(block)?;
         new.snapshot.sync()?;
         self.last += 1;
         self.publish(&new.log, "log")?;

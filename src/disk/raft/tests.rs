@@ -3,6 +3,7 @@
 use super::*;
 use crate::disk::faulty_fs::{Fault, FaultyFileSystem};
 use crate::protocol::journal::FILE_HEAD_BYTES;
+use crate::protocol::native::{decode_payload, encode_payload};
 use crate::protocol::strong::log::{HardState, LogEntry};
 
 const GROUP: GroupId = GroupId { keyspace: 1, shard: 0 };
@@ -129,7 +130,7 @@ fn a_copied_snapshot_is_installed_with_its_log_or_not_at_all() {
             let mut reader = CopyReader::open(&leader, 6)?;
             let mut writer = CopyWriter::new(files.create_files()?, HardState::default(), true);
             while !writer.is_complete() {
-                assert!(writer.append(&reader.next_block()?)?);
+                assert!(writer.append(&reader.next_block()?.into())?);
             }
             assert!(reader.is_complete());
             files.install(writer.files, &block(0))

@@ -4,9 +4,12 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use crate::base::limits::HUGE_VALUE_BYTES;
 use crate::base::mutex::lock;
 use crate::disk::{FileSystem, Sink};
-use crate::protocol::journal::{BLOCK_HEAD_BYTES, FILE_HEAD_BYTES, FileHead, close_block, open_block};
+use crate::protocol::journal::{BLOCK_HEAD_BYTES, FILE_HEAD_BYTES, FileHead, block_head, close_block, open_block};
+use crate::protocol::native::{encode_payload, parts};
+use crate::protocol::strong::log::{LogBlock, LogEntry};
 
 /// One thread may sync while another appends.
 pub(crate) struct BlockWriter {
@@ -31,12 +34,30 @@ impl BlockWriter {
     }
 
     pub(crate) fn append(&self, content: &[u8]) -> io::Result<()> {
-        let mut block = Vec::with_capacity(BLOCK_HEAD_BYTES + content.len());
-        open_block(&mut block);
-        block.extend_from_slice(content);
-        close_block(&mut block, self.nonce, 0, self.synced.load(Ordering::Acquire));
-        self.file.append(&block)?;
-        self.written.fetch_add(block.len() as u64, Ordering::Release);
+        self.append_parts(&[content])
+    }
+
+    pub(super) fn append_log(&self, block: &LogBlock) -> io::Result<()> {
+        match &LogEntry::large_data(&block.entries)[..] {
+            [] => self.append(&encode_payload(block)),
+            large => self.append_parts(&Vec::from_iter(parts::encode(block, large).iter().map(|part| &part[..]))),
+        }
+    }
+
+    /// Appends one block. A huge one takes several writes, which saves a copy.
+    fn append_parts(&self, parts: &[&[u8]]) -> io::Result<()> {
+        let (len, synced) = (parts.iter().map(|part| part.len()).sum::<usize>(), self.synced.load(Ordering::Acquire));
+        if len < HUGE_VALUE_BYTES {
+            let mut block = Vec::with_capacity(BLOCK_HEAD_BYTES + len);
+            open_block(&mut block);
+            parts.iter().for_each(|part| block.extend_from_slice(part));
+            close_block(&mut block, self.nonce, 0, synced);
+            self.file.append(&block)?;
+        } else {
+            self.file.append(&block_head(parts, self.nonce, 0, synced))?;
+            parts.iter().try_for_each(|part| self.file.append(part))?;
+        }
+        self.written.fetch_add((BLOCK_HEAD_BYTES + len) as u64, Ordering::Release);
         Ok(())
     }
 

@@ -55,7 +55,7 @@ pub fn encode(message: &Message<'_>, out: &mut Vec<u8>) {
 pub struct Call {
     kind: u8,
     body: Vec<u8>,
-    /// The rest of the body, which is sent without a copy. Only [`Self::raft`] sets it.
+    /// The rest of the body, which is sent without a copy.
     tail: Box<[Bytes]>,
     begun_before: Option<Duration>,
 }
@@ -69,8 +69,9 @@ const ANSWER: u8 = 8;
 const RELAY: u8 = 9;
 /// The query number of a [`LockRequest`]. It is no variant of [`Ask`], because that released type cannot gain any.
 const LOCK: u8 = 64;
-/// The query number of [`Ask::Raft`].
+/// The query numbers of [`Ask::Raft`] and [`Ask::Group`].
 const RAFT: u8 = 34;
+const GROUP: u8 = 35;
 
 impl Call {
     fn new(kind: u8, body: Vec<u8>) -> Self {
@@ -87,8 +88,19 @@ impl Call {
         if shared.is_empty() {
             return Self::ask(&Ask::Raft(&encode_payload(message)));
         }
-        let tail = parts::encode(message, shared);
-        let head = encode_payload(&(RAFT, total_len(&tail)));
+        Self::ask_in_parts(RAFT, parts::encode(message, shared))
+    }
+
+    /// The same for an [`Ask::Group`].
+    pub(crate) fn group(request: &impl Serialize, shared: &[&Bytes]) -> Self {
+        if shared.is_empty() {
+            return Self::ask(&Ask::Group(&encode_payload(request)));
+        }
+        Self::ask_in_parts(GROUP, parts::encode(request, shared))
+    }
+
+    fn ask_in_parts(query: u8, tail: Vec<Bytes>) -> Self {
+        let head = encode_payload(&(query, total_len(&tail)));
         Self { tail: tail.into(), ..Self::new(ASK, head) }
     }
 
@@ -203,6 +215,26 @@ pub fn try_to_bytes(message: &Message<'_>) -> Result<Bytes, FrameError> {
     }
     close(&mut out, 0);
     Ok(out.into())
+}
+
+/// Like [`to_bytes`], as buffers to send one after another. The `shared` field is not copied.
+pub(crate) fn to_parts(message: &Message<'_>, shared: &Bytes) -> Vec<Bytes> {
+    with_length(&[], parts::encode(message, &[shared]))
+}
+
+/// The same for an [`Answer::Reply`] whose content is `payload`.
+pub(crate) fn reply_parts(id: u64, payload: &impl Serialize, shared: &Bytes) -> Vec<Bytes> {
+    let (empty, parts) =
+        (encode_payload(&Message::Answer { id, answer: Answer::Reply(&[]) }), parts::encode(payload, &[shared]));
+    with_length(&binary::split_at_field(&empty, 0, total_len(&parts)).0, parts)
+}
+
+fn with_length(head: &[u8], mut parts: Vec<Bytes>) -> Vec<Bytes> {
+    let mut first = [&[0; LENGTH_BYTES], head].concat();
+    close(&mut first, total_len(&parts));
+    parts.insert(0, first.into());
+    parts.retain(|part| !part.is_empty());
+    parts
 }
 
 /// Removes the next complete frame from `buf` and returns a copy of its payload, so that `buf` can be reused while it
@@ -411,6 +443,20 @@ mod tests {
         assert_eq!(replicate(4, 2, &records), whole);
         assert_eq!(decode_record(&records), Ok((record, &records[records.len() / 2..])));
         assert!(decode_record(&records[..1]).is_err() && decode_record(&[]).is_err());
+    }
+
+    #[test]
+    fn frames_in_parts_have_the_same_bytes() {
+        let shared = Bytes::from(vec![7; 300]);
+        let payload = (5, serde_bytes::Bytes::new(&shared));
+        let answer = Message::Answer { id: 300, answer: Answer::Reply(&encode_payload(&payload)) };
+        assert_eq!(reply_parts(300, &payload, &shared).concat(), to_bytes(&answer));
+        let forwarded = Message::Forwarded { id: 1, result: Ok(Replies { marks: Vec::new(), bytes: &shared }) };
+        assert_eq!(to_parts(&forwarded, &shared).concat(), to_bytes(&forwarded));
+        assert_eq!(
+            Call::group(&payload, &[&shared]).frame_parts(2, 0).collect::<Vec<_>>().concat(),
+            Call::group(&payload, &[]).frame(2, 0)
+        );
     }
 
     #[test]

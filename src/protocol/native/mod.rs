@@ -10,7 +10,7 @@ pub mod frame;
 mod golden;
 mod handshake;
 mod partition;
-mod parts;
+pub(crate) mod parts;
 mod peer_request;
 mod pubsub;
 

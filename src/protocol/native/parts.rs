@@ -6,7 +6,7 @@ use serde::Serialize;
 
 /// Returns the bytes of [`super::encode_payload`] in parts. `shared` lists the fields that are not copied, in order.
 /// They are recognised by their address.
-pub(super) fn encode(payload: &impl Serialize, shared: &[&Bytes]) -> Vec<Bytes> {
+pub(crate) fn encode(payload: &impl Serialize, shared: &[&Bytes]) -> Vec<Bytes> {
     let encoder = Encoder { shared, parts: Vec::new(), pending: Vec::new() };
     postcard::serialize_with_flavor(payload, encoder).expect("writing to a Vec cannot fail")
 }

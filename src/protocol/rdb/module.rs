@@ -30,6 +30,8 @@ const JSON_AS_TEXT: u64 = 3;
 const BLOOM_WITH_EXPANSION: u64 = 4;
 /// The memory of a value's items: the largest value, and room for a header.
 const ITEMS_BYTES_MAX: usize = VALUE_BYTES_MAX + (1 << 20);
+/// The bits of a filter are written in chunks of this size, because most of them may not be stored.
+const BITS_CHUNK_BYTES: usize = 1 << 20;
 
 enum Item {
     Number(u64),
@@ -165,30 +167,32 @@ pub(super) fn fits_in_rdb(collection: CollectionRef<'_>) -> bool {
 pub(super) fn write<W: Write>(out: &mut Output<W>, collection: CollectionRef<'_>) -> io::Result<()> {
     let letter = |letter: u8| LETTERS.iter().position(|known| *known == letter).unwrap_or(0) as u64;
     let id = collection.kind.name().bytes().fold(0, |id, next| id << 6 | letter(next)) << VERSION_BITS;
-    let mut items = Vec::new();
     if let Some(chain) = (collection.kind == CollectionType::Bloom).then(|| Chain::of(collection)).flatten() {
+        let unsigned = |out: &mut Output<W>, number| out.number(UNSIGNED).and_then(|()| out.number(number));
+        let double = |out: &mut Output<W>, it: f64| out.number(DOUBLE).and_then(|()| out.bytes(&it.to_le_bytes()));
         out.number(id | BLOOM_WITH_EXPANSION)?;
+        for count in [chain.items(), chain.filters.len() as u64, chain.options.into(), chain.expansion.into()] {
+            unsigned(out, count)?;
+        }
         let mut offset = 0;
-        let counts = [chain.items(), chain.filters.len() as u64, chain.options.into(), chain.expansion.into()];
-        items.extend(counts.map(Item::Number));
         for filter in &chain.filters {
-            items.extend([Item::Number(filter.capacity), Item::Double(filter.error_rate)]);
-            items.extend([Item::Number(filter.hashes.into()), Item::Double(filter.bits_per_item)]);
-            items.extend([filter.bytes * 8, filter.bits_log2.into()].map(Item::Number));
-            let bits = bloom::read(collection, offset, filter.bytes as usize);
-            items.extend([Item::String(bits.into()), Item::Number(filter.items)]);
+            unsigned(out, filter.capacity).and_then(|()| double(out, filter.error_rate))?;
+            unsigned(out, filter.hashes.into()).and_then(|()| double(out, filter.bits_per_item))?;
+            unsigned(out, filter.bytes * 8).and_then(|()| unsigned(out, filter.bits_log2.into()))?;
+            out.number(STRING).and_then(|()| out.number(filter.bytes))?;
+            for start in (0..filter.bytes).step_by(BITS_CHUNK_BYTES) {
+                out.bytes(&bloom::read(
+                    collection,
+                    offset + start,
+                    BITS_CHUNK_BYTES.min((filter.bytes - start) as usize),
+                ))?;
+            }
+            unsigned(out, filter.items)?;
             offset += filter.bytes;
         }
     } else {
-        out.number(id | JSON_AS_TEXT)?;
-        items.push(Item::String(Document(collection).text(Document(collection).root()).into()));
-    }
-    for item in items {
-        match item {
-            Item::Number(number) => out.number(UNSIGNED).and_then(|()| out.number(number)),
-            Item::Double(double) => out.number(DOUBLE).and_then(|()| out.bytes(&double.to_le_bytes())),
-            Item::String(bytes) => out.number(STRING).and_then(|()| out.string(&bytes)),
-        }?;
+        out.number(id | JSON_AS_TEXT).and_then(|()| out.number(STRING))?;
+        out.string(&Document(collection).text(Document(collection).root()))?;
     }
     out.number(END)
 }

@@ -21,6 +21,8 @@ mod tests;
 
 /// Argument capacity retained between batches.
 const PARTS_KEPT: usize = 8 * 1024;
+/// The name of the command that replaces one with an argument above the limit. A client that sends it gets the same error.
+pub(crate) const OVERSIZED: &[u8] = b"trellis.oversized";
 /// After a value: CR LF.
 const LINE_END: usize = 2;
 
@@ -96,6 +98,8 @@ pub struct Decoder {
     /// Bytes of the command in progress that live outside the buffer.
     outside: usize,
     failed: Option<ProtocolError>,
+    /// A command with an argument above the limit is replaced by [`OVERSIZED`], and is no protocol error.
+    pub(crate) replaces_oversized: bool,
 }
 
 /// The element expected next.
@@ -109,6 +113,8 @@ enum State {
     Body { left: usize, len: usize },
     /// A large argument, collected in its own allocation.
     Large { left: usize, len: usize, bytes: BytesMut },
+    /// The rest of a refused command: `bytes` of the current argument, and then `left` further ones.
+    Discard { left: usize, bytes: usize },
 }
 
 impl Decoder {
@@ -126,6 +132,7 @@ impl Decoder {
             searched: 0,
             outside: 0,
             failed: None,
+            replaces_oversized: false,
         }
     }
 
@@ -191,6 +198,7 @@ impl Decoder {
                 State::Header { left } => self.header(buf, left)?,
                 State::Body { left, len } => self.body(buf, left, len),
                 State::Large { .. } => self.large(buf),
+                State::Discard { left, bytes } => self.discard(buf, left, bytes)?,
             };
             if !progressed {
                 break;
@@ -292,6 +300,16 @@ impl Decoder {
         }
         let len = len.and_then(|len| usize::try_from(len).ok());
         let Some(len) = len.filter(|len| *len <= self.arg_bytes_max) else {
+            if let Some(len @ ..=COMMAND_BYTES_MAX) = len
+                && self.replaces_oversized
+                && self.args_max == ARGS_MAX
+            {
+                self.parts.truncate(self.ends.last().copied().unwrap_or(0));
+                self.argument(1, Part::Own(Bytes::from_static(OVERSIZED)));
+                (self.start, self.at, self.state) =
+                    (end, end, State::Discard { left: left - 1, bytes: len + LINE_END });
+                return Ok(true);
+            }
             let is_wrong = len.is_none_or(|len| len > self.value_bytes_max);
             return Err(if is_wrong { ProtocolError::BulkLength } else { ProtocolError::StrangersBulkLength });
         };
@@ -304,6 +322,29 @@ impl Decoder {
             return Ok(self.large(buf));
         }
         Ok(self.body(buf, left, len))
+    }
+
+    /// Skips a part of a refused command. Returns false if more input is needed.
+    #[cold]
+    fn discard(&mut self, buf: &BytesMut, left: usize, bytes: usize) -> Result<bool, ProtocolError> {
+        if bytes > 0 {
+            let skipped = bytes.min(buf.len() - self.at);
+            (self.start, self.at) = (self.at + skipped, self.at + skipped);
+            self.state = if (left, bytes) == (0, skipped) {
+                State::Command
+            } else {
+                State::Discard { left, bytes: bytes - skipped }
+            };
+            return Ok(skipped == bytes);
+        }
+        let Some((len, end)) = self.number(buf, ProtocolError::BulkCountTooBig)? else { return Ok(false) };
+        if buf[self.at] != b'$' {
+            return Err(ProtocolError::ExpectedBulk(buf[self.at]));
+        }
+        let len = len.and_then(|len| usize::try_from(len).ok()).filter(|len| *len <= COMMAND_BYTES_MAX);
+        self.state = State::Discard { left: left - 1, bytes: len.ok_or(ProtocolError::BulkLength)? + LINE_END };
+        (self.start, self.at) = (end, end);
+        Ok(true)
     }
 
     /// Parses an argument's body. Returns false if more input is needed.

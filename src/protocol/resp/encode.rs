@@ -102,25 +102,41 @@ impl ReplyBuf {
     }
 
     /// The inverse of [`Self::from_encoded`], for an unwritten buffer below 4 GiB.
-    pub(crate) fn into_encoded(self) -> (Vec<(u32, ReplyKind)>, Vec<u8>) {
+    pub(crate) fn into_encoded(mut self) -> (Vec<(u32, ReplyKind)>, Vec<u8>) {
+        let marks = self.encoded_marks();
+        if !self.splices.is_empty() {
+            self.bytes = self.slices(0..self.replies()).collect::<Vec<_>>().concat();
+        }
+        (marks, self.bytes)
+    }
+
+    /// Like [`Self::into_encoded`], but reuses the memory of a single large value, unless a store has it too.
+    pub(crate) fn into_shared(mut self) -> (Vec<(u32, ReplyKind)>, Bytes) {
+        if let [only] = &self.splices[..]
+            && (self.bytes.is_empty() || only.value.is_unique())
+        {
+            let (marks, Splice { before, value }) = (self.encoded_marks(), self.splices.remove(0));
+            if self.bytes.is_empty() {
+                return (marks, value);
+            }
+            let mut bytes = Vec::from(value);
+            bytes.reserve_exact(self.bytes.len());
+            bytes.extend_from_slice(&self.bytes[before..]);
+            bytes.splice(..0, self.bytes.drain(..before));
+            return (marks, bytes.into());
+        }
+        let (marks, bytes) = self.into_encoded();
+        (marks, bytes.into())
+    }
+
+    fn encoded_marks(&self) -> Vec<(u32, ReplyKind)> {
         let (mut splices, mut spliced) = (0, 0);
-        let marks = self
-            .marks
-            .iter()
-            .map(|Mark { end, kind }| {
-                spliced += self.splices[splices..end.splices].iter().map(|splice| splice.value.len()).sum::<usize>();
-                splices = end.splices;
-                ((end.bytes + spliced) as u32, *kind)
-            })
-            .collect();
-        (
-            marks,
-            if self.splices.is_empty() {
-                self.bytes
-            } else {
-                self.slices(0..self.replies()).collect::<Vec<_>>().concat()
-            },
-        )
+        let encode = |Mark { end, kind }: &Mark| {
+            spliced += self.splices[splices..end.splices].iter().map(|splice| splice.value.len()).sum::<usize>();
+            splices = end.splices;
+            ((end.bytes + spliced) as u32, *kind)
+        };
+        self.marks.iter().map(encode).collect()
     }
 
     /// Returns the reply encoding.
@@ -313,6 +329,17 @@ impl ReplyBuf {
         self.between(from, to)
     }
 
+    /// The large value in a reply, if it has exactly one.
+    pub(crate) fn shared(&self, index: usize) -> Option<&Bytes> {
+        let [only] = &self.splices[self.start(index).splices..self.marks[index].end.splices] else { return None };
+        Some(&only.value)
+    }
+
+    /// Like [`Self::shared`], if that is all of the encoded reply.
+    pub(crate) fn whole_shared(&self, index: usize) -> Option<&Bytes> {
+        if self.start(index).bytes == self.marks[index].end.bytes { self.shared(index) } else { None }
+    }
+
     /// Whether a reply is an error that can't say whether anything was done.
     ///
     /// # Panics
@@ -466,6 +493,10 @@ impl ReplySink for ReplyBuf {
     fn reply_encoded(&mut self, encoded: &[u8], kind: ReplyKind) {
         self.write(encoded);
         self.close(kind);
+    }
+
+    fn reply_owned(&mut self, encoded: Bytes, kind: ReplyKind) {
+        self.push_encoded(encoded, kind);
     }
 
     #[inline]

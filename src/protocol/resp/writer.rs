@@ -1,6 +1,7 @@
 //! Writes one reply piece by piece, in RESP2 or RESP3, without building it in memory first.
 
 use super::encode::{bulk, header, integer, line, null};
+use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::number;
 use crate::base::reply::{ReplyKind, Wire};
 
@@ -82,6 +83,18 @@ impl<'a> ReplyWriter<'a> {
 
     pub(crate) fn bulk(&mut self, value: &[u8]) {
         bulk(self.bytes, value);
+    }
+
+    /// Like [`Self::bulk`], but takes over the buffer of a large value if nothing precedes it.
+    pub(crate) fn bulk_owned(&mut self, mut value: Vec<u8>) {
+        if value.len() < LARGE_VALUE_BYTES || !self.bytes.is_empty() {
+            return self.bulk(&value);
+        }
+        header(self.bytes, b'$', value.len());
+        value.reserve_exact(self.bytes.len() + 2);
+        value.splice(..0, self.bytes.drain(..));
+        value.extend_from_slice(b"\r\n");
+        *self.bytes = value;
     }
 
     pub(crate) fn bulk_or_null(&mut self, value: Option<&[u8]>) {

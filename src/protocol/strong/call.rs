@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::listing::KeysTask;
 use crate::base::database::KeyCount;
 use crate::base::id::{NodeId, RequestId};
+use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::op::Op;
 use crate::base::reply::{REPLIES_DROPPED, ReplyKind, Wire};
 use crate::protocol::backup::ShardTask;
@@ -13,6 +14,7 @@ use crate::protocol::hook::HookTable;
 use crate::protocol::key_range::{KeyRange, SearchCursor};
 use crate::protocol::keyspace::{Epoch, ReplicaId};
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::shared;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum GroupRequest {
@@ -47,6 +49,7 @@ pub(crate) struct Call {
 pub(crate) enum Task {
     /// In a transaction, a failed condition skips later operations.
     Ops {
+        #[serde(deserialize_with = "shared::deserialize_ops")]
         ops: Vec<Op>,
         is_transaction: bool,
         wire: Wire,
@@ -106,6 +109,16 @@ pub(crate) enum GroupResponse {
     /// This attempt was not executed, because the leader lacks the source of a script.
     NeedsSources,
     Statistics(ShardStatistics),
+    /// The start or the middle of a large block, which `Block` ends. Needs `Feature::LargeValues`.
+    BlockPiece(Bytes),
+}
+
+impl GroupRequest {
+    /// The values that are worth sending without a copy.
+    pub(crate) fn large_values(&self) -> Vec<&Bytes> {
+        let Self::Call(Call { task: Task::Ops { ops, .. }, .. }) = self else { return Vec::new() };
+        ops.iter().map(|op| &op.value).filter(|value| value.len() >= LARGE_VALUE_BYTES).collect()
+    }
 }
 
 /// What `INFO` shows of the main shard on every node.
@@ -152,6 +165,7 @@ pub(crate) struct MemberStatus {
 pub(crate) struct EncodedReplies {
     /// The length and type of each reply.
     marks: Vec<(usize, ReplyKind)>,
+    #[serde(deserialize_with = "shared::deserialize")]
     pub(crate) bytes: Bytes,
 }
 
@@ -186,8 +200,8 @@ impl EncodedReplies {
 impl From<ReplyBuf> for EncodedReplies {
     /// Takes over a buffer below 4 GiB.
     fn from(replies: ReplyBuf) -> Self {
-        let ((marks, bytes), mut start) = (replies.into_encoded(), 0);
+        let ((marks, bytes), mut start) = (replies.into_shared(), 0);
         let with_len = |(end, kind)| ((end - std::mem::replace(&mut start, end)) as usize, kind);
-        Self { marks: marks.into_iter().map(with_len).collect(), bytes: bytes.into() }
+        Self { marks: marks.into_iter().map(with_len).collect(), bytes }
     }
 }

@@ -8,7 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::call::EncodedReplies;
 use crate::base::id::{NodeId, RequestId};
+use crate::base::limits::{HUGE_VALUE_BYTES, LARGE_VALUE_BYTES};
 use crate::protocol::keyspace::{Epoch, ReplicaId};
+use crate::protocol::native::{decode_payload, encode_payload};
+use crate::protocol::shared;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LogEntry {
@@ -16,7 +19,15 @@ pub(crate) struct LogEntry {
     pub(crate) index: u64,
     /// The data is a list of [`MemberChange`]. Otherwise it is [`Effects`], or empty at the start of a term.
     pub(crate) changes_members: bool,
+    #[serde(deserialize_with = "shared::deserialize")]
     pub(crate) data: Bytes,
+}
+
+impl LogEntry {
+    /// The data that is worth sending or writing without a copy.
+    pub(crate) fn large_data(entries: &[Self]) -> Vec<&Bytes> {
+        entries.iter().map(|entry| &entry.data).filter(|data| data.len() >= LARGE_VALUE_BYTES).collect()
+    }
 }
 
 impl From<Entry> for LogEntry {
@@ -45,12 +56,27 @@ pub(crate) enum MemberChange {
 }
 
 /// The result of executing a batch of calls.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Deserialize)]
 pub(crate) struct Effects<'a> {
     pub(crate) calls: Vec<FinishedCall>,
     /// Encoded `journal::Change`s.
     #[serde(with = "serde_bytes")]
     pub(crate) changes: &'a [u8],
+}
+
+impl Effects<'_> {
+    /// Encodes an entry, in the buffer of the changes if that is huge.
+    pub(crate) fn encode(calls: &[FinishedCall], mut changes: Vec<u8>) -> Vec<u8> {
+        let mut head = encode_payload(&(calls, changes.len()));
+        if changes.len() < HUGE_VALUE_BYTES {
+            head.reserve_exact(changes.len());
+            head.extend_from_slice(&changes);
+            return head;
+        }
+        changes.reserve_exact(head.len());
+        changes.splice(..0, head);
+        changes
+    }
 }
 
 /// What any later leader needs to answer a retry.
@@ -112,6 +138,13 @@ pub(crate) struct HardState {
 pub(crate) struct LogBlock {
     pub(crate) state: HardState,
     pub(crate) entries: Vec<LogEntry>,
+}
+
+impl LogBlock {
+    pub(crate) fn decode(block: impl Into<Bytes>) -> Option<Self> {
+        let block = block.into();
+        shared::within(&block, || decode_payload(&block).ok())
+    }
 }
 
 /// The history of a log, which outlasts its entries. It shows whether another replica's log belongs to that history.

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::log::{Checkpoint, Lineage, LogEntry};
 use crate::base::id::NodeId;
-use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::protocol::keyspace::{Epoch, GroupId, ReplicaId};
 use crate::protocol::native::frame::Call;
 use crate::protocol::native::{decode_payload, encode_payload};
@@ -26,8 +25,7 @@ impl Envelope {
     /// Large entries share their memory with the log, because a copy for each follower would block the data thread.
     pub(crate) fn to_call(&self, group: GroupId) -> Call {
         let entries = if let Body::Raft(message) = &self.body { &message.entries[..] } else { &[] };
-        let large = entries.iter().map(|entry| &entry.data).filter(|data| data.len() >= LARGE_VALUE_BYTES);
-        Call::raft(&(group, self), &Vec::from_iter(large))
+        Call::raft(&(group, self), &LogEntry::large_data(entries))
     }
 }
 
@@ -181,6 +179,7 @@ mod tests {
     use raft::eraftpb::Entry;
 
     use super::*;
+    use crate::base::limits::LARGE_VALUE_BYTES;
     use crate::protocol::native::Ask;
 
     proptest! {

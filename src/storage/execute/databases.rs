@@ -3,14 +3,21 @@
 use bytes::Bytes;
 
 use crate::base::database::{self, DATABASES};
+use crate::base::entry::EntryRef;
+use crate::base::formats::Formats;
 use crate::base::hlc::{UnixMs, Version};
-use crate::base::limits::VALUE_BYTES_MAX;
+use crate::base::limits::{HUGE_VALUE_BYTES, VALUE_BYTES_MAX};
 use crate::base::slot::Partition;
-use crate::storage::observers::Cause;
+use crate::base::system_key::{self, Kind};
+use crate::protocol::delta::{Delta, DeltaChange};
+use crate::storage::observers::{Cause, Mode};
 use crate::storage::store::{DISK_FULL, Store};
 use crate::storage::table::PackedRef;
+use crate::storage::write::delta_record;
 
 const TOO_LARGE: &str = "ERR SWAPDB may move at most 512 MiB of data, nothing was done";
+/// The memory of a small key's undo records and log records, as a multiple of its own.
+const SWAPPED_KEY_COPIES: usize = 4;
 /// A flush of at most this many keys does not interrupt a backup.
 const SAVED_KEYS_MAX: usize = 100_000;
 
@@ -59,26 +66,86 @@ impl Store {
         }
     }
 
-    /// Fails if a swap of two databases would not fit a log entry, or the disk.
-    pub(in crate::storage) fn check_swap(&self, pair: [u8; 2]) -> Result<(), &'static str> {
-        if self.is_disk_full {
-            return Err(DISK_FULL);
-        }
-        let entries = self.partitions().flat_map(|partition| self.entries_in(&pair, partition));
-        let fits =
-            self.live_bytes() <= VALUE_BYTES_MAX || entries.map(PackedRef::memory).sum::<usize>() <= VALUE_BYTES_MAX;
-        if fits { Ok(()) } else { Err(TOO_LARGE) }
+    /// The memory of the selected databases, or at least `bytes_max`.
+    fn memory_in(&self, databases: &[u8], bytes_max: usize) -> usize {
+        let mut entries = self.partitions().flat_map(|partition| self.entries_in(databases, partition));
+        let add = |sum: usize, entry: PackedRef<'_>| Some(sum + entry.memory()).filter(|sum| *sum < bytes_max);
+        entries.try_fold(0, add).unwrap_or(bytes_max)
     }
 
-    /// Rewrites the keys of two databases, because the database is part of the stored key.
-    pub(in crate::storage) fn swap_databases(&mut self, pair: [u8; 2], now: UnixMs) {
-        for partition in Partition::all() {
-            // A key has the same partition in every database.
-            let entries = Vec::from_iter(self.entries_in(&pair, partition).map(PackedRef::to_packed));
-            entries.iter().for_each(|entry| self.delete(entry.get().key(), now));
-            for entry in &entries {
-                let (swapped, version) = (swapped_key(pair, entry.get().key()), self.hlc.stamp(now, Version::ZERO));
-                self.insert_versioned(self.write_of(Cause::Command, &swapped), entry.get().content().body, version);
+    /// Returns true if a swap should use [`Self::swap_partition`], and not [`Self::swap_key_by_key`].
+    pub(in crate::storage) fn logs_swap_as_operation(&self, pair: [u8; 2]) -> bool {
+        // Only ordinary writes let a backup continue.
+        let bytes_min = if self.data.undo.copied_below > Version::ZERO {
+            VALUE_BYTES_MAX.min(self.memory.spare_bytes() / SWAPPED_KEY_COPIES)
+        } else {
+            HUGE_VALUE_BYTES
+        };
+        self.policy.allowed_formats.contains(Formats::V7)
+            && !self.is_disk_full
+            && self.memory_in(&pair, bytes_min) == bytes_min
+    }
+
+    /// Swaps the keys of one partition. Like a flush, this cannot be undone. The journal must defer no key.
+    pub(in crate::storage) fn swap_partition(&mut self, pair: [u8; 2], partition: Partition, now: UnixMs) {
+        if pair.iter().all(|database| self.count_in(*database, partition).keys == 0) {
+            return;
+        }
+        let (version, since) = (self.hlc.stamp(now, Version::ZERO), self.data.undo.suspend());
+        self.data.journal.mode = Mode::Replaying;
+        self.apply_swap(Cause::Command, pair, partition, version);
+        self.data.journal.mode = Mode::On;
+        self.data.undo.resume(since);
+        let delta = Delta { base: Version::ZERO, change: DeltaChange::Swap(pair) }.encode();
+        let key = system_key::new(Kind::Swap, partition.first_slot(), b"");
+        self.data.journal.entry(&key, EntryRef { version, body: delta_record(&delta, None) });
+    }
+
+    /// Swaps two databases with ordinary writes. Fails if those would not fit a log entry, the memory or the disk.
+    pub(in crate::storage) fn swap_key_by_key(&mut self, pair: [u8; 2], now: UnixMs) -> Result<(), &'static str> {
+        let bytes = self.memory_in(&pair, VALUE_BYTES_MAX + 1);
+        if self.is_disk_full {
+            return Err(DISK_FULL);
+        } else if bytes > VALUE_BYTES_MAX {
+            return Err(TOO_LARGE);
+        }
+        self.check_copies(SWAPPED_KEY_COPIES, bytes)?;
+        let version = self.hlc.stamp(now, Version::ZERO);
+        Partition::all().for_each(|partition| self.move_keys(Cause::Command, pair, partition, version, Some(now)));
+        Ok(())
+    }
+
+    /// Applies a swap that is logged as one operation.
+    pub(in crate::storage) fn apply_swap(
+        &mut self,
+        cause: Cause,
+        pair: [u8; 2],
+        partition: Partition,
+        version: Version,
+    ) {
+        self.data.formats.insert(Formats::V7);
+        self.data.journal.operations.iter_mut().for_each(|operations| operations.swapped.push(partition));
+        self.move_keys(cause, pair, partition, version, None);
+    }
+
+    /// Moves each key below `version` to the other database, which is part of the stored key. With `now`, each change
+    /// gets a version of its own. Newer keys, which only a snapshot can have, stay.
+    fn move_keys(&mut self, cause: Cause, pair: [u8; 2], partition: Partition, version: Version, now: Option<UnixMs>) {
+        // A key has the same partition in every database.
+        let keys = Vec::from_iter(self.entries_in(&pair, partition).map(|it| Bytes::copy_from_slice(it.key())));
+        for key in keys {
+            let keys = [swapped_key(pair, &key), key];
+            let old = keys.each_ref().map(|key| self.copy_value(key).filter(|it| it.version() < version));
+            for (key, old, new) in [(&keys[0], &old[0], &old[1]), (&keys[1], &old[1], &old[0])] {
+                let is_current = old.is_none() && self.version(key).max(self.flush_version_for(key)) >= version;
+                let version = now.map_or(version, |now| self.hlc.stamp(now, Version::ZERO));
+                let write = self.write_of(cause, key);
+                match new {
+                    _ if is_current => {}
+                    Some(new) => self.insert_versioned(write, new.0.get().content().body, version),
+                    None if old.is_some() => self.data.delete(write, version, false),
+                    None => {}
+                }
             }
         }
     }

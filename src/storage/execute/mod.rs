@@ -25,6 +25,8 @@ use crate::base::database::RESERVED_KEY;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::item::ItemOpKind;
+use crate::base::limits::HUGE_VALUE_BYTES;
+use crate::base::memory::ARGUMENT_COPIES;
 use crate::base::metadata::ItemMetadata;
 use crate::base::op::{Expiry, Op, OpKind, RenameStep, SetReply, When};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink, Wire};
@@ -177,13 +179,20 @@ impl Store {
                 self.counters.inc(Counter::OutOfMemory);
                 return Err(OUT_OF_MEMORY.into());
             }
+            if op.value.len() >= HUGE_VALUE_BYTES && command.needs_memory {
+                self.check_copies(ARGUMENT_COPIES, op.value.len())?;
+            }
             if has_limit && matches!(command.span, Span::SetStrings | Span::SetDocuments) {
                 return self.run_all_or_nothing(target, mutated, &mut |tx| run(tx, &args, &mut out));
             }
             run(&mut KeyTransaction { store: self, target, mutated, is_generic: true }, &args, &mut out)
         });
         match result {
-            Ok(()) => sink.reply_encoded(out.bytes(), out.kind()),
+            Ok(()) if out.bytes().len() < HUGE_VALUE_BYTES => sink.reply_encoded(out.bytes(), out.kind()),
+            Ok(()) => {
+                let kind = out.kind();
+                return sink.reply_owned(buffer.into(), kind);
+            }
             Err(error) => send(&Err(error), sink),
         }
         self.execution.reuse_buffer(buffer);
@@ -243,7 +252,7 @@ impl Store {
             OpKind::Load { skip } | OpKind::Renaming(RenameStep::Load { skip }) => return self.load(to, skip, sink),
             OpKind::Fold(how) => return self.fold(to, how, sink),
             OpKind::Unload { skip } | OpKind::Renaming(RenameStep::Unload { skip }) => {
-                return self.unload(to, skip, sink, mutated);
+                return self.unload(to, op.act, skip, sink, mutated);
             }
             OpKind::Item(kind) => return self.item(to, kind, &op.value, sink, mutated),
         };
@@ -371,7 +380,11 @@ fn bulk(live: PackedRef<'_>) -> ReplyRef<'_> {
 
 /// Sends the first reply of a buffer.
 fn forward(replies: &ReplyBuf, sink: &mut impl ReplySink) {
-    sink.reply_encoded(&replies.slices(0..1).collect::<Vec<_>>().concat(), replies.kind(0).unwrap_or(ReplyKind::Value));
+    let kind = replies.kind(0).unwrap_or(ReplyKind::Value);
+    match replies.whole_shared(0) {
+        Some(whole) => sink.reply_owned(whole.clone(), kind),
+        None => sink.reply_encoded(&replies.slices(0..1).collect::<Vec<_>>().concat(), kind),
+    }
 }
 
 fn error(text: &'static str) -> ReplyRef<'static> {

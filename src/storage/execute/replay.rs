@@ -6,6 +6,7 @@ use super::{Mutated, Target, error};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::Op;
 use crate::base::reply::{KEY_CHANGED, ReplyRef, ReplySink};
+use crate::commands::local_copy;
 use crate::commands::replay::{Ending, Found, Replay};
 use crate::protocol::record::encode;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -18,8 +19,8 @@ impl Store {
         let mut replies = ReplyBuf::new(sink.encoding());
         // Versions come from this node's clock. The driver has checked the memory limit for the whole transaction.
         self.hlc.pin(Some(target.now));
-        let limit = self.memory.set_limit(0);
-        self.replay_steps(target, &replay, &mut replies, &mut |key, entry| mutated(key, entry));
+        let (spare_bytes, limit) = (self.memory.spare_bytes(), self.memory.set_limit(0));
+        self.replay_steps(target, &replay, spare_bytes, &mut replies, &mut |key, entry| mutated(key, entry));
         self.memory.set_limit(limit);
         self.hlc.pin(None);
         self.stay_within_budget(target.table, target.key);
@@ -30,10 +31,14 @@ impl Store {
         &mut self,
         target: Target<'_>,
         Replay { bases, writes, ending }: &Replay,
+        spare_bytes: usize,
         replies: &mut ReplyBuf,
         mutated: Mutated<'_>,
     ) {
-        if !bases.iter().all(|(key, base)| self.restore_base(key, *base, target.now)) {
+        let mut sources = writes.iter().filter_map(|step| local_copy::source(&step.op));
+        if !sources.all(|(key, version)| self.copy_version(key, version).is_some())
+            || !bases.iter().all(|(key, base)| self.restore_base(key, *base, target.now))
+        {
             return replies.reply(ReplyRef::Error(KEY_CHANGED.into()));
         }
         let mut ignored = ReplyBuf::default();
@@ -49,7 +54,11 @@ impl Store {
         let savepoint = may_write.then(|| self.savepoint());
         writes.iter().for_each(|step| self.execute_step(step, &mut ignored, &mut |_, _| {}));
         match ending {
-            Ending::Try(step) => self.execute_step(step, replies, &mut |_, _| {}),
+            Ending::Try(step) => {
+                let given = self.memory.given_spare_bytes.replace(spare_bytes);
+                self.execute_step(step, replies, &mut |_, _| {});
+                self.memory.given_spare_bytes = given;
+            }
             Ending::Read { key, now, bytes_max } => {
                 self.read_whole(key, now.unwrap_or(target.now), *bytes_max, replies)
             }

@@ -44,7 +44,7 @@ impl Sequence {
         Some(self.next - 1)
     }
 
-    /// Makes [`Self::next`] return the current operation again. It must not have had any effect.
+    /// Makes [`Self::next`] return the current operation again. It must have had no effect, or know where to continue.
     pub(crate) fn repeat(&mut self) {
         self.next -= 1;
     }

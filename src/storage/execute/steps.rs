@@ -7,9 +7,9 @@ use super::transaction::KeyTransaction;
 use super::{Mutated, OUT_OF_MEMORY, Target, error};
 use crate::base::full_value::{COLLECTION_PREFIX, FullValue};
 use crate::base::hlc::Version;
-use crate::base::limits::BITOP_BYTES_MAX;
+use crate::base::limits::{BITOP_BYTES_MAX, HUGE_VALUE_BYTES};
 use crate::base::metadata::ItemMetadata;
-use crate::base::op::BitOp;
+use crate::base::op::{BitOp, OpKind};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::watch::WatchedVersion;
 use crate::commands::steps::BITOP_TOO_LARGE;
@@ -17,7 +17,7 @@ use crate::commands::store::{Transaction, WRONG_TYPE};
 use crate::protocol::dump;
 use crate::storage::state::Register;
 use crate::storage::store::{OutOfMemory, Store};
-use crate::storage::table::{Value, collection_of};
+use crate::storage::table::{Value, ValueCopy, collection_of};
 use crate::storage::values::bitop::combine;
 
 /// The skip count that aborts the rest of a transaction.
@@ -56,12 +56,18 @@ impl Store {
     pub(super) fn whole(&mut self, target: Target<'_>, sink: &mut impl ReplySink) {
         let seen = self.seen(target);
         let found = self.value(target).map(|live| {
-            let encode = |value: &[u8]| FullValue::to_bytes(seen, live.deadline(), live.client_flags(), value);
-            let whole = match collection_of(live).map(dump::pack_collection) {
-                None => encode(live.value()),
-                Some(Ok(payload)) => [COLLECTION_PREFIX, &encode(&payload)].concat(),
-                Some(Err(text)) => return sink.reply(error(text)),
-            };
+            let mut whole = FullValue::to_bytes(
+                seen,
+                live.deadline(),
+                live.client_flags(),
+                if collection_of(live).is_some() { &[] } else { live.value() },
+            );
+            if let Some(collection) = collection_of(live) {
+                whole.splice(..0, COLLECTION_PREFIX.iter().copied());
+                if let Err(text) = dump::append_collection(collection, &mut whole) {
+                    return sink.reply(error(text));
+                }
+            }
             sink.reply(ReplyRef::Shared(&Bytes::from(whole)));
         });
         self.count_lookup(found.is_some());
@@ -71,14 +77,7 @@ impl Store {
     }
 
     pub(super) fn load(&mut self, target: Target<'_>, skip: u32, sink: &mut impl ReplySink) {
-        let found = self.value(target).map(|live| match collection_of(live) {
-            Some(collection) => Register::Collection(collection.to_collection(), live.deadline()),
-            None => Register::Loaded {
-                value: live.shared().cloned().unwrap_or_else(|| Bytes::copy_from_slice(live.value())),
-                deadline: live.deadline(),
-                flags: live.client_flags(),
-            },
-        });
+        let found = self.value(target).map(|live| Register::Loaded(ValueCopy(live.to_packed())));
         self.count_lookup(found.is_some());
         let exists = found.is_some();
         self.execution.replace_register(found.unwrap_or(Register::Empty));
@@ -89,7 +88,7 @@ impl Store {
         let (accumulated, processed) = match self.execution.replace_register(Register::Empty) {
             Register::Failed(text) => return self.fail_fold(text, sink),
             Register::Folded(bytes, processed) => (Some(bytes), processed),
-            Register::Loaded { .. } | Register::Empty | Register::Collection(..) => (None, 0),
+            Register::Loaded(_) | Register::Empty => (None, 0),
         };
         // `AND` also clears the bytes after a short source.
         let cleared = accumulated.as_ref().filter(|_| operator == BitOp::And).map_or(0, Vec::len);
@@ -112,25 +111,75 @@ impl Store {
         sink.reply(error(text));
     }
 
-    pub(super) fn unload(&mut self, target: Target<'_>, skip: u32, sink: &mut impl ReplySink, mutated: Mutated<'_>) {
-        let (value, deadline, flags) = match self.execution.replace_register(Register::Empty) {
-            Register::Loaded { value, deadline, flags } => (value, deadline, flags),
-            Register::Folded(bytes, _) if !bytes.is_empty() => (Bytes::from(bytes), None, 0),
-            Register::Folded(..) => {
-                if self.peek_value(target).is_some() {
-                    self.remove(target, mutated);
+    pub(super) fn unload(
+        &mut self,
+        to: Target<'_>,
+        act: OpKind,
+        skip: u32,
+        sink: &mut impl ReplySink,
+        mutated: Mutated<'_>,
+    ) {
+        let stored = match self.execution.replace_register(Register::Empty) {
+            Register::Loaded(source) => self.store_loaded(to, &source, matches!(act, OpKind::Renaming(_)), mutated),
+            Register::Folded(bytes, _) if bytes.is_empty() => {
+                if self.peek_value(to).is_some() {
+                    self.remove(to, mutated);
                 }
-                return sink.reply(ReplyRef::Int(0));
+                Ok(0)
             }
-            Register::Collection(collection, deadline) => {
-                let mut tx = KeyTransaction { store: self, target, mutated, is_generic: false };
-                let stored = tx.put_collection(&collection, deadline).map_err(|_| OutOfMemory);
-                return self.reply_unloaded(stored.map(|()| 1), skip, sink);
-            }
+            Register::Folded(bytes, _) => self.store_result(to, &bytes.into(), mutated),
             Register::Failed(_) | Register::Empty => return sink.reply(ReplyRef::Null),
         };
-        let stored = self.store(target, Value::Owned(&value), deadline, ItemMetadata::of(flags), mutated);
-        self.reply_unloaded(stored.map(|_| value.len()), skip, sink);
+        self.reply_unloaded(stored, skip, sink);
+    }
+
+    fn store_result(&mut self, to: Target<'_>, value: &Bytes, mutated: Mutated<'_>) -> Result<usize, OutOfMemory> {
+        if !self.admits_growth(to, value.len().saturating_sub(self.entry_bytes(to.table, to.key))) {
+            return Err(OutOfMemory);
+        }
+        self.store(to, Value::Owned(value), None, ItemMetadata::default(), mutated).map(|_| value.len())
+    }
+
+    /// As in Redis, a value that `moves` needs no room, because its source is deleted next.
+    fn store_loaded(
+        &mut self,
+        to: Target<'_>,
+        source: &ValueCopy,
+        moves: bool,
+        mutated: Mutated<'_>,
+    ) -> Result<usize, OutOfMemory> {
+        let (live, growth) = (source.0.get(), source.bytes().saturating_sub(self.entry_bytes(to.table, to.key)));
+        let is_derived = source.bytes() >= HUGE_VALUE_BYTES
+            && self.may_log_operation(to.key.bytes)
+            && !self.needs_effects(live.key());
+        let has_room = match (moves, is_derived) {
+            (true, _) => true,
+            (false, true) => self.may_expand(to.table, to.key, growth),
+            (false, false) => self.admits_growth(to, growth),
+        };
+        if !has_room {
+            return Err(OutOfMemory);
+        }
+        // Eviction must not make room for both keys.
+        let limit = self.memory.limit();
+        let limits = moves.then(|| {
+            (self.memory.set_limit(if limit > 0 { limit + growth } else { 0 }), self.memory.shard_limit.take())
+        });
+        let stored = if is_derived {
+            self.write_copy(to, source, mutated);
+            Ok(if live.collection_type().is_some() { 1 } else { live.value().len() })
+        } else if let Some(collection) = collection_of(live) {
+            let mut tx = KeyTransaction { store: self, target: to, mutated, is_generic: false };
+            tx.put_collection(&collection.to_collection(), live.deadline()).map(|()| 1).map_err(|_| OutOfMemory)
+        } else {
+            let marks = ItemMetadata::of(live.client_flags());
+            self.store(to, live.stored_value(), live.deadline(), marks, mutated).map(|_| live.value().len())
+        };
+        if let Some((limit, shard_limit)) = limits {
+            self.memory.set_limit(limit);
+            self.memory.shard_limit = shard_limit;
+        }
+        stored
     }
 
     fn reply_unloaded(&mut self, stored: Result<usize, OutOfMemory>, skip: u32, sink: &mut impl ReplySink) {

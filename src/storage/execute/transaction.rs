@@ -7,17 +7,18 @@ use super::{Mutated, OUT_OF_MEMORY, RESERVED_KEY, Target};
 use crate::base::database;
 use crate::base::encoding::Encoding;
 use crate::base::formats::Formats;
-use crate::base::hlc::UnixMs;
+use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
+use crate::base::reply::KEY_CHANGED;
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::base::wall::WallOffset;
 use crate::commands::ErrorText;
 use crate::commands::restore_part::IS_INCOMPLETE;
 use crate::commands::store::{Access, Metadata, NewValue, Stored, Transaction, WRONG_TYPE};
-use crate::protocol::delta::{Delta, DeltaChange};
+use crate::protocol::delta::Delta;
 use crate::protocol::patch::{self, Splice};
 use crate::storage::store::{OutOfMemory, Store};
 use crate::storage::table::{PackedRef, Slot, Value, collection_of};
@@ -113,10 +114,14 @@ impl KeyTransaction<'_> {
         let version = self.store.hlc.stamp(now, base);
         let mut log = self.store.records_changes().then(|| Vec::with_capacity(128));
         let (mut is_empty, mut events, has_listeners) = (false, Vec::new(), self.store.data.events.is_enabled());
+        let allows_format_7 = kind == CollectionType::Bloom && self.store.may_log_operation(key.bytes);
+        let mut uses_format_7 = false;
         self.store.edit_collection(Write::command(table, key, self.mutated), at, |collection| {
             let mut editor = collection.edit(log.as_mut());
+            editor.allows_format_7 = allows_format_7;
             edit(&mut editor);
             let is_changed = editor.changed;
+            uses_format_7 = editor.uses_format_7;
             if has_listeners {
                 events = editor.events.into_vec();
             }
@@ -124,11 +129,14 @@ impl KeyTransaction<'_> {
             if is_empty || !is_changed {
                 return None;
             }
-            let delta = log.as_ref().map_or_else(Vec::new, |edits| {
-                Delta { base, change: DeltaChange::Edits { edits, checksum: collection.view().checksum() } }.encode()
-            });
+            let delta = log
+                .take()
+                .map_or_else(Vec::new, |edits| Delta::encode_edits(base, edits, collection.view().checksum()));
             Some(Edited { version, deadline, delta: delta.into() })
         });
+        if uses_format_7 {
+            self.store.data.formats.insert(Formats::V7);
+        }
         if has_listeners {
             events.into_iter().for_each(|(class, event)| self.notify(class, event));
         }
@@ -234,12 +242,13 @@ impl Transaction for KeyTransaction<'_> {
         let Target { table, key, now } = self.target;
         self.check_type(collection.view().kind)?;
         let old_bytes = self.memory_bytes();
+        let growth = collection.memory().saturating_sub(old_bytes);
         if collection.view().is_empty() || expires_at.is_some_and(|at| at <= now) {
             // Another replica may have a value that this cache has evicted.
             if old_bytes > 0 || self.store.policy.may_evict(key.bytes) {
                 self.delete();
             }
-        } else if self.store.may_grow(table, key, collection.memory().saturating_sub(old_bytes)) {
+        } else if self.store.may_grow(table, key, growth) && self.store.admits_growth(self.target, growth) {
             self.notify_if_new();
             self.store.write_collection(self.target, collection, expires_at, self.mutated);
         } else {
@@ -249,11 +258,28 @@ impl Transaction for KeyTransaction<'_> {
     }
 
     fn check_growth(&mut self, bytes: usize) -> Result<(), ErrorText> {
-        if self.store.may_expand(self.target.table, self.target.key, bytes) {
+        if self.store.may_expand(self.target.table, self.target.key, bytes)
+            && self.store.admits_growth(self.target, bytes)
+        {
             Ok(())
         } else {
             Err(OUT_OF_MEMORY.into())
         }
+    }
+
+    fn spare_bytes(&self) -> usize {
+        self.store.memory.spare_bytes()
+    }
+
+    fn has_version(&self, key: &[u8], version: Version) -> bool {
+        self.store.copy_version(key, version).is_some()
+    }
+
+    fn put_version(&mut self, key: &[u8], version: Version) -> Result<(), ErrorText> {
+        let source = self.store.copy_version(key, version).ok_or_else(|| KEY_CHANGED.to_string())?;
+        self.notify_if_new();
+        self.store.write_copy(self.target, &source, self.mutated);
+        Ok(())
     }
 
     fn incomplete_type(&mut self) -> Option<CollectionType> {

@@ -4,9 +4,11 @@
 
 use crate::base::counters::Counter;
 use crate::base::eviction::Eviction;
+use crate::base::limits::{HUGE_VALUE_BYTES, LARGE_VALUE_BYTES};
+use crate::base::memory::{PLAIN_COPIES, REPLICATED_COPIES, check_copies};
 use crate::base::notify::Classes;
 use crate::storage::state::{EntryLocation, Victims};
-use crate::storage::store::Store;
+use crate::storage::store::{Store, Target};
 use crate::storage::table::{ContentBody, Key, PackedRef, Segment};
 
 /// Entries that a write evicts, in a few hundred microseconds, before deferring to background eviction.
@@ -24,6 +26,9 @@ impl Store {
             return true;
         }
         let needed = Segment::bytes_of(key.bytes, body);
+        if needed >= HUGE_VALUE_BYTES && !self.can_spare(needed) {
+            return false;
+        }
         if self.policy.mode().evicts() {
             if self.policy.is_volatile() || self.policy.keyspaces().protects(key.bytes) {
                 return self.has_protected_room(table, key, needed);
@@ -77,6 +82,23 @@ impl Store {
         bytes == 0 || kept + bytes <= max
     }
 
+    /// Like [`Self::may_expand`], but leaves small growth to the checks of every write. Huge growth must also fit the
+    /// spare memory with its log record, because evicted keys return their memory only later.
+    pub(in crate::storage) fn admits_growth(&self, Target { table, key, .. }: Target<'_>, bytes: usize) -> bool {
+        bytes < LARGE_VALUE_BYTES || self.may_expand(table, key, bytes) && self.can_spare(bytes)
+    }
+
+    #[cold]
+    fn can_spare(&self, bytes: usize) -> bool {
+        let copies = if self.policy.is_replicated() { REPLICATED_COPIES } else { PLAIN_COPIES };
+        check_copies(copies, bytes, self.memory.spare_bytes()).is_ok()
+    }
+
+    /// Fails if the node cannot spare the memory for this many copies of a value while a command runs.
+    pub(in crate::storage) fn check_copies(&mut self, copies: usize, bytes: usize) -> Result<(), &'static str> {
+        check_copies(copies, bytes, self.memory.spare_bytes()).inspect_err(|_| self.counters.inc(Counter::OutOfMemory))
+    }
+
     /// Evicts down to the memory limit, sparing the key just written. Work beyond [`EVICTED_PER_WRITE`] entries is left
     /// to background ticks, so the store may temporarily exceed the limit by one value. Other stores evict instead if
     /// they have more keys.
@@ -96,7 +118,8 @@ impl Store {
             if !(self.evicting() && self.policy.mode().evicts() && self.node_bytes() > self.memory.limit()) {
                 break;
             }
-            if evicted >= EVICTED_PER_WRITE && self.node_bytes() <= self.policy.budget() + self.value_bytes_max {
+            if evicted >= EVICTED_PER_WRITE && self.node_bytes() <= self.policy.budget() + self.entry_bytes(table, key)
+            {
                 self.memory.set_limit(self.node_bytes());
                 break;
             }

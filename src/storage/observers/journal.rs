@@ -35,6 +35,15 @@ pub(in crate::storage) struct Journal {
     /// copying intermediate versions.
     pub(crate) large: BTreeMap<Box<[u8]>, Version>,
     pub(crate) cold_bases: ColdBases,
+    /// Present while a snapshot walks through the keys.
+    pub(crate) operations: Option<Operations>,
+}
+
+/// The changes since a snapshot's last page that were logged as operations. Their sources may be missing from it.
+#[derive(Default)]
+pub(in crate::storage) struct Operations {
+    pub(crate) copied_to: Vec<Box<[u8]>>,
+    pub(crate) swapped: Vec<Partition>,
 }
 
 /// The state of the log before changes that may be undone.
@@ -121,10 +130,7 @@ pub(in crate::storage) fn gc_state(partition: Partition, settled: GcState) -> Ch
 
 /// The version that an entry applies to, if it is a delta.
 pub(in crate::storage) fn base_of(entry: EntryRef<'_>) -> Option<Version> {
-    match entry.body {
-        BodyRef::Live { value, marks, .. } if marks.encoding() == Encoding::Delta => Some(Delta::decode(value)?.base),
-        _ => None,
-    }
+    Delta::of(entry).map(|delta| delta.base)
 }
 
 /// Versions that the cold store must keep although they are superseded: a snapshot may refer to them, and the log has

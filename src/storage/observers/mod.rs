@@ -17,7 +17,7 @@ pub(super) use self::expiring_sets::ExpiringSets;
 pub(super) use self::hooks::{EXPIRIES_MAX, EXPIRY_TAKEOVER_MS, Expiry, Hooks, Role};
 pub(super) use self::invalidated::Invalidated;
 pub(super) use self::job_index::{JobIndex, JobIndexes};
-pub(super) use self::journal::{Checkpoint, Journal, Mode, base_of, gc_state};
+pub(super) use self::journal::{Checkpoint, Journal, Mode, Operations, base_of, gc_state};
 pub(super) use self::trackers::{KeysToCopy, Tracker, Trackers};
 pub(super) use self::watch_log::WatchLog;
 pub(super) use self::watched::Watched;

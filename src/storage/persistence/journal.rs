@@ -1,15 +1,20 @@
 //! Drains a store's changes into the log, and replays them.
 //!
-//! A partition's changes apply in log order, regardless of version. Replaying any suffix again is harmless.
+//! A partition's changes apply in log order and, except in a Raft group, regardless of version. Replaying any suffix
+//! again is harmless.
 
 use super::snapshot::{PAGE_BYTES, encode_entry};
 use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
+use crate::base::limits::HUGE_VALUE_BYTES;
+use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::protocol::change_batch::ChangeBatch;
+use crate::protocol::delta::{Delta, DeltaChange};
 use crate::protocol::journal::Change;
+use crate::protocol::shared;
 use crate::storage::observers::{Cause, Mode};
 use crate::storage::store::Store;
 use crate::storage::table::{ContentBody, FieldExpiry, GcState, KeyLocation, PREFETCH_BATCH, Value, stub};
@@ -42,7 +47,9 @@ impl Store {
     /// Like [`Store::take_journal`], but reuses both buffers.
     pub(in crate::storage) fn append_journal(&mut self, out: &mut Vec<u8>) {
         if self.data.journal.has_deferred() || self.data.journal.bytes.len() > PAGE_BYTES {
-            out.extend(self.take_journal());
+            let mut batch = ChangeBatch::default();
+            self.drain_journal(&mut batch);
+            batch.encode(out);
         } else {
             out.append(&mut self.data.journal.bytes);
         }
@@ -83,8 +90,11 @@ impl Store {
         for (key, version) in std::mem::take(&mut self.data.journal.large) {
             let (table, found) = self.find(&key);
             if let Some(stored) = self.data.tables[table].peek(found) {
-                let collection = encode_entry(stored, &mut batch.bytes);
-                batch.collections.extend(collection.map(|collection| (batch.bytes.len(), collection)));
+                if let Some(value) = stored.shared().filter(|value| value.len() >= HUGE_VALUE_BYTES) {
+                    batch.add_shared(&key, stored.entry(), value.clone());
+                } else if let Some(collection) = encode_entry(stored, &mut batch.bytes) {
+                    batch.add_collection(collection);
+                }
             } else {
                 // The key has since expired or been dropped. Record its removal, because the log may hold an older value.
                 let gone = Change::Gone { key: &key, version, evicted: false };
@@ -141,8 +151,17 @@ impl Store {
     }
 
     fn replay_entry(&mut self, key: &[u8], entry: EntryRef<'_>, stub: Option<&[u8]>, now: UnixMs) {
+        let may_be_known = self.recovery.is_raft_log && entry.version < self.next_stamp(0);
         // An entry with a far-future version is restored, but does not advance the clock.
         let _ = self.hlc.observe(now, entry.version);
+        if is_system(key) {
+            if let Some(Delta { change: DeltaChange::Swap(pair), .. }) = Delta::of(entry) {
+                return self.apply_swap(Cause::Replay, pair, Partition::of(key), entry.version);
+            }
+        } else if may_be_known && self.version(key) >= entry.version {
+            // The snapshot has a later state, which a logged operation may be unable to rebuild.
+            return;
+        }
         let (table, key) = self.find(key);
         if entry.version <= self.data.tables[table].flush_version_for(key.bytes, self.policy.keyspaces()) {
             return;
@@ -157,7 +176,9 @@ impl Store {
         match entry.body {
             // An expired value stays until `expire_replayed`, because a later delta may extend it.
             BodyRef::Live { value, deadline, marks } => {
-                let body = ContentBody::Live { value: stub.map_or(Value::Copied(value), Value::Cold), deadline, marks };
+                let shared = if marks.encoding() == Encoding::String { shared::find(value) } else { None };
+                let value = shared.as_ref().map_or(Value::Copied(value), Value::Owned);
+                let body = ContentBody::Live { value: stub.map_or(value, Value::Cold), deadline, marks };
                 self.insert_versioned(write, body, entry.version);
             }
             BodyRef::Tombstone => {

@@ -4,6 +4,7 @@ use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
+use crate::protocol::delta::{Delta, DeltaChange};
 use crate::protocol::journal::Change;
 use crate::storage::observers::{Cause, base_of};
 use crate::storage::store::Store;
@@ -40,14 +41,16 @@ impl Store {
     /// Applies a logged delta, unless the snapshot has a later state of the key, which may be its absence.
     pub(super) fn replay_delta(&mut self, table: usize, key: Key<'_>, entry: EntryRef<'_>) {
         let write = || Write::new(Cause::Replay, table, key);
-        if base_of(entry) == Some(Version::ZERO) && self.apply_delta(write(), entry).is_some() {
+        let is_whole =
+            |delta: Delta<'_>| delta.base == Version::ZERO || matches!(delta.change, DeltaChange::Copy { .. });
+        if Delta::of(entry).is_some_and(is_whole) && self.apply_delta(write(), entry).is_some() {
             self.recovery.lost.remove(key.bytes);
             return;
         }
         self.data.journal.cold_bases.keep_base_of(entry);
         let is_behind = self.data.tables[table].peek(key).is_some_and(|stored| stored.version() < entry.version);
         let is_unmatched = is_behind && self.apply_delta(write(), entry).is_none();
-        if (is_unmatched && !self.recovery.keeps_unmatched_keys) || self.recovery.lost.contains_key(key.bytes) {
+        if (is_unmatched && !self.recovery.is_raft_log) || self.recovery.lost.contains_key(key.bytes) {
             self.data.remove(write());
             self.recovery.lost.insert(key.bytes.into(), entry.version);
         }

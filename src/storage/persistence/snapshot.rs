@@ -1,13 +1,20 @@
 //! Writes a snapshot page by page while the store keeps changing. A large collection spans several pages.
+//!
+//! Replay of a logged copy needs its source, which may have changed before the walk reaches it. So the targets behind
+//! the walk are written again when it ends, all as of that moment.
 
-use crate::base::entry::BodyRef;
+use crate::base::database::{self, DATABASES};
+use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::Version;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::protocol::change_batch::CollectionEntry;
+use crate::protocol::delta::{Delta, DeltaChange};
+use crate::protocol::dump::WHOLE_BYTES_MAX;
 use crate::protocol::journal::Change;
-use crate::storage::observers::gc_state;
+use crate::storage::observers::{Operations, gc_state};
 use crate::storage::store::Store;
-use crate::storage::table::{FieldExpiry, GcState, PackedRef, release, stub_value_len};
+use crate::storage::table::{FieldExpiry, GcState, Packed, PackedRef, release, stub_value_len};
+use crate::storage::write::delta_record;
 
 /// Keys per page of [`Store::snapshot_page`], encoded in a few hundred microseconds.
 const PAGE_KEYS: usize = 1_024;
@@ -25,6 +32,10 @@ pub(crate) struct SnapshotCursor {
     position: (usize, usize),
     /// The newest offloaded version that the snapshot refers to.
     pub(super) newest_cold: Version,
+    /// The keys to write again at the end of the walk, and then their entries.
+    copied_to: Vec<Box<[u8]>>,
+    repeated: Vec<Packed>,
+    has_swapped: bool,
 }
 
 impl SnapshotCursor {
@@ -33,7 +44,7 @@ impl SnapshotCursor {
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.next.is_none() && self.collections.is_empty()
+        self.next.is_none() && self.collections.is_empty() && self.repeated.is_empty()
     }
 
     /// Appends an entry, or queues it if it is a collection that is larger than a page.
@@ -41,6 +52,18 @@ impl SnapshotCursor {
         match encode_entry(stored, out) {
             Some(entry) if entry.collection.memory() <= PAGE_BYTES => entry.encode(out),
             larger => self.collections.extend(larger),
+        }
+    }
+
+    /// Appends the outline of the current collection, if it has no part yet and a backup holds it in parts.
+    pub(in crate::storage) fn write_outline(&self, out: &mut Vec<u8>) {
+        if let (Some(current), (0, 0)) = (self.collections.last(), self.position)
+            && current.collection.memory() > WHOLE_BYTES_MAX
+        {
+            let lens = std::array::from_fn(|section| current.collection.view().section(section).len());
+            let delta = Delta { base: current.version, change: DeltaChange::Outline(lens) }.encode();
+            let entry = EntryRef { version: current.version, body: delta_record(&delta, None) };
+            Change::Entry { key: &current.key, entry }.encode(out);
         }
     }
 
@@ -148,18 +171,46 @@ impl Store {
     /// Starts the snapshot with this number. The journal must be drained before this call and before each page.
     pub(crate) fn begin_snapshot(&mut self, number: u64) -> SnapshotCursor {
         self.data.journal.cold_bases.snapshot = number;
+        self.data.journal.operations = Some(Operations::default());
         SnapshotCursor::at(self.snapshot_start())
     }
 
     /// Appends the next page of a snapshot.
     pub(crate) fn continue_snapshot(&mut self, cursor: &mut SnapshotCursor, out: &mut Vec<u8>) {
+        if let (Some(operations), Some((partition, place))) = (&mut self.data.journal.operations, &mut cursor.next) {
+            let Operations { copied_to, swapped } = std::mem::take(operations);
+            for key in copied_to.into_iter().filter(|key| Partition::of(key) <= *partition) {
+                cursor.copied_to.extend((!cursor.copied_to.contains(&key)).then_some(key));
+            }
+            cursor.has_swapped |= !swapped.is_empty();
+            if swapped.contains(partition) {
+                // Replay repeats a swap in a partition that was written before it, and skips one written after it.
+                *place = 0;
+            }
+        }
         while !cursor.is_done() && out.len() < PAGE_BYTES {
-            if cursor.collections.is_empty() {
-                self.snapshot_entries(cursor, out);
-            } else {
+            if !cursor.collections.is_empty() {
                 cursor.write_part(out);
+            } else if let Some(entry) = cursor.repeated.pop() {
+                cursor.add(entry.get(), out);
+            } else {
+                self.snapshot_entries(cursor, out);
+                if cursor.next.is_none() {
+                    self.end_walk(cursor);
+                }
             }
         }
         self.data.journal.cold_bases.referenced(cursor.newest_cold);
+    }
+
+    fn end_walk(&mut self, cursor: &mut SnapshotCursor) {
+        self.data.journal.operations = None;
+        for key in std::mem::take(&mut cursor.copied_to) {
+            // The repeated entry replaces one that a swap may have moved to another database.
+            let (own, name) = database::split(&key);
+            let databases = (0..DATABASES).filter(|database| cursor.has_swapped || *database == own);
+            let stored = databases.filter_map(|database| self.stored(&database::stored_key(database, name)));
+            cursor.repeated.extend(stored.map(PackedRef::to_packed));
+        }
     }
 }

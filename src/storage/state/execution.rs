@@ -6,28 +6,20 @@ use bytes::Bytes;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use crate::base::hlc::{UnixMs, Version};
+use crate::base::hlc::Version;
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::op::{Op, OpKind, RenameStep};
 use crate::storage::table::ValueCopy;
-use crate::types::collection::Collection;
 
 /// The register that holds a value between the steps of a multi-key command.
-#[derive(Debug)]
 pub(in crate::storage) enum Register {
     Empty,
-    /// A copy of a key's value and metadata.
-    Loaded {
-        value: Bytes,
-        deadline: Option<UnixMs>,
-        flags: u32,
-    },
+    /// A key with its value and metadata.
+    Loaded(ValueCopy),
     /// An intermediate result of `BITOP`, and the bytes that it has processed.
     Folded(Vec<u8>, u64),
     /// A step of `BITOP` has failed with this error, so nothing is stored.
     Failed(&'static str),
-    /// A collection and its expiry time.
-    Collection(Collection, Option<UnixMs>),
 }
 
 pub(in crate::storage) struct Execution {

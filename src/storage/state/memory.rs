@@ -23,6 +23,8 @@ pub(in crate::storage) struct Memory {
     limit: usize,
     /// In a Raft group: what the limit leaves for the store during the current call.
     pub(crate) shard_limit: Option<usize>,
+    /// In a Raft group or a workspace: what a command may use while it runs.
+    pub(crate) given_spare_bytes: Option<usize>,
     /// `None` if the store has the whole limit to itself.
     account: Option<Account>,
     /// The number of stores that share the limit.
@@ -48,6 +50,14 @@ impl Memory {
     #[inline]
     pub(crate) fn limit(&self) -> usize {
         self.limit
+    }
+
+    /// What a command may use while it runs.
+    pub(crate) fn spare_bytes(&self) -> usize {
+        match &self.account {
+            Some(account) if self.limit > 0 => account.node.spare_bytes(),
+            _ => self.given_spare_bytes.unwrap_or(usize::MAX),
+        }
     }
 
     /// Returns the previous limit.

@@ -15,7 +15,7 @@ pub(crate) struct StorePolicy {
     pub(in crate::storage) is_evicted_by_leader: bool,
     /// Every member understands a horizon that applies only to values with a TTL.
     pub(crate) has_volatile_horizons: bool,
-    /// Commands may not create a type of another format, because a member could not store it.
+    /// Commands may use no other format, because a member could not store it.
     pub(crate) allowed_formats: Formats,
     is_replicated: bool,
     /// Changes to strings may be recorded as deltas.

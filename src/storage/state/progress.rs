@@ -39,8 +39,9 @@ pub(in crate::storage) struct Recovery {
     pub(in crate::storage) incomplete: BTreeMap<Box<[u8]>, Collection>,
     /// Keys that could not be rebuilt, with their latest versions. A later change may still replace them.
     pub(in crate::storage) lost: BTreeMap<Box<[u8]>, Version>,
-    /// A delta with the wrong base leaves its key as it is. A comparison of the replicas decides which one is right.
-    pub(in crate::storage) keeps_unmatched_keys: bool,
+    /// The store belongs to a Raft group, so versions rise along its log. A delta with the wrong base leaves its key as
+    /// it is, and a comparison of the replicas decides which one is right.
+    pub(in crate::storage) is_raft_log: bool,
 }
 
 /// The work that stored system keys have caused.

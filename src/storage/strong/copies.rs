@@ -27,8 +27,7 @@ const IDLE_MS_MAX: u64 = 30_000;
 /// After this much silence, a copy gives way to a new one that has no room.
 const ABANDONED_MS: u64 = 1_000;
 
-const INTERRUPTED: &str =
-    "ERR the copy was interrupted: the leader changed, a large database was flushed, or writes were too fast";
+const INTERRUPTED: &str = "ERR the copy was interrupted: the leader changed, a large database was flushed or swapped, or writes were too fast";
 
 /// The copies in progress. They are not part of the log.
 #[derive(Default)]
@@ -74,6 +73,7 @@ impl ShardCopy {
         while page.len() < PAGE_BYTES && examined < PAGE_KEYS && !self.is_done() {
             if !self.collections.is_done() {
                 let mut part = Vec::new();
+                self.collections.write_outline(&mut part);
                 self.collections.write_part(&mut part);
                 page.append(&mut part);
             } else if let Some(entry) = self.overwritten.pop() {
@@ -161,31 +161,13 @@ impl StateMachine {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-    use std::sync::Arc;
 
     use rand::rngs::SmallRng;
     use rand::{RngExt, SeedableRng};
 
     use super::*;
-    use crate::base::entry::Entry;
     use crate::base::eviction::Eviction;
-    use crate::base::id::RequestId;
-    use crate::base::reply::Wire;
-    use crate::commands::request::Request;
-    use crate::commands::{Context, Parsed, database, database_op, parse};
-    use crate::protocol::keyspace::{GroupId, Keyspace, Keyspaces};
-    use crate::protocol::strong::call::{Call, Task};
-
-    fn machine() -> StateMachine {
-        let mut machine = StateMachine::new(GroupId { keyspace: 0, shard: 0 }, 1 << 20, 1, 1);
-        let rule = Keyspace { is_active: true, ..Keyspace::built_in() };
-        machine.store.policy.set_keyspaces(Arc::new(Keyspaces::new([rule], Default::default())));
-        machine
-    }
-
-    fn contents(store: &Store) -> BTreeMap<Bytes, Option<Entry>> {
-        store.keys_in(&[0, 1]).into_iter().map(|key| (key.clone(), store.whole_entry(&key))).collect()
-    }
+    use crate::storage::strong::tests::{contents, execute, machine};
 
     fn random_write(machine: &mut StateMachine, rng: &mut SmallRng, now: UnixMs) {
         let (n, value) = (rng.random_range(0..40), "v".repeat(rng.random_range(1..60_000)));
@@ -199,15 +181,7 @@ mod tests {
             110..180 => format!("RPUSH l{n} {value}"),
             _ => format!("LPOP l{n}"),
         };
-        let args = &mut line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
-        let (command, mut parsed) = parse(args, &Context { now, value_bytes_max: 1 << 20 }).expect("a valid command");
-        database::scope_command(command, &mut parsed, rng.random_range(0..2)).expect("a valid command");
-        let Parsed::Request(mut request) = parsed else { panic!("{line:.20} is a request") };
-        database_op::send_to_shard(&mut request, machine.store.policy.keyspaces());
-        let Request::One(op) = request else { panic!("{line:.20} is one operation") };
-        let task = Task::Ops { ops: vec![op], is_transaction: false, wire: Wire::Resp2 };
-        let call = Call { id: RequestId { router: 1, sequence: now }, finished_below: now, is_retry: false, task };
-        machine.finish(&call, now);
+        execute(machine, &[(rng.random_range(0..2), line)], now);
     }
 
     #[test]
@@ -223,7 +197,7 @@ mod tests {
                 random_write(&mut leader, &mut rng, now);
                 if rng.random_ratio(1, 10) {
                     leader.expire(now);
-                    follower.apply(&leader.encode_effects().unwrap_or_default()).expect("a valid entry");
+                    follower.apply(&leader.take_effects().unwrap_or_default().into()).expect("a valid entry");
                     leader.end_batch(now);
                     leader.confirm(now);
                     leader.begin_batch();
@@ -245,7 +219,7 @@ mod tests {
                     break;
                 }
             }
-            follower.apply(&leader.encode_effects().unwrap_or_default()).expect("a valid entry");
+            follower.apply(&leader.take_effects().unwrap_or_default().into()).expect("a valid entry");
             assert!(copied == expected, "seed {seed}: {:?} is not {:?}", copied.keys(), expected.keys());
             assert!(contents(&follower.store) == contents(&leader.store), "seed {seed}");
         }

@@ -71,7 +71,7 @@ impl StateMachine {
         self.store.invalidated().is_enabled = listeners.is_tracking || self.store.watch_log().is_active();
     }
 
-    /// Returns the events of the batch. Call it before [`Self::encode_effects`], because it may add hook jobs.
+    /// Returns the events of the batch. Call it before [`Self::take_effects`], because it may add hook jobs.
     pub(crate) fn take_events(&mut self, now: UnixMs) -> BatchEvents {
         if self.store.has_expiries(now) {
             self.store.report_new_expiries(now);

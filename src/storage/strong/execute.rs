@@ -5,7 +5,7 @@ use bytes::Buf;
 use super::StateMachine;
 use crate::base::error::Kind;
 use crate::base::hlc::UnixMs;
-use crate::base::limits::{BATCH_REPLY_BYTES_MAX, SCRIPT_TIME_MAX, VALUE_BYTES_MAX};
+use crate::base::limits::{BATCH_REPLY_BYTES_MAX, ENTRY_BYTES_MAX, SCRIPT_TIME_MAX};
 use crate::base::op::Op;
 use crate::base::reply::{REPLIES_TOO_LARGE, ReplyRef, ReplySink};
 use crate::commands::database_op;
@@ -53,8 +53,13 @@ impl StateMachine {
     /// Adds a call to the current batch. Its response is valid only once the batch has committed. Returns `None` if the
     /// call is slow: it must then be passed to [`Self::finish`].
     pub(crate) fn execute(&mut self, call: &Call, now: UnixMs) -> Option<GroupResponse> {
+        self.resume(call, now, now)
+    }
+
+    /// Like [`Self::execute`], for a call that began at `began` and [is swapping](Self::is_swapping).
+    pub(crate) fn resume(&mut self, call: &Call, began: UnixMs, now: UnixMs) -> Option<GroupResponse> {
         self.limit_time(true, now + BLOCKING_MS_MAX);
-        self.continue_call(call, now)
+        self.continue_call(call, began)
     }
 
     /// Completes a slow call. Use a thread that may block.
@@ -143,14 +148,16 @@ impl StateMachine {
                 }
             }
         };
-        let (encoded, too_long) = match replies.remaining() {
-            ..=LOGGED_REPLY_BYTES_MAX => (EncodedReplies::from(replies), None),
-            _ => (EncodedReplies::new(&replies, VALUE_BYTES_MAX), Some(replies)),
+        let (is_logged, has_collected) = (call.task.writes(), std::mem::take(&mut self.has_collected));
+        let shortened = (is_logged && replies.remaining() > LOGGED_REPLY_BYTES_MAX)
+            .then(|| EncodedReplies::new(&replies, LOGGED_REPLY_BYTES_MAX));
+        let encoded = match replies.remaining() {
+            ..=ENTRY_BYTES_MAX => EncodedReplies::from(replies),
+            _ => EncodedReplies::new(&replies, ENTRY_BYTES_MAX),
         };
         // A retry is logged even without changes, because the first attempt may still arrive and make some.
-        if (self.collect_changes() || call.is_retry) && call.task.writes() {
-            let replies =
-                too_long.map_or_else(|| encoded.clone(), |long| EncodedReplies::new(&long, LOGGED_REPLY_BYTES_MAX));
+        if (self.collect_changes() || has_collected || call.is_retry) && is_logged {
+            let replies = shortened.unwrap_or_else(|| encoded.clone());
             let finished = FinishedCall { id: call.id, finished_below: call.finished_below, replies };
             self.sessions.record(finished.clone());
             self.calls.push(finished);
@@ -197,12 +204,12 @@ impl StateMachine {
 
     fn execute_ops(&mut self, ops: &[Op], is_transaction: bool, now: UnixMs, progress: &mut Progress) -> Ending {
         let Progress { replies, sequence, .. } = progress;
-        if is_transaction && !sequence.has_started() && !self.admit(ops, replies) {
+        if is_transaction && !sequence.has_started() && !self.is_swapping() && !self.admit(ops, replies) {
             return Ending::Done;
         }
         while let Some(n) = sequence.next(&mut self.store, ops, replies) {
             let target = Target::at(sequence.locate(&self.store, ops), &ops[n].key, now);
-            let is_late = n > 0 && n % PREFETCH_BATCH == 0 && self.has_blocked_too_long();
+            let is_late = n > 0 && n % PREFETCH_BATCH == 0 && !self.is_swapping() && self.has_blocked_too_long();
             if is_late || !self.execute_op(target, &ops[n], is_transaction, replies) {
                 sequence.repeat();
                 return Ending::NeedsThread;
@@ -224,19 +231,27 @@ impl StateMachine {
         Ending::Done
     }
 
-    fn has_blocked_too_long(&self) -> bool {
+    pub(super) fn has_blocked_too_long(&self) -> bool {
         let scripts = &self.store.scripts;
         scripts.may_change_thread && scripts.clock.as_ref().map(|clock| clock() / 1_000) >= scripts.deadline
     }
 
-    /// Returns false, and has no effect, if the operation must run on another thread.
+    /// Returns false, and has no effect, if the operation must run on another thread. A swap may also pause.
     fn execute_op(&mut self, to: Target<'_>, op: &Op, is_transaction: bool, replies: &mut ReplyBuf) -> bool {
         if !is_transaction && replies.remaining() > BATCH_REPLY_BYTES_MAX {
             replies.reply(ReplyRef::Error(REPLIES_TOO_LARGE.into()));
         } else if !is_transaction && self.blocked.must_queue(&self.store, op) {
             replies.push_null_array();
         } else if let Some(op) = database_op::decode(op) {
-            if self.store.scripts.may_change_thread && self.store.is_slow_on_databases(&op) {
+            if let Some(pair) =
+                op.swapped().filter(|pair| self.is_swapping() || self.store.logs_swap_as_operation(*pair))
+            {
+                let is_done = self.continue_swap(pair, to.now);
+                if is_done {
+                    replies.reply(ReplyRef::Ok);
+                }
+                return is_done;
+            } else if self.store.scripts.may_change_thread && self.store.is_slow_on_databases(&op) {
                 return false;
             }
             replies.push_value(&self.execute_on_databases(&op, to.now));

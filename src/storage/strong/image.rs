@@ -5,16 +5,19 @@ use serde_json::Value as Json;
 
 use super::StateMachine;
 use super::backup::is_history;
+use super::image_parts::PassedParts;
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
+use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::system_key::is_system;
 use crate::base::wall::WallOffset;
 use crate::jobs::job;
 use crate::protocol::backup::{Section, ShardPage};
+use crate::protocol::dump::CollectionPart;
 use crate::protocol::journal::Change;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::native::decode_payload;
-use crate::protocol::{base64, dump, export};
+use crate::protocol::{base64, dump, export, shared};
 use crate::storage::store::Store;
 use crate::storage::table::{PackedRef, collection_of};
 
@@ -29,6 +32,8 @@ pub struct ShardImage {
     pub(crate) store: Store,
     snapshot: Vec<u8>,
     changes: Vec<u8>,
+    /// Present if large collections bypass `store`.
+    passed: Option<PassedParts>,
 }
 
 /// Encoded entries of one kind.
@@ -49,7 +54,20 @@ impl ShardImage {
 
     /// The image of a store that was read from a data directory.
     pub(crate) fn of(store: Store) -> Self {
-        Self { store, snapshot: Vec::new(), changes: Vec::new() }
+        Self { store, snapshot: Vec::new(), changes: Vec::new(), passed: None }
+    }
+
+    /// Makes the image return large collections only through [`Self::take_collection_part`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn passing_parts(self) -> Self {
+        Self { passed: Some(PassedParts::default()), ..self }
+    }
+
+    /// Takes the next part of a large collection. Until its last one, [`Self::take_part`] returns nothing.
+    #[doc(hidden)]
+    pub fn take_collection_part(&mut self) -> Option<CollectionPart> {
+        self.passed.as_mut()?.take()
     }
 
     /// Adds the reply to a read. Returns whether the image is complete, or `None` if the reply is malformed.
@@ -59,7 +77,12 @@ impl ShardImage {
         self.snapshot.extend_from_slice(&page.snapshot);
         self.changes.extend_from_slice(&page.changes);
         if page.is_aligned {
-            self.store.replay_committed(&std::mem::take(&mut self.snapshot))?;
+            let mut changes = std::mem::take(&mut self.snapshot);
+            if let Some(passed) = &mut self.passed {
+                changes = passed.extract(&changes, self.store.wall)?;
+            }
+            let changes = Bytes::from(changes);
+            shared::within(&changes, || self.store.replay_committed(&changes))?;
         }
         if page.is_last {
             self.store.replay_committed(&std::mem::take(&mut self.changes))?;
@@ -73,7 +96,8 @@ impl ShardImage {
     pub fn take_part(&mut self, is_complete: bool, hash_seed: u64) -> Option<Self> {
         let has_entries = self.store.partitions().any(|partition| self.store.is_filled(partition));
         let is_due = is_complete || self.store.live_bytes() >= PART_BYTES;
-        (has_entries && is_due && !self.store.awaits_parts()).then(|| {
+        let is_within = self.store.awaits_parts() || self.passed.as_ref().is_some_and(|it| it.is_within_collection);
+        (has_entries && is_due && !is_within).then(|| {
             let mut part = Self::new(hash_seed);
             std::mem::swap(&mut part.store, &mut self.store);
             part
@@ -137,7 +161,8 @@ impl ShardImage {
                     if count > 0 {
                         break;
                     } else if let Some(payload) = payloads.next() {
-                        encode_part(*stored, &payload, self.store.wall, &mut block);
+                        let expires_at = stored.deadline().map(|at| self.store.wall.to_wall(at));
+                        encode_part(stored.key(), stored.version(), expires_at, &payload, &mut block);
                         count = 1;
                         break;
                     }
@@ -161,10 +186,18 @@ impl ShardImage {
     }
 }
 
-fn encode_part(stored: PackedRef<'_>, payload: &[u8], wall: WallOffset, block: &mut Vec<u8>) {
-    let deadline = stored.deadline().map(|at| wall.to_wall(at));
+impl CollectionPart {
+    /// The part as a block of a backup.
+    pub fn to_block(&self) -> Vec<u8> {
+        let mut block = Vec::new();
+        encode_part(&self.key, self.version, self.expires_at, &self.payload, &mut block);
+        block
+    }
+}
+
+fn encode_part(key: &[u8], version: Version, deadline: Option<UnixMs>, payload: &[u8], block: &mut Vec<u8>) {
     let body = BodyRef::Live { value: payload, deadline, marks: export::metadata(payload) };
-    Change::Entry { key: stored.key(), entry: EntryRef { version: stored.version(), body } }.encode(block);
+    Change::Entry { key, entry: EntryRef { version, body } }.encode(block);
 }
 
 /// A backup holds a collection as its Trellis payload, and a string without its CAS unique.

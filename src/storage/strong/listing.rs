@@ -5,6 +5,7 @@ use rand::RngExt;
 use super::StateMachine;
 use crate::base::hlc::UnixMs;
 use crate::base::reply::ReplyKind;
+use crate::base::slot::Partition;
 use crate::commands::database_op;
 use crate::commands::request::ClusterOp;
 use crate::protocol::key_query::KeyQuery;
@@ -40,16 +41,36 @@ impl StateMachine {
         reply
     }
 
+    /// Returns true if the current call must continue on this thread, with [`Self::resume`].
+    pub(crate) fn is_swapping(&self) -> bool {
+        self.swap_at.is_some()
+    }
+
+    /// Begins or continues a swap that is logged as an operation. Returns false if its time is up.
+    pub(super) fn continue_swap(&mut self, pair: [u8; 2], now: UnixMs) -> bool {
+        self.has_collected |= self.collect_changes();
+        let first = self.swap_at.take().unwrap_or(Partition(0));
+        for partition in Partition::all().skip(first.index()) {
+            if partition > first && self.has_blocked_too_long() {
+                self.swap_at = Some(partition);
+                return false;
+            }
+            self.store.swap_partition(pair, partition, now);
+        }
+        self.store.invalidate_all();
+        self.blocked.note_all_written();
+        true
+    }
+
     /// Executes a command on whole databases in the main shard.
     pub(super) fn execute_on_databases(&mut self, op: &ClusterOp, now: UnixMs) -> Value {
         if let Some(query) = KeyQuery::of_read(op) {
             let draw = self.store.execution.rng().random();
             return self.store.list(op, query, draw, now);
         } else if let Some(pair) = op.swapped() {
-            if let Err(error) = self.store.check_swap(pair) {
+            if let Err(error) = self.store.swap_key_by_key(pair, now) {
                 return Value::error(error);
             }
-            self.store.swap_databases(pair, now);
         } else {
             self.store.flush_databases(&selected(database_op::query(op).map(|query| query.database)), now);
         }

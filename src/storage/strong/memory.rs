@@ -3,6 +3,8 @@
 
 use super::StateMachine;
 use crate::base::counters::{Counter, Counters};
+use crate::base::limits::HUGE_VALUE_BYTES;
+use crate::base::memory::PLAIN_COPIES;
 use crate::base::op::{Op, OpKind};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::commands::eval::is_script;
@@ -18,6 +20,11 @@ const FREED_PER_WRITE: usize = 16;
 impl StateMachine {
     pub(crate) fn take_counters(&mut self) -> Counters {
         std::mem::take(&mut self.store.counters)
+    }
+
+    /// Sets what a command may use while it runs.
+    pub(crate) fn set_spare_bytes(&mut self, bytes: usize) {
+        self.store.memory.given_spare_bytes = Some(bytes);
     }
 
     /// Evicts for `bytes` more, if the policy allows. Returns false, and counts the refusal, if they cannot fit.
@@ -42,12 +49,20 @@ impl StateMachine {
         self.store.memory.shard_limit = self.memory_bytes_max;
         let evictable = self.store.memory_bytes().saturating_sub(self.unevictable_bytes());
         self.store.scripts.memory_bytes_max = self.memory_bytes_max.filter(|_| is_undoable).map(|max| max + evictable);
-        let fits =
-            self.memory_bytes_max.is_none() || is_undoable || self.has_room(ops.iter().map(|op| self.growth(op)).sum());
-        if !fits {
-            ops.iter().for_each(|_| replies.reply(ReplyRef::Error(OUT_OF_MEMORY.into())));
+        let admitted = if self.memory_bytes_max.is_none() || is_undoable { Ok(()) } else { self.make_room_for(ops) };
+        if let Err(error) = admitted {
+            ops.iter().for_each(|_| replies.reply(ReplyRef::Error(error.into())));
         }
-        fits
+        admitted.is_ok()
+    }
+
+    fn make_room_for(&mut self, ops: &[Op]) -> Result<(), &'static str> {
+        let bytes = ops.iter().map(|op| self.growth(op)).sum();
+        if bytes >= HUGE_VALUE_BYTES {
+            // The log entry is one copy. Only a single value shares the memory of its request.
+            self.store.check_copies(ops.len().min(PLAIN_COPIES), bytes)?;
+        }
+        if self.has_room(bytes) { Ok(()) } else { Err(OUT_OF_MEMORY) }
     }
 
     fn records_history(&self, op: &Op) -> bool {

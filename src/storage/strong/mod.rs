@@ -10,13 +10,18 @@ mod execute;
 mod hooks;
 pub(super) mod image;
 mod image_keys;
+mod image_parts;
 mod listing;
 mod memory;
 mod sessions;
+#[cfg(test)]
+mod tests;
 mod undo;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use self::sessions::Sessions;
 use super::concurrency::waiters::WaitQueues;
@@ -25,11 +30,13 @@ use super::persistence::snapshot::SnapshotCursor;
 use super::store::{Store, StoreConfig};
 use crate::base::hlc::{Hlc, UnixMs, Version};
 use crate::base::id::RequestId;
+use crate::base::slot::Partition;
 use crate::base::system_key::{self, Kind};
 use crate::commands::eval::Sources;
 use crate::protocol::journal::Change;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::native::{decode_payload, encode_payload};
+use crate::protocol::shared;
 use crate::protocol::strong::log::{Effects, FinishedCall};
 
 /// Entries of flushed partitions that are freed per step.
@@ -51,6 +58,12 @@ pub(crate) struct StateMachine {
     /// The effects of the batch that is being executed.
     calls: Vec<FinishedCall>,
     changes: Vec<u8>,
+    /// Some changes of the current call are in `changes` already.
+    has_collected: bool,
+    /// `changes` has been moved to the batch's log entry.
+    has_entry: bool,
+    /// The next partition of a swap that the current call has begun.
+    swap_at: Option<Partition>,
     /// The call that is continued on another thread.
     progress: Option<execute::Progress>,
     /// A call that has failed after some of its changes, and its error. Its batch must be discarded, and the call then
@@ -66,7 +79,7 @@ impl StateMachine {
         store.enable_journal();
         store.policy.has_string_deltas = true;
         store.data.hooks.unlogged_expiries = Some(Vec::new());
-        store.recovery.keeps_unmatched_keys = true;
+        store.recovery.is_raft_log = true;
         // An empty table's digest is built at no cost, and is then kept up to date.
         (0..store.data.tables.len()).for_each(|table| _ = store.data.digests.of_users(&store.data.tables, table));
         Self {
@@ -81,6 +94,9 @@ impl StateMachine {
             sources_bytes: 0,
             calls: Vec::new(),
             changes: Vec::new(),
+            has_collected: false,
+            has_entry: false,
+            swap_at: None,
             progress: None,
             aborted: None,
             uncommitted: VecDeque::new(),
@@ -136,10 +152,10 @@ impl StateMachine {
         self.changes.len()
     }
 
-    /// Returns the batch's log entry if it has effects.
-    pub(crate) fn encode_effects(&self) -> Option<Vec<u8>> {
-        let effects = || Effects { calls: self.calls.clone(), changes: &self.changes };
-        (!self.calls.is_empty() || !self.changes.is_empty()).then(|| encode_payload(&effects()))
+    /// Takes the batch's log entry, if it has effects.
+    pub(crate) fn take_effects(&mut self) -> Option<Vec<u8>> {
+        self.has_entry = !self.calls.is_empty() || !self.changes.is_empty();
+        self.has_entry.then(|| Effects::encode(&self.calls, std::mem::take(&mut self.changes)))
     }
 
     /// Returns true if a log entry may flush one database of many keys, which takes a scan.
@@ -147,19 +163,42 @@ impl StateMachine {
         self.store.len() > slow::SCANNED_KEYS_MAX && system_key::occurs_in(Kind::Flush, entry)
     }
 
+    /// Returns true if a log entry may swap databases, which takes far longer than its size suggests.
+    pub(crate) fn may_swap(entry: &[u8]) -> bool {
+        system_key::occurs_in(Kind::Swap, entry)
+    }
+
     /// Applies a committed log entry. Returns `None` if it is malformed.
-    pub(crate) fn apply(&mut self, entry: &[u8]) -> Option<()> {
+    pub(crate) fn apply(&mut self, entry: &Bytes) -> Option<()> {
+        let start = self.begin_apply(entry)?;
+        shared::within(entry, || self.store.replay_committed(&entry[start..]))
+    }
+
+    /// Like [`Self::apply`], but returns where the entry's changes start. Pass them all to [`Self::apply_some`].
+    pub(crate) fn begin_apply(&mut self, entry: &[u8]) -> Option<usize> {
         if entry.is_empty() {
-            return Some(());
+            return Some(0);
         }
         self.copies.clear();
         let Effects { calls, changes } = decode_payload(entry).ok()?;
         calls.into_iter().for_each(|call| self.sessions.record(call));
-        self.store.replay_committed(changes)
+        Some(entry.len() - changes.len())
     }
 
-    /// Returns the first block of a snapshot. The store's pages follow it, and may include later changes, because
-    /// applying a log entry again is harmless.
+    /// Applies changes from `start`, until they have used up a budget of bytes. Returns where to continue.
+    pub(crate) fn apply_some(&mut self, entry: &Bytes, start: usize, budget: &mut usize) -> Option<usize> {
+        let mut rest = &entry[start..];
+        while *budget > 0 && !rest.is_empty() {
+            let before = rest.len();
+            let is_swap = matches!(Change::take(&mut rest)?, Change::Entry { key, .. } if Self::may_swap(key));
+            *budget = if is_swap { 0 } else { budget.saturating_sub(before - rest.len()) };
+        }
+        let end = entry.len() - rest.len();
+        shared::within(entry, || self.store.replay_committed(&entry[start..end])).map(|()| end)
+    }
+
+    /// Returns the first block of a snapshot. The store's pages follow it, and may include later changes, which
+    /// replay then skips. See `storage/persistence/snapshot.rs`.
     pub(crate) fn begin_snapshot(&mut self) -> (Vec<u8>, SnapshotCursor) {
         (encode_payload(&(self.store.next_stamp(0), &self.sessions)), self.store.begin_snapshot(0))
     }

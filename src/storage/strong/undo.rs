@@ -19,7 +19,7 @@ impl StateMachine {
     }
 
     fn take_batch(&mut self, index: u64) -> Uncommitted {
-        self.changes = Vec::new();
+        (self.changes, self.has_collected, self.has_entry) = Default::default();
         let calls = self.calls.drain(..).map(|call| call.id).collect();
         Uncommitted { index, calls, changes: std::mem::take(&mut self.store.data.undo) }
     }
@@ -27,7 +27,7 @@ impl StateMachine {
     /// Ends the batch. Its effects, if any, are the log entry at `index`.
     pub(crate) fn end_batch(&mut self, index: u64) {
         self.keep_overwritten();
-        let has_effects = !self.calls.is_empty() || !self.changes.is_empty();
+        let has_effects = self.has_entry;
         let batch = self.take_batch(index);
         if has_effects {
             self.uncommitted.push_back(batch);

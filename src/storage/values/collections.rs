@@ -3,8 +3,11 @@
 use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
+use crate::base::formats::Formats;
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::limits::HUGE_VALUE_BYTES;
 use crate::protocol::delta::{Delta, DeltaChange};
+use crate::storage::observers::Cause;
 use crate::storage::store::{Store, Target};
 use crate::storage::table::{At, PackedRef, body_of, collection_of};
 use crate::storage::write::{Edited, Mutated, Write, delta_record};
@@ -37,9 +40,16 @@ impl Store {
         mutated: Mutated<'_>,
     ) {
         let version = self.hlc.stamp(now, self.data.tables[table].version(key).unwrap_or_default());
-        let encoded = if self.records_changes() { collection.view().encode() } else { Vec::new() };
+        // The journal encodes a huge collection itself, when it is drained.
+        let is_huge = collection.memory() >= HUGE_VALUE_BYTES && !self.needs_effects(key.bytes);
+        let is_encoded = if is_huge { self.policy.is_replicated() } else { self.records_changes() };
+        let encoded = if is_encoded { collection.view().encode() } else { Vec::new() };
         let marks = Encoding::Collection(collection.view().kind).metadata();
         let record = BodyRef::Live { value: &encoded, deadline, marks };
+        if is_huge {
+            self.insert_versioned(Write::new(Cause::Command, table, key), body_of(collection, deadline), version);
+            return mutated(key.bytes, EntryRef { version, body: record });
+        }
         let write = Write::command(table, key, mutated).logged_as(Some(&record));
         self.insert_versioned(write, body_of(collection, deadline), version);
     }
@@ -70,6 +80,9 @@ impl Store {
     pub(in crate::storage) fn apply_delta(&mut self, write: Write<'_>, entry: EntryRef<'_>) -> Option<()> {
         let BodyRef::Live { value, deadline, .. } = entry.body else { return None };
         let (delta, table, key, version) = (Delta::decode(value)?, write.table, write.key, entry.version);
+        if let DeltaChange::Copy { from } = delta.change {
+            return self.apply_copy(write, from, delta.base, entry);
+        }
         let write = write.logged_as(Some(&entry.body));
         if delta.base == Version::ZERO {
             return self.apply_patch(write, delta, entry);
@@ -81,7 +94,7 @@ impl Store {
         } else if self.evicting() {
             self.touch(table, at);
         }
-        let mut is_valid = false;
+        let (mut is_valid, mut uses_format_7) = (false, false);
         match delta.change {
             DeltaChange::Restamp => {
                 self.data.restamp(write, version, deadline);
@@ -89,10 +102,16 @@ impl Store {
             }
             DeltaChange::Patch { .. } => is_valid = self.apply_patch(write, delta, entry).is_some(),
             DeltaChange::Edits { edits, checksum } => self.edit_collection(write, at, |collection| {
-                is_valid = collection.apply_encoded(edits).is_some()
-                    && (collection.view().checksum() == checksum || injected_bug!(WrongDeltaBase));
+                let mut editor = collection.edit(None);
+                is_valid = editor.apply_encoded(edits).is_some()
+                    && (editor.view().checksum() == checksum || injected_bug!(WrongDeltaBase));
+                uses_format_7 = editor.uses_format_7;
                 is_valid.then_some(Edited { version, deadline, delta: value.into() })
             }),
+            DeltaChange::Copy { .. } | DeltaChange::Swap(_) | DeltaChange::Outline(_) => return None,
+        }
+        if uses_format_7 {
+            self.data.formats.insert(Formats::V7);
         }
         if !is_valid {
             self.counters.inc(Counter::ChecksumMismatches);

@@ -89,7 +89,8 @@ impl Store {
     pub(in crate::storage) fn execute_step(&mut self, step: &Step, replies: &mut ReplyBuf, mutated: Mutated<'_>) {
         let rng = std::mem::replace(self.execution.rng(), SmallRng::seed_from_u64(step.seed));
         // The router has checked the members' features. This store's view may be older, and a commit must not fail.
-        let allowed_formats = std::mem::replace(&mut self.policy.allowed_formats, Formats::ALL);
+        let allowed_formats = self.policy.allowed_formats;
+        self.policy.allowed_formats.insert(Formats::V6);
         self.execute_nested(&step.op, step.now, replies, mutated);
         self.policy.allowed_formats = allowed_formats;
         *self.execution.rng() = rng;
@@ -105,13 +106,19 @@ impl Workspace {
     }
 
     /// Prepares the empty workspace for a transaction.
-    pub(crate) fn begin(&mut self, keyspaces: Arc<Keyspaces>, wall: WallOffset) {
+    pub(crate) fn begin(&mut self, keyspaces: Arc<Keyspaces>, wall: WallOffset, spare_bytes: usize) {
+        self.0.memory.given_spare_bytes = Some(spare_bytes);
         self.0.policy.set_keyspaces(keyspaces);
         (self.0.hlc, self.0.wall) = (Hlc::new(1, 0), wall);
     }
 
     pub(crate) fn insert(&mut self, copy: &ValueCopy) {
         self.0.insert_copy(copy);
+    }
+
+    /// The version and memory of a key's value, unless it is absent at `now`.
+    pub(crate) fn describe(&self, key: &[u8], now: UnixMs) -> Option<(Version, usize)> {
+        self.0.stored(key).filter(|it| it.is_visible(now)).map(|it| (it.version(), it.memory()))
     }
 
     pub(crate) fn remove(&mut self, key: &[u8]) {

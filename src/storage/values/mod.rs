@@ -3,6 +3,7 @@
 pub(super) mod bitop;
 mod collections;
 pub(super) mod copies;
+mod derived;
 pub(crate) mod field_expiry;
 pub(super) mod lcs;
 mod siblings;

@@ -59,10 +59,15 @@ impl Store {
         };
         // A large string changes in place, and a small one is replaced.
         let is_in_place = old.and_then(PackedRef::shared).is_some();
+        let growth = size::allocation(len).saturating_sub(size::allocation(old_len));
+        // Padding can be far larger than the command, so it is checked before it is allocated.
+        if !self.admits_growth(Target { table, key, now }, growth) {
+            self.counters.inc(Counter::OutOfMemory);
+            return Err(OutOfMemory);
+        }
         let copy =
             (!is_in_place).then(|| patch::apply(Bytes::copy_from_slice(old.map_or(&[], PackedRef::value)), patch));
         let body = copy.as_ref().map(|copy| ContentBody::Live { value: Value::Owned(copy), deadline, marks });
-        let growth = size::allocation(len).saturating_sub(size::allocation(old_len));
         if !body
             .map_or_else(|| growth == 0 || self.may_grow(table, key, growth), |body| self.has_room(table, key, body))
         {

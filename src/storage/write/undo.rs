@@ -75,6 +75,16 @@ impl UndoLog {
         self.is_incomplete = true;
     }
 
+    /// Stops saving entries until [`Self::resume`], for a change that is too large to undo or to keep from backups.
+    pub(crate) fn suspend(&mut self) -> Option<Version> {
+        (self.is_incomplete, self.interrupts_copies) = (true, true);
+        self.since.take()
+    }
+
+    pub(crate) fn resume(&mut self, since: Option<Version>) {
+        self.since = since;
+    }
+
     /// The whole entries that were saved since the last call.
     pub(crate) fn newly_saved(&mut self) -> impl Iterator<Item = PackedRef<'_>> {
         let new = self.records[std::mem::replace(&mut self.seen, self.records.len())..].iter();

@@ -29,6 +29,12 @@ pub(crate) fn hashed(key: &[u8]) -> SmallVec<[u8; 64]> {
     hashed
 }
 
+/// The inverse of [`hashed`].
+#[inline]
+pub(crate) fn unhashed(key: &[u8]) -> &[u8] {
+    key.get(HASH_BYTES..).unwrap_or_default()
+}
+
 #[derive(Clone, Copy)]
 pub(crate) struct Dict<'a> {
     section: Section<'a>,
@@ -60,7 +66,7 @@ impl<'a> Dict<'a> {
     }
 
     pub(crate) fn without_hash(self, pair: Pair<'a>) -> Pair<'a> {
-        if self.is_large { Pair { key: pair.key.get(HASH_BYTES..).unwrap_or_default(), ..pair } } else { pair }
+        if self.is_large { Pair { key: unhashed(pair.key), ..pair } } else { pair }
     }
 
     /// The pair at an index of [`Self::iter`].

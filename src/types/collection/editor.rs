@@ -9,6 +9,9 @@ use super::{Collection, CollectionRef, Position, SECTIONS_MAX, Section};
 use crate::base::formats::Formats;
 use crate::base::notify::Classes;
 
+/// The section plus this starts a list of bits.
+pub(super) const BITS_TAG: usize = 2 * SECTIONS_MAX;
+
 /// Replaces `remove` pairs at `index` with the `inserted` pairs in `insert`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Edit<'a> {
@@ -25,6 +28,11 @@ impl<'a> Edit<'a> {
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
         [self.section, self.index, self.remove].into_iter().for_each(|number| put_varint(out, number));
         put_bytes(out, self.insert);
+    }
+
+    /// The inserted pairs.
+    pub(crate) fn pairs(mut self) -> impl Iterator<Item = Pair<'a>> {
+        std::iter::from_fn(move || Pair::take(&mut self.insert))
     }
 
     pub(crate) fn take(input: &mut &'a [u8]) -> Option<Self> {
@@ -62,15 +70,25 @@ fn take_patched(old: &[u8], input: &mut &[u8]) -> Option<SmallVec<[u8; 64]>> {
 /// Write access to a collection. Indices past the end of a section are clamped.
 pub(crate) struct Editor<'a> {
     collection: &'a mut Collection,
-    log: Option<&'a mut Vec<u8>>,
+    pub(super) log: Option<&'a mut Vec<u8>>,
     pub(crate) changed: bool,
+    /// Whether the log may have edits of format 7, and whether such edits were logged or applied.
+    pub(crate) allows_format_7: bool,
+    pub(crate) uses_format_7: bool,
     pub(crate) events: SmallVec<[(Classes, &'static str); 2]>,
 }
 
 impl Collection {
     /// Starts editing. The encoded edits are appended to `log`.
     pub(crate) fn edit<'a>(&'a mut self, log: Option<&'a mut Vec<u8>>) -> Editor<'a> {
-        Editor { collection: self, log, changed: false, events: SmallVec::new() }
+        Editor {
+            collection: self,
+            log,
+            changed: false,
+            allows_format_7: false,
+            uses_format_7: false,
+            events: SmallVec::new(),
+        }
     }
 }
 
@@ -168,6 +186,10 @@ impl Editor<'_> {
                 let old = self.section(section).get(index)?;
                 let (key, value) = (take_patched(old.key, &mut edits)?, take_patched(old.value, &mut edits)?);
                 self.replace(section, index, &key, &value);
+                continue;
+            } else if let Some(section) = usize::from(*first).checked_sub(BITS_TAG).filter(|it| *it < SECTIONS_MAX) {
+                edits = rest;
+                self.apply_bits(section, take_bytes(&mut edits)?)?;
                 continue;
             }
             let edit = Edit::take(&mut edits).filter(|edit| edit.section < SECTIONS_MAX)?;

@@ -7,6 +7,7 @@
 //! encoding carries a whole collection of any size. A large one has a tree per section. Commands cannot tell them
 //! apart.
 
+pub(crate) mod bits;
 pub(crate) mod dict;
 mod editor;
 mod leaf;
@@ -20,7 +21,7 @@ mod tree;
 pub(crate) use self::editor::{Edit, Editor};
 pub(crate) use self::leaf::Leaf;
 pub(crate) use self::pair::Pair;
-use self::pair::{put_varint, take_bytes, take_varint};
+use self::pair::{put_varint, take_bytes, take_varint, varint_len};
 pub(crate) use self::search::Search;
 pub(crate) use self::section::{Iter, Position, Section};
 use self::tree::Tree;
@@ -126,15 +127,26 @@ impl<'a> CollectionRef<'a> {
     }
 
     pub(crate) fn encode(self) -> Vec<u8> {
-        let mut out = self.packed.to_vec();
-        for number in 0..self.trees.map_or(0, |trees| trees.sections.len()) {
-            let leaves: Vec<&[u8]> =
-                self.edits_from(number, 0).take_while(|edit| edit.section == number).map(|edit| edit.insert).collect();
-            put_varint(&mut out, self.section(number).len);
-            put_varint(&mut out, leaves.iter().map(|leaf| leaf.len()).sum());
-            leaves.iter().for_each(|leaf| out.extend_from_slice(leaf));
-        }
+        let mut out = Vec::with_capacity(self.encoded_len());
+        self.encode_into(&mut out);
         out
+    }
+
+    pub(crate) fn encoded_len(self) -> usize {
+        let section_len = |tree: &Tree| {
+            let bytes = tree.pair_bytes();
+            varint_len(tree.len) + varint_len(bytes) + bytes
+        };
+        self.trees.map_or(self.packed.len(), |trees| trees.sections.iter().map(section_len).sum())
+    }
+
+    pub(crate) fn encode_into(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self.packed);
+        for tree in self.trees.iter().flat_map(|trees| &trees.sections) {
+            put_varint(out, tree.len);
+            put_varint(out, tree.pair_bytes());
+            tree.append_pairs(out);
+        }
     }
 
     /// Small edits that append the collection's pairs from a position onwards, for copying it in parts.
@@ -155,9 +167,12 @@ impl<'a> CollectionRef<'a> {
             Some(trees) => Content::Trees(Box::new(trees.clone())),
             None if self.packed.len() <= PACKED_BYTES_MAX => Content::Packed(self.packed.to_vec()),
             None => {
-                let mut trees = Box::<Trees>::default();
-                self.edits_from(0, 0).for_each(|edit| trees.apply(edit));
-                Content::Trees(trees)
+                let count = (0..SECTIONS_MAX).rposition(|number| !self.section(number).is_empty()).map_or(0, |n| n + 1);
+                let is_sequence = matches!(self.kind, CollectionType::List | CollectionType::Stream);
+                let tree = |section: Section<'_>| Tree::of(section.packed, section.len, is_sequence);
+                let sections = Vec::from_iter((0..count).map(|number| tree(self.section(number))));
+                let memory = sections.iter().map(|tree| tree.memory).sum();
+                Content::Trees(Box::new(Trees { sections, appended: None, checksum: self.checksum(), memory }))
             }
         };
         Collection { kind: self.kind, content }

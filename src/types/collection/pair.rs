@@ -27,6 +27,10 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: usize) {
     out.push(number as u8);
 }
 
+pub(super) fn varint_len(number: usize) -> usize {
+    1 + number.checked_ilog2().unwrap_or(0) as usize / 7
+}
+
 #[inline(always)]
 pub(crate) fn take_varint(input: &mut &[u8]) -> Option<usize> {
     let number;

@@ -60,11 +60,16 @@ pub(super) fn first_key(mut pairs: &[u8]) -> &[u8] {
     Pair::take(&mut pairs).unwrap_or_default().key
 }
 
+/// The size above which a leaf with pairs of this average size splits.
+fn leaf_bytes_max(bytes: usize, len: usize) -> usize {
+    (bytes * LONG_LEAF_PAIRS / len).clamp(LEAF_BYTES, LONG_LEAF_BYTES)
+}
+
 /// Cuts pairs into leaves of at most `bytes_max`, unless a single pair is larger.
 fn leaves(mut pairs: &[u8], bytes_max: usize) -> Vec<Tree> {
     let (mut leaves, mut len, mut bytes) = (Vec::new(), 0, 0);
     for pair in pair::split(pairs) {
-        if len > 0 && bytes + pair.len() > bytes_max {
+        if len == END_LEAF_PAIRS || len > 0 && bytes + pair.len() > bytes_max {
             leaves.push(Tree::leaf(&pairs[..bytes], len));
             (pairs, len, bytes) = (&pairs[bytes..], 0, 0);
         }
@@ -115,6 +120,26 @@ impl Tree {
     fn leaf(pairs: &[u8], len: usize) -> Self {
         let leaf = Leaf::new(&[pairs]);
         Self { prefix: pair::prefix(first_key(pairs)), len, memory: NODE_BYTES + leaf.memory(), node: Node::Leaf(leaf) }
+    }
+
+    /// Builds the tree of a packed section. A sequence gets the leaves that appending would give it.
+    pub(super) fn of(pairs: &[u8], len: usize, is_sequence: bool) -> Self {
+        let bytes_max = leaf_bytes_max(pairs.len(), len.max(1));
+        Self::join(leaves(pairs, if is_sequence { bytes_max.max(END_LEAF_BYTES) } else { bytes_max }))
+    }
+
+    fn join(mut parts: Vec<Self>) -> Self {
+        while parts.len() > 1 {
+            parts = branches(parts);
+        }
+        parts.pop().unwrap_or_default()
+    }
+
+    pub(super) fn append_pairs(&self, out: &mut Vec<u8>) {
+        match &self.node {
+            Node::Leaf(leaf) => out.extend_from_slice(leaf.pairs()),
+            Node::Branch(children) => children.iter().for_each(|child| child.append_pairs(out)),
+        }
     }
 
     /// The leaf that holds `index`, and the index of its first pair.
@@ -170,14 +195,13 @@ impl Tree {
     /// Applies an edit whose range is in bounds.
     pub(super) fn splice(&mut self, edit: Edit<'_>, on_removed: impl FnMut(&[u8])) {
         let Edit { mut index, remove, insert, inserted, offset, .. } = edit;
-        let is_push = remove == 0 && inserted == 1 && (index == 0 || index == self.len);
+        // A copy in parts appends whole leaves. Splitting them again would take more memory than the original.
+        let is_leaf = inserted > 1 && index == self.len && insert.len() <= LONG_LEAF_BYTES;
+        let is_push = remove == 0 && (is_leaf || inserted == 1 && (index == 0 || index == self.len));
         let mut splice = Splice { remove, insert, inserted, offset, is_push, on_removed };
         while splice.remove + splice.inserted > 0 {
-            if let Some(mut parts) = self.splice_leaf(index, &mut splice) {
-                while parts.len() > 1 {
-                    parts = branches(parts);
-                }
-                *self = parts.pop().unwrap_or_default();
+            if let Some(parts) = self.splice_leaf(index, &mut splice) {
+                *self = Self::join(parts);
             }
             while let Node::Branch(children) = &self.node
                 && let [only] = &children[..]
@@ -195,9 +219,11 @@ impl Tree {
         let Node::Leaf(leaf) = &mut self.node else { return self.splice_branch(index, splice) };
         if splice.is_push
             && self.len > 0
-            && (leaf.pairs().len() + splice.insert.len() > END_LEAF_BYTES || self.len >= END_LEAF_PAIRS)
+            && (leaf.pairs().len() + splice.insert.len() > END_LEAF_BYTES
+                || self.len >= END_LEAF_PAIRS
+                || splice.inserted > 1)
         {
-            let new = Self::leaf(splice.insert, 1);
+            let new = Self::leaf(splice.insert, splice.inserted);
             return Some(if index == 0 { vec![new, self.clone()] } else { vec![self.clone(), new] });
         }
         let removed = splice.remove.min(self.len - index);
@@ -207,7 +233,7 @@ impl Tree {
         (splice.remove, self.len) = (splice.remove - removed, self.len - removed + splice.inserted);
         let pairs = leaf.pairs();
         if self.len > 1 && pairs.len() > LEAF_BYTES && splice.inserted > 0 && !splice.is_push {
-            let bytes_max = (pairs.len() * LONG_LEAF_PAIRS / self.len).clamp(LEAF_BYTES, LONG_LEAF_BYTES);
+            let bytes_max = leaf_bytes_max(pairs.len(), self.len);
             if pairs.len() > bytes_max {
                 return Some(leaves(pairs, bytes_max.min(pairs.len() * 5 / 8)));
             }

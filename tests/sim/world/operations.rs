@@ -155,6 +155,10 @@ impl Run {
                 self.await_safe_to_stop(n);
                 self.apply_fault(Fault::Leave(n));
                 self.await_condition("a leave", |run| run.hosts[n].is_gone.get() && !run.hosts[n].up.get());
+                // This is the last procedure. A quick run has not filled the nodes yet, and a restart resets their counters.
+                let has_evicted =
+                    |host: &Rc<Host>| host.inspection().is_some_and(|it| it.counters.count(Counter::Evicted) > 0);
+                self.await_condition("a node reaches its memory limit", |run| run.up().any(has_evicted));
             }
             Procedure::FillDisk(n, fails) => self.fill_disk(n, fails),
         }
@@ -193,9 +197,5 @@ impl Run {
             }
         });
         self.failures.extend(self.load.strong.failures.take());
-        let evicted = |host: &Rc<Host>| host.inspection().map_or(0, |held| held.counters.count(Counter::Evicted));
-        if self.up().map(evicted).sum::<u64>() == 0 {
-            self.failures.push("coverage: no node reached its memory limit".to_owned());
-        }
     }
 }

@@ -87,7 +87,7 @@ A node starts a cluster alone only if its seed resolves to itself at startup, as
 {{- mulf (float64 $number) (trimPrefix $number .size | trim | get .units | default 0) | int64 -}}
 {{- end }}
 
-{{/* Resident memory can reach 1.5 times max-memory. The node warns at the same ratio. */}}
+{{/* Resident memory can reach twice max-memory. The node warns at the same ratio. */}}
 {{- define "trellis.checkMemory" -}}
 {{- $max := get (.Values.config | default dict) "max-memory" | toString }}
 {{- $limit := ((.Values.resources).limits).memory | toString }}
@@ -97,7 +97,7 @@ A node starts a cluster alone only if its seed resolves to itself at startup, as
 {{- $_ := set $podUnits (print $prefix "i") $factor }}
 {{- range list "b" "i" "ib" }}{{ $_ := set $nodeUnits (print (lower $prefix) .) $factor }}{{ end }}
 {{- end }}
-{{- $needed := div (mul 3 (include "trellis.bytes" (dict "size" (lower $max) "units" $nodeUnits))) 2 }}
+{{- $needed := mul 2 (include "trellis.bytes" (dict "size" (lower $max) "units" $nodeUnits)) }}
 {{- $allowed := include "trellis.bytes" (dict "size" $limit "units" $podUnits) | int64 }}
 {{- if and $allowed (lt $allowed $needed) }}
 {{- $advice := printf "raise it to at least %dMi, or lower max-memory" (div (add $needed 0xfffff) 0x100000) }}

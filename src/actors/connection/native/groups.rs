@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::actors::connection::handles::Handles;
 use crate::actors::strong::Groups;
 use crate::base::limits::REQUEST_TIMEOUT;
+use crate::protocol::native::decode_payload;
 use crate::protocol::native::frame::FrameError;
-use crate::protocol::native::{Answer, decode_payload, encode_payload};
+use crate::protocol::shared;
 use crate::protocol::strong::call::GroupResponse;
 
 impl Handles {
@@ -16,21 +19,27 @@ impl Handles {
     }
 }
 
-/// Handles `Ask::Raft`.
-pub(in crate::actors::connection) fn deliver(handles: &Handles, message: &[u8]) -> Result<(), FrameError> {
-    let (group, envelope) = decode_payload(message)?;
+/// Handles `Ask::Raft`, whose `message` is a part of `frame`.
+pub(in crate::actors::connection) fn deliver(
+    handles: &Handles,
+    frame: &Bytes,
+    message: &[u8],
+) -> Result<(), FrameError> {
+    let (group, envelope) = shared::within(frame, || decode_payload(message))?;
     if let Some(groups) = handles.groups() {
         groups.deliver(group, envelope);
     }
     Ok(())
 }
 
-/// Handles `Ask::Group`.
-pub(in crate::actors::connection) async fn answer(handles: &Handles, request: &[u8], reply: &impl Fn(Answer<'_>)) {
-    let (Some(groups), Ok((group, request))) = (handles.groups(), decode_payload(request)) else {
-        return reply(Answer::Failed("ERR invalid group request"));
-    };
+/// Handles `Ask::Group` in the same way. Returns `None` if the request is invalid.
+pub(in crate::actors::connection) async fn answer(
+    handles: &Handles,
+    frame: &Bytes,
+    request: &[u8],
+) -> Option<GroupResponse> {
+    let (group, request) = shared::within(frame, || decode_payload(request)).ok()?;
     let deadline = handles.clock.monotonic() + REQUEST_TIMEOUT;
-    let response = handles.clock.timeout_at(deadline, groups.ask_local(group, Arc::new(request))).await;
-    reply(Answer::Reply(&encode_payload(&response.unwrap_or(GroupResponse::Unknown))));
+    let response = handles.clock.timeout_at(deadline, handles.groups()?.ask_local(group, Arc::new(request))).await;
+    Some(response.unwrap_or(GroupResponse::Unknown))
 }

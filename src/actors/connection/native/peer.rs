@@ -26,7 +26,7 @@ use crate::base::entry::{Body, Entry as Stored};
 use crate::base::hlc::Version;
 use crate::base::id::RequestId;
 use crate::base::level::Level;
-use crate::base::limits::REQUEST_TIMEOUT;
+use crate::base::limits::{ENTRY_BYTES_MAX, HUGE_VALUE_BYTES, REQUEST_TIMEOUT};
 use crate::base::op::{Op, OpKind, OpRef};
 use crate::base::reply::{BUSY, CATCHING_UP, Wire};
 use crate::base::slot::Partition;
@@ -35,10 +35,12 @@ use crate::cluster::quorum_read::abbreviate;
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{
     Answer, Ask, CachedReply, Forward, Holding, Key, Message, Misdirected, Page, PeerRequest, QuorumReadKey, Replies,
+    encode_payload,
 };
 use crate::protocol::record;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::strong::call::GroupResponse;
 
 /// Decodes a frame and starts handling it.
 ///
@@ -97,7 +99,7 @@ pub(super) fn handle_frame(
         }
         Message::Replicate { sequence, records } => super::replica::merge(context, &payload, sequence, &records, work)?,
         Message::Ask { ask: Ask::Raft(message), id } => {
-            super::groups::deliver(&context.handles, message)?;
+            super::groups::deliver(&context.handles, &payload, message)?;
             if id != 0 {
                 send(&work, &Message::Answer { id, answer: Answer::Done });
             }
@@ -239,10 +241,14 @@ async fn coordinate(
 
 fn send_forwarded(work: &InFlightFrame, id: u64, result: Result<ReplyBuf, Misdirected>) {
     let (marks, bytes) = match result {
+        Ok(replies) if replies.remaining() >= HUGE_VALUE_BYTES => {
+            let (marks, bytes) = replies.into_shared();
+            let message = Message::Forwarded { id, result: Ok(Replies { marks, bytes: &bytes }) };
+            return work.send_parts(frame::to_parts(&message, &bytes));
+        }
         Ok(replies) => replies.into_encoded(),
         Err(misdirected) => return send(work, &Message::Forwarded { id, result: Err(misdirected) }),
     };
-
     send(work, &Message::Forwarded { id, result: Ok(Replies { marks, bytes: &bytes }) });
 }
 
@@ -275,7 +281,16 @@ async fn answer(
             reply(Answer::Reply(&replies));
         }
         Ask::Script(request) => script_members::answer(context, entry, request, &reply),
-        Ask::Group(request) => super::groups::answer(handles, request, &reply).await,
+        Ask::Group(request) => {
+            match &super::groups::answer(handles, payload, request).await.ok_or(Failed("ERR invalid group request"))? {
+                response @ GroupResponse::Replies(replies)
+                    if (HUGE_VALUE_BYTES..=ENTRY_BYTES_MAX).contains(&replies.bytes.len()) =>
+                {
+                    work.send_parts(frame::reply_parts(id, response, &replies.bytes));
+                }
+                response => reply(Answer::Reply(&encode_payload(response))),
+            }
+        }
         Ask::Rules(request) => peer_requests::answer(context, entry, PeerRequest::in_rules(request), &reply).await,
         Ask::Admin(request) => {
             peer_requests::answer(context, entry, PeerRequest::in_admin(request, entry.is_peer()), &reply).await

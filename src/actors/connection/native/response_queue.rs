@@ -110,6 +110,11 @@ impl InFlightFrame {
     pub(in crate::actors::connection) fn send(&self, answer: Bytes) {
         self.answers.send(answer);
     }
+
+    /// Appends the buffers of one answer.
+    pub(in crate::actors::connection) fn send_parts(&self, parts: Vec<Bytes>) {
+        parts.into_iter().for_each(|part| self.send(part));
+    }
 }
 
 impl Drop for InFlightFrame {

@@ -15,14 +15,15 @@ use crate::actors::connection::push::{monitor, pubsub, tracking};
 use crate::actors::connection::{ConnectionContext, ConnectionState, Incoming, login};
 use crate::base::counters::Counter;
 use crate::base::hlc::UnixMs;
-use crate::base::limits::OUTPUT_BYTES_CUT;
+use crate::base::limits::{HUGE_VALUE_BYTES, OUTPUT_BYTES_CUT};
+use crate::base::memory::{ARGUMENT_COPIES, PLAIN_COPIES, check_copies};
 use crate::commands::properties::{Flag, Special};
 use crate::commands::request::Request;
 use crate::commands::scripting::{may_write, take_deferred};
 use crate::commands::session::SessionCommand;
 use crate::commands::session::control::Replies;
 use crate::commands::session::slowlog::CapturedArgs;
-use crate::commands::{Command, Context, ParseError, Parsed, parse};
+use crate::commands::{Command, Context, ParseError, Parsed, lookup, parse};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
 
@@ -47,7 +48,7 @@ pub(in crate::actors::connection) async fn batch(
     for mut args in commands.drain(..) {
         let bytes: usize = args.iter().map(Bytes::len).sum();
         let summary = if slowlog_enabled { capture(&run, &args) } else { None };
-        let parsed = parse_allowed(context, entry, &mut args, &parse_context, is_monitored);
+        let parsed = parse_allowed(context, entry, &mut args, bytes, &parse_context, is_monitored);
         if let Ok((command, Parsed::Request(_))) = parsed
             && was_replying
             && replies == Replies::On
@@ -230,10 +231,14 @@ fn parse_allowed(
     context: &ConnectionContext,
     entry: &ConnectionState,
     args: &mut Args,
+    bytes: usize,
     parse_context: &Context,
     is_monitored: bool,
 ) -> Incoming {
     let database = database::take(entry, args);
+    if bytes >= HUGE_VALUE_BYTES {
+        check_memory(context, &args[0], bytes)?;
+    }
     let shown = is_monitored.then(|| Box::new(CapturedArgs::of(args)));
     let mut parsed = if entry.session.borrow().is_restricted() {
         login::parse_restricted(context, entry, args, parse_context)
@@ -250,6 +255,17 @@ fn parse_allowed(
     }
     database::apply(database, &mut parsed);
     parsed
+}
+
+/// Refuses a huge write that this node cannot even parse and forward.
+#[cold]
+fn check_memory(context: &ConnectionContext, name: &[u8], bytes: usize) -> Result<(), ParseError> {
+    let Some(command) = lookup(name).filter(|command| command.needs_memory) else { return Ok(()) };
+    let copies = if command.has(Flag::Converts) { ARGUMENT_COPIES } else { PLAIN_COPIES };
+    check_copies(copies, bytes, context.handles.live.memory.spare_bytes()).map_err(|error| {
+        context.count(Counter::OutOfMemory);
+        ParseError { command: Some(command), text: error.into(), is_late: false }
+    })
 }
 
 /// Returns true if the command replies even when replies are off. A command queued in a transaction has no effect yet.

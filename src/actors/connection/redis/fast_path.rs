@@ -9,6 +9,7 @@ use super::batch::PendingBatch;
 use super::scripts;
 use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::base::counters::Counter;
+use crate::base::limits::HUGE_VALUE_BYTES;
 use crate::base::op::Op;
 use crate::base::user::User;
 use crate::commands::database::scope;
@@ -48,11 +49,12 @@ pub(super) fn leading_requests(
     let (mut run, has_slowlog) =
         (PendingBatch::new(commands.len(), entry, begun), handles.live.slower_than().is_some());
     for raw in commands.iter() {
+        let bytes @ ..HUGE_VALUE_BYTES = raw.bytes() else { break };
         let Some((command, request)) = parser.parse(raw, &mut run) else { break };
         if has_slowlog && run.needs_summary(raw.arg(0), raw.len(), |last| std::ptr::eq(last, command)) {
             run.summaries.push(CapturedArgs::of_raw(raw));
         }
-        run.push(request, command, raw.bytes(), None);
+        run.push(request, command, bytes, None);
     }
     drop(session);
     if let Some(last) = run.commands.last() {

@@ -46,6 +46,7 @@ pub(super) async fn serve(
 ) -> std::io::Result<()> {
     entry.subscriber.allow();
     let mut decoder = Decoder::new(context.handles.settings.value_bytes_max);
+    decoder.replaces_oversized = true;
     if entry.is_sentinel() {
         decoder = Decoder::new(sentinel::ARGUMENT_BYTES_MAX);
         sentinel::admit(context, entry);

@@ -27,6 +27,10 @@ pub(super) const JOBS: &str = "jobs";
 pub(super) const SETTINGS: &str = "settings";
 /// Like `SETTINGS`, after the member has dropped the values that only it was given for these comma-separated names.
 pub(super) const RESET: &str = "reset";
+/// Whether a restore is running: `true` or `false`.
+pub(super) const RESTORING: &str = "restoring";
+/// The member's own settings that the cluster's override.
+pub(super) const OVERRIDDEN: &str = "overridden";
 pub(crate) const CLIENTS: &str = "clients";
 pub(crate) const SLOW_LOG: &str = "slowlog";
 /// A member may itself wait for a second for another member that hangs.
@@ -81,6 +85,11 @@ impl Handles {
                 self.change_settings(&reset).await;
                 (200, self.describe_settings())
             }
+            Some((RESTORING, is_running)) => {
+                self.set_restoring(is_running == "true").await;
+                (200, json!({}))
+            }
+            Some((OVERRIDDEN, _)) => (200, json!(self.setting_warnings())),
             Some((CLIENTS, argument)) => {
                 let (share, filter) = share_and_filter(argument);
                 (200, own_clients(self, share, filter).await)
@@ -98,7 +107,7 @@ async fn own_part(handles: &Handles, since: UnixMs) -> Part {
         under_replicated: health.under_replicated(),
         not_ready: health.not_ready,
         problems: health.problems,
-        warnings: reach::warnings(&report.view),
+        warnings: [reach::warnings(&report.view), handles.setting_warnings()].concat(),
         keys: report.store.keys,
         memory_max_bytes: handles.live.memory_bytes_max(),
         samples: handles.services().samples.after(since),

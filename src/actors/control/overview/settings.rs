@@ -6,17 +6,18 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::parts::{RESET, SETTINGS, ask_members};
+use super::parts::{OVERRIDDEN, RESET, RESTORING, SETTINGS, ask_members, parsed};
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::error;
 use crate::actors::runtime::catalog::NoChange;
-use crate::actors::runtime::overrides::is_cluster_wide;
+use crate::actors::runtime::overrides::{MEMORY, is_cluster_wide};
 use crate::actors::runtime::wait::wait_until;
 use crate::base::error::{ErrorText, OwnedError};
 use crate::base::feature::Feature;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::commands::session::settings::mutable_names;
 use crate::protocol::catalog::{Change, Section};
+use crate::protocol::keyspace::Mode;
 
 /// For so long after its start, a node that has no cluster yet delays a change. Applications make one when they start.
 const FORMING_MAX: Duration = Duration::from_secs(3);
@@ -25,7 +26,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 impl Handles {
     /// Executes a valid `CONFIG SET`. A setting that cannot be changed for the cluster is changed for this node.
     pub(crate) async fn config_set(&self, mut values: Vec<(&'static str, String)>) {
-        let shared: Vec<_> = values.iter().filter(|(name, _)| is_cluster_wide(name)).cloned().collect();
+        let view = self.view.load_full();
+        let shares_limit = view.expected_mode(self.live.mode) == Mode::Strong
+            && (view.bootstrap().is_none() || view.supports(Feature::LargeValues));
+        let is_shared = |name: &str| is_cluster_wide(name, shares_limit);
+        let shared: Vec<_> = values.iter().filter(|(name, _)| is_shared(name)).cloned().collect();
         if !shared.is_empty() {
             let is_over = || self.view.load().bootstrap().is_some() || self.clock.uptime() >= FORMING_MAX;
             wait_until(POLL_INTERVAL, &is_over).await;
@@ -33,7 +38,7 @@ impl Handles {
             match store(self, changes).await {
                 Ok(()) => {
                     ask(self, RESET, &Vec::from_iter(shared.iter().map(|(name, _)| *name)).join(",")).await;
-                    values.retain(|(name, _)| !is_cluster_wide(name));
+                    values.retain(|value| !shared.contains(value));
                 }
                 Err(error) => tracing::warn!(%error, "CONFIG SET changes only this node"),
             }
@@ -59,9 +64,25 @@ pub(crate) async fn reset_setting(handles: &Handles, name: &str) -> (u16, Value)
         let known = Vec::from_iter(mutable_names()).join(", ");
         return (404, error("not_found", &format!("no such setting; CONFIG SET can change {known}")));
     };
-    let stored = if is_cluster_wide(name) { store(handles, vec![change(name, None)]).await } else { Ok(()) };
+    let has_limit = handles.live.catalog.load().get(Section::Cluster, MEMORY).is_some();
+    let stored = if is_cluster_wide(name, has_limit) { store(handles, vec![change(name, None)]).await } else { Ok(()) };
     let page = ask(handles, RESET, name).await;
     stored.map_or_else(|failure| (503, error("unavailable", failure.get().message)), |()| (200, page))
+}
+
+/// Gives every member the margin of memory for a restore, or takes it back.
+pub(crate) async fn set_restoring(handles: &Handles, is_running: bool) {
+    ask(handles, RESTORING, &is_running.to_string()).await;
+}
+
+/// A warning for each member whose own memory limit is overridden.
+pub(crate) async fn overridden_limits(handles: &Handles) -> Vec<String> {
+    if handles.live.catalog.load().get(Section::Cluster, MEMORY).is_none() {
+        return Vec::new();
+    }
+    let view = handles.view.load_full();
+    let answers = ask_members(handles, &view, OVERRIDDEN, "").await.into_iter();
+    answers.flat_map(|(_, answer)| parsed::<Vec<String>>(answer).unwrap_or_default()).collect()
 }
 
 fn change(name: &str, value: Option<Bytes>) -> Change {
@@ -70,7 +91,12 @@ fn change(name: &str, value: Option<Bytes>) -> Change {
 
 async fn store(handles: &Handles, changes: Vec<Change>) -> Result<(), OwnedError> {
     if changes.iter().any(|change| change.value.is_some()) {
-        handles.view.load().require(Feature::Settings).map_err(|error| ErrorText::from(error.to_string()))?;
+        let has_limit = changes.iter().any(|change| change.name == MEMORY);
+        handles
+            .view
+            .load()
+            .require(if has_limit { Feature::LargeValues } else { Feature::Settings })
+            .map_err(|error| ErrorText::from(error.to_string()))?;
     }
     handles.change_catalog(NoChange::Fails, &|_| Ok(changes.clone())).await
 }

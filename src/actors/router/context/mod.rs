@@ -27,6 +27,7 @@ use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::id::RequestId;
 use crate::base::limits::{LINK_RETRY_AFTER, VALUE_BYTES_DEFAULT};
+use crate::base::memory::NodeMemory;
 use crate::base::slot::Partition;
 use crate::base::vec_map::VecMap;
 use crate::cluster::busy::SharedMoment;
@@ -77,9 +78,15 @@ pub(crate) struct RouterContext {
     pub(super) awaits_join: Cell<bool>,
     pub(super) groups: OnceCell<GroupClient>,
     pub(super) value_bytes_max: Cell<usize>,
+    pub(super) memory: OnceCell<Arc<NodeMemory>>,
 }
 
 impl RouterContext {
+    /// What a command may use while it runs.
+    pub(super) fn spare_bytes(&self) -> usize {
+        self.memory.get().map_or(usize::MAX, |memory| memory.spare_bytes())
+    }
+
     pub(super) fn new(
         clock: Clock,
         view: SharedView,
@@ -112,6 +119,7 @@ impl RouterContext {
             awaits_join: Cell::new(false),
             groups: Default::default(),
             value_bytes_max: Cell::new(VALUE_BYTES_DEFAULT),
+            memory: OnceCell::new(),
             read_sampler: read_sampler::ReadSampler::new(remix(id), clock.monotonic()),
         }
     }

@@ -82,7 +82,7 @@ pub(super) async fn after_draft(
     seed: RequestId,
 ) -> Result<ReplyBuf, Abort> {
     let (locks, mut runs) = (values.locks, 0);
-    let (replies, log) = loop {
+    let (replies, mut log) = loop {
         values.may_speculate = runs < SPECULATIVE_RUNS_MAX;
         runs += 1;
         let mut draft = Draft::new(workspaces, values, remix(seed.router) ^ seed.sequence).await?;
@@ -102,8 +102,14 @@ pub(super) async fn after_draft(
     locks.confirm().await?;
     values.drop_copies();
     let (router, options) = (locks.router, locks.commit_options());
-    let commits = log.steps.into_values().map(|writes| replay(values, writes, Ending::Commit)).collect();
-    let committed = direct::send_all(router, commits, options).await;
+    let mut committed = ReplyBuf::new(options.wire);
+    if let Some(writes) = log.copies_to.and_then(|partition| log.steps.remove(&partition)) {
+        committed = Box::pin(direct::send_all(router, vec![replay(values, writes, Ending::Commit)], options)).await;
+    }
+    if committed.kind(0) != Some(ReplyKind::Error) {
+        let commits = log.steps.into_values().map(|writes| replay(values, writes, Ending::Commit)).collect();
+        committed.append_all(direct::send_all(router, commits, options).await);
+    }
     let is_fenced = |n| matches!(committed.reason(n), Some(Reason::KeyChanged | Reason::LockExpired));
     if committed.replies() > 0 && (0..committed.replies()).all(is_fenced) {
         return Err(Abort::Restart);

@@ -16,11 +16,12 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::abort::{Abort, TOO_LATE};
 use super::values::{KeyMap, Values, found};
-use crate::actors::router::spanning::Isolated;
+use crate::actors::router::spanning::{Isolated, Source};
 use crate::base::database::RESERVED_KEY;
 use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
-use crate::base::limits::{LARGE_VALUE_BYTES, TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::limits::{HUGE_VALUE_BYTES, LARGE_VALUE_BYTES, TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::memory::{ROUTED_COPIES, check_copies};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, Wire};
 use crate::base::slot::Partition;
@@ -31,7 +32,7 @@ use crate::commands::overlay::COPIED_BYTES_MAX;
 use crate::commands::replay::{Ending, Replay, Step};
 use crate::commands::session::subscriptions::PubSubCommand;
 use crate::commands::upgrade::needs_extended_commands;
-use crate::commands::{ErrorText, generic};
+use crate::commands::{ErrorText, generic, local_copy};
 use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::Workspace;
@@ -78,6 +79,8 @@ pub(super) struct Log {
     pub(super) growth: Vec<(Bytes, i64)>,
     /// The keys of all writes.
     pub(super) keys: indexmap::IndexSet<Bytes, foldhash::fast::RandomState>,
+    /// The partition whose writes copy a value of another one, and so must commit first.
+    pub(super) copies_to: Option<Partition>,
     pub(super) bytes: usize,
     pub(super) messages: Vec<PubSubCommand>,
 }
@@ -132,6 +135,21 @@ impl Isolated for Draft<'_, '_> {
             replies
         })
     }
+
+    fn describe<'a>(&'a mut self, key: &'a Bytes) -> LocalBoxFuture<'a, Option<Source>> {
+        Box::pin(async move {
+            if self.abort.is_none() {
+                self.abort = self.locate(std::slice::from_ref(key)).await.err();
+            }
+            if let Location::Remote { bytes, .. } = self.locations.get(key)? {
+                return Some(Source { bytes: *bytes, version: None });
+            }
+            let (version, bytes) = self.workspace.describe(key, self.now)?;
+            // With two such copies, each might have to commit before the other.
+            let is_usable = self.log.copies_to.is_none() && !self.log.keys.contains(key);
+            Some(Source { bytes, version: is_usable.then_some(version) })
+        })
+    }
 }
 
 impl<'d, 'a> Draft<'d, 'a> {
@@ -144,7 +162,7 @@ impl<'d, 'a> Draft<'d, 'a> {
         let idle = workspaces.idle.borrow_mut().pop();
         let (mut workspace, stack) = idle.unwrap_or_else(|| (Workspace::new(router.value_bytes_max.get(), seed), None));
         let (keyspaces, rng) = (router.view.load().keyspaces.clone(), SmallRng::seed_from_u64(seed));
-        workspace.begin(keyspaces.clone(), router.clock.wall_offset());
+        workspace.begin(keyspaces.clone(), router.clock.wall_offset(), router.spare_bytes());
         let (locations, copied_bytes, log, now, unit, abort) = Default::default();
         Ok(Self { values, keyspaces, workspace, stack, _permit, locations, copied_bytes, log, rng, now, unit, abort })
     }
@@ -169,6 +187,10 @@ impl<'d, 'a> Draft<'d, 'a> {
 
     /// Executes an operation, and appends its reply. Unless its keys are in the workspace, they share a partition.
     pub(super) async fn apply(&mut self, op: Op, out: &mut ReplyBuf) -> Result<(), Abort> {
+        if op.value.len() >= HUGE_VALUE_BYTES {
+            check_copies(ROUTED_COPIES, op.value.len(), self.values.locks.router.spare_bytes())
+                .map_err(ErrorText::from)?;
+        }
         let keys: smallvec::SmallVec<[Bytes; 2]> = generic::stored_keys(&op).collect();
         let is_in_workspace =
             |draft: &Self| keys.iter().all(|key| draft.locations.get(key) == Some(&Location::Workspace));
@@ -193,6 +215,9 @@ impl<'d, 'a> Draft<'d, 'a> {
             return Err(ErrorText::from("ERR this command needs every member to be upgraded, nothing was done").into());
         }
         self.log.bytes += 2 * step.op.key.len() + step.op.value.len() + ITEM_BYTES;
+        if local_copy::source(&step.op).is_some() {
+            self.log.copies_to = Some(Partition::of(&step.op.key));
+        }
         self.log.growth.push((step.op.key.clone(), growth));
         self.log.steps.entry(Partition::of(&step.op.key)).or_default().push(step);
         self.log.keys.extend(keys);

@@ -2,11 +2,13 @@
 
 use std::rc::Rc;
 
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 
 use crate::actors::router::context::RouterContext;
 use crate::actors::router::direct;
 use crate::actors::router::ops::RequestOptions;
+use crate::base::hlc::Version;
 use crate::base::op::{Op, OpKind};
 use crate::base::reply::{ReplyKind, Wire};
 use crate::commands::ErrorText;
@@ -16,6 +18,16 @@ use crate::protocol::resp::encode::ReplyBuf;
 pub(crate) trait Isolated {
     /// Returns one reply for each operation.
     fn send(&mut self, ops: Vec<Op>, wire: Wire) -> LocalBoxFuture<'_, ReplyBuf>;
+
+    /// Describes a key that is about to be copied, unless it is absent.
+    fn describe<'a>(&'a mut self, key: &'a Bytes) -> LocalBoxFuture<'a, Option<Source>>;
+}
+
+/// A value that a transaction is about to copy.
+pub(crate) struct Source {
+    pub(crate) bytes: usize,
+    /// Its version, if the transaction may use `commands::local_copy` for it.
+    pub(crate) version: Option<Version>,
 }
 
 pub(crate) struct Executor<'a> {

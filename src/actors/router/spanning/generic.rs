@@ -11,6 +11,8 @@ use bytes::Bytes;
 use super::executor::Executor;
 use crate::base::database;
 use crate::base::feature::Feature;
+use crate::base::limits::HUGE_VALUE_BYTES;
+use crate::base::memory::{ROUTED_COPIES, check_copies};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink, Wire};
 use crate::commands::dispatch::{self, COMPUTE, FETCH, STORE, UPDATE};
@@ -73,10 +75,15 @@ pub(super) async fn run(executor: &mut Executor<'_>, op: &Op, out: &mut ReplyBuf
 
 /// Appends one aggregate for replies that are aggregates of one element.
 fn join_elements(aggregate: char, parts: &[(&ReplyBuf, usize)], out: &mut ReplyBuf) {
+    const HEADER_BYTES: usize = "*1\r\n".len();
     out.write(format!("{aggregate}{}\r\n", parts.len()).as_bytes());
     for &(replies, n) in parts {
-        let reply = replies.slices(n..n + 1).collect::<Vec<_>>().concat();
-        out.write(reply.get("*1\r\n".len()..).unwrap_or_default());
+        match replies.whole_shared(n) {
+            Some(whole) => out.write_shared(whole.slice(HEADER_BYTES..)),
+            None => {
+                out.write(replies.slices(n..n + 1).collect::<Vec<_>>().concat().get(HEADER_BYTES..).unwrap_or_default())
+            }
+        }
     }
     out.close(ReplyKind::Value);
 }
@@ -228,7 +235,10 @@ impl Call<'_, '_> {
         sources.extend(local.iter().map(|key| (key.clone(), Source::Local)));
         let local: Vec<&[u8]> = local.iter().map(|key| &key[..]).chain(local.is_empty().then_some(keys[0])).collect();
         for _ in 0..RUNS_MAX {
-            let too_large = self.fetch(needed, COPIED_BYTES_MAX, &mut sources).await?;
+            let spare_bytes = self.executor.router.spare_bytes();
+            let bytes_max = (spare_bytes / ROUTED_COPIES).clamp(HUGE_VALUE_BYTES, COPIED_BYTES_MAX);
+            let too_large = self.fetch(needed, bytes_max, &mut sources).await?;
+            too_large.iter().try_for_each(|(_, bytes)| check_copies(ROUTED_COPIES, *bytes as usize, spare_bytes))?;
             let encoded = encode(&Vec::from_iter(&sources));
             if !too_large.is_empty() || encoded.len() > COPIED_BYTES_MAX {
                 return Err(TOO_LARGE.into());

@@ -4,7 +4,7 @@ mod executor;
 mod generic;
 mod steps;
 
-pub(super) use self::executor::{Executor, Isolated};
+pub(super) use self::executor::{Executor, Isolated, Source};
 use super::assemble::{self, Assembly, Shape};
 use crate::commands::request::{Gather, MultiKeyCommand, Request};
 use crate::commands::store::send;

@@ -3,19 +3,21 @@
 
 use bytes::Bytes;
 
-use super::executor::Executor;
+use super::executor::{Executor, Source};
 use crate::actors::router::ops::Ops;
-use crate::actors::router::transport;
+use crate::actors::router::{direct, transport};
 use crate::base::counters::Counter;
 use crate::base::error::{Kind, RequestError};
 use crate::base::feature::Feature;
 use crate::base::full_value::{COLLECTION_PREFIX, FullValue};
-use crate::base::limits::LARGE_VALUE_BYTES;
+use crate::base::hlc::Version;
+use crate::base::limits::{HUGE_VALUE_BYTES, LARGE_VALUE_BYTES};
+use crate::base::memory::{ROUTED_COPIES, check_copies};
 use crate::base::op::{Expiry, Op, OpKind, RenameStep, SetReply, When};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::commands::request::MultiKeyCommand;
 use crate::commands::steps::{self, BITOP_TOO_LARGE, bulk, failed, partial_error, partial_failure};
-use crate::commands::{ErrorText, restore};
+use crate::commands::{ErrorText, local_copy, restore};
 use crate::protocol::history::UNSIGNED;
 use crate::protocol::keyspace::IMMUTABLE;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -55,6 +57,11 @@ pub(super) async fn run(
     }
     let (mut replies, started) = (ReplyBuf::new(out.wire()), router.clock.monotonic());
     let (mut loaded, mut folded, mut when) = (None::<Fetched>, None::<Vec<u8>>, When::Always);
+    if let MultiKeyCommand::Copy { from, to, .. } | MultiKeyCommand::Rename { from, to, .. } = command
+        && let Some(version) = local_source(executor, from, to).await?
+    {
+        return copy_locally(executor, command, version, out).await;
+    }
     for (n, Op { key, act, .. }) in steps.iter().enumerate() {
         let result = match (*act, &loaded) {
             (OpKind::Load { .. } | OpKind::Renaming(RenameStep::Load { .. }), _) => {
@@ -76,6 +83,7 @@ pub(super) async fn run(
             // Only two values are in memory at a time.
             (OpKind::Fold(how), _) => {
                 let value = bulk(&executor.try_send(vec![Op::new(key.clone(), OpKind::Get)]).await?, 0);
+                check_copies(ROUTED_COPIES, value.as_ref().map_or(0, Bytes::len), router.spare_bytes())?;
                 let combined = combine(how, folded.take(), &value.unwrap_or_default());
                 if folded.insert(combined).len() >= LARGE_VALUE_BYTES {
                     router.clock.note_progress(started);
@@ -100,6 +108,49 @@ pub(super) async fn run(
     }
     (replies.replies()..steps.len()).for_each(|_| replies.reply(ReplyRef::Int(0)));
     steps::reply(&replies, 0..steps.len(), command, out);
+    Ok(())
+}
+
+/// The version of a huge source that the target's store has too. Fails if the value must be sent, and is too large.
+async fn local_source(executor: &mut Executor<'_>, from: &Bytes, to: &Bytes) -> Result<Option<Version>, ErrorText> {
+    let Some(draft) = &mut executor.draft else { return Ok(None) };
+    let Some(Source { bytes: bytes @ HUGE_VALUE_BYTES.., version }) = draft.describe(from).await else {
+        return Ok(None);
+    };
+    let (router, view) = (executor.router, executor.router.view.load_full());
+    if let Some(version) = version
+        && view.supports(Feature::LargeValues)
+        && [from, to].into_iter().all(|key| view.keyspaces.of(key).is_none())
+        // This locks the target.
+        && executor.check_keys(&[Op::new(to.clone(), OpKind::Exists)], true).await.is_ok()
+    {
+        let probe =
+            direct::send_all(router, vec![local_copy::probe(to.clone(), from, version)], executor.options).await;
+        if probe.kind(0) == Some(ReplyKind::Int(1)) {
+            return Ok(Some(version));
+        }
+    }
+    Ok(check_copies(ROUTED_COPIES, bytes, router.spare_bytes()).map(|()| None)?)
+}
+
+/// Executes `COPY` or `RENAME` of the value that [`local_source`] has found.
+async fn copy_locally(
+    executor: &mut Executor<'_>,
+    command: &MultiKeyCommand,
+    version: Version,
+    out: &mut ReplyBuf,
+) -> Result<(), ErrorText> {
+    let (from, to, replaces, answer) = match command {
+        MultiKeyCommand::Copy { from, to, replace } => (from, to, *replace, SetReply::Copied),
+        MultiKeyCommand::Rename { from, to, if_absent } => (from, to, !if_absent, SetReply::Moved),
+        MultiKeyCommand::BitOp { .. } | MultiKeyCommand::Lcs { .. } => unreachable!("these have no single source"),
+    };
+    let copy = local_copy::copy(to.clone(), from, version, if replaces { When::Always } else { When::Absent }, answer);
+    let is_stored = executor.try_send(vec![copy]).await?.kind(0) == Some(ReplyKind::Int(1));
+    if is_stored && answer == SetReply::Moved {
+        executor.try_send(vec![Op::new(from.clone(), OpKind::Renaming(RenameStep::Depart))]).await?;
+    }
+    out.reply(if replaces && answer == SetReply::Moved { ReplyRef::Ok } else { ReplyRef::Int(is_stored.into()) });
     Ok(())
 }
 

@@ -11,7 +11,7 @@ use trellis::storage::{ImageBlock, ShardImage};
 use super::super::archive::{Reader, Writer};
 use super::super::cluster::Cluster;
 use super::super::items::ATTEMPTS_MAX;
-use super::super::main_shard::{MainShard, NAME, Stop};
+use super::super::main_shard::{MainShard, NAME, Piece, Stop};
 use super::super::progress::Progress;
 use super::super::{Failure, terminal};
 use super::blocking;
@@ -93,12 +93,16 @@ pub(super) async fn save_main_shard(
     progress: &mut Progress,
 ) -> Result<(Writer, Option<MainShard>), Failure> {
     let (start, done, mut attempts) = (to.position(), progress.done, 1);
-    while let Some(mut shard) = MainShard::open(cluster).await? {
+    while let Some(mut shard) = MainShard::open(cluster, true).await? {
         let stop = loop {
             match shard.next(cluster).await {
-                Ok(Some(part)) => {
-                    progress.advance(part.key_count());
-                    to = write_image(to, part, Shard { keyspace: NAME.into(), number: 0 }, false).await?;
+                Ok(Some(Piece::Keys(keys))) => {
+                    progress.advance(keys.key_count());
+                    to = write_image(to, *keys, Shard { keyspace: NAME.into(), number: 0 }, false).await?;
+                }
+                Ok(Some(Piece::Part(part))) => {
+                    progress.advance(part.is_last.into());
+                    to = blocking(move || to.add_encoded(&part.to_block(), 1)).await?;
                 }
                 Ok(None) => return Ok((to, Some(shard))),
                 Err(stop) => break stop,

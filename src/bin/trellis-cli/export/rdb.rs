@@ -9,6 +9,7 @@ use serde_json::Value as Json;
 
 use trellis::base::hlc::UnixMs;
 use trellis::client::{Error, ErrorKind};
+use trellis::protocol::dump::CollectionPart;
 use trellis::protocol::rdb::{Target, Writer, Written};
 use trellis::protocol::{dump, export};
 
@@ -60,32 +61,42 @@ struct Draft {
 
 impl Draft {
     /// Returns the number of keys written.
-    fn add(&mut self, entries: Vec<Entry>, now: UnixMs) -> io::Result<usize> {
-        let mut count = entries.len();
+    fn add(&mut self, entries: Vec<Entry>, part: Option<CollectionPart>, now: UnixMs) -> io::Result<usize> {
+        let mut count = 0;
         for Entry { key, expires_at, content } in entries {
-            if let Content::Collection(payloads) = &content {
-                match payloads.first().and_then(|payload| export::type_name(payload)) {
-                    Some("array") => self.arrays.add(&key),
-                    Some("ReJSON-RL" | "MBbloom--") => self.modules.add(&key),
-                    _ => {}
-                }
-            }
-            match content {
-                Content::String(value) => self.writer.string(&key, expires_at, &value)?,
+            count += match content {
+                Content::String(value) => self.writer.string(&key, expires_at, &value).map(|()| 1)?,
                 Content::Collection(payloads) => {
-                    match self.writer.collection(&key, expires_at, payloads, now)? {
-                        Written::Portable => {}
-                        Written::FieldExpiry => self.field_expiry.add(&key),
-                        Written::AmbiguousLength => self.ambiguous_length.add(&key),
-                        Written::Nothing => count -= 1,
-                    }
-                    if self.writer.omitted_producers() {
-                        self.producers.add(&key);
-                    }
+                    let type_name = payloads.first().and_then(|payload| export::type_name(payload));
+                    let written = self.writer.collection(&key, expires_at, payloads, now)?;
+                    self.tally(&key, type_name, written)
                 }
-            }
+            };
+        }
+        if let Some(part) = part
+            && let Some(written) = self.writer.collection_part(&part, now)?
+        {
+            count += self.tally(&part.key, part.type_name(), written);
         }
         Ok(count)
+    }
+
+    /// Notes a collection that has just been written. Returns the number of keys that it has added to the file.
+    fn tally(&mut self, key: &Bytes, type_name: Option<&str>, written: Written) -> usize {
+        match type_name {
+            Some("array") => self.arrays.add(key),
+            Some("ReJSON-RL" | "MBbloom--") => self.modules.add(key),
+            _ => {}
+        }
+        match written {
+            Written::FieldExpiry => self.field_expiry.add(key),
+            Written::AmbiguousLength => self.ambiguous_length.add(key),
+            Written::Portable | Written::Nothing => {}
+        }
+        if self.writer.omitted_producers() {
+            self.producers.add(key);
+        }
+        usize::from(written != Written::Nothing)
     }
 }
 
@@ -119,7 +130,7 @@ pub(super) async fn run(
         let mut entries = read::entries(cluster, &mut group).await.map_err(failure)?;
         entries.extend(large);
         let count;
-        (count, draft) = blocking(move || Ok((draft.add(entries, group.at)?, draft))).await?;
+        (count, draft) = blocking(move || Ok((draft.add(entries, group.part, group.at)?, draft))).await?;
         progress.advance(count);
     }
     let servers = compatible_servers(server, &draft);

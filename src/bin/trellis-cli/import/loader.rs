@@ -15,6 +15,7 @@ use trellis::base::database::split;
 use trellis::base::slot::Slot;
 use trellis::client::{Error, Value};
 use trellis::commands::lookup;
+use trellis::protocol::dump;
 
 /// Keys are divided by slot into this many lanes, each with at most one batch in flight.
 const LANES: usize = 8;
@@ -89,6 +90,12 @@ impl<'a> Loader<'a> {
                 return Ok(());
             }
         };
+        if let [name, _, _, payload, ..] = &command[..]
+            && split(name).1.eq_ignore_ascii_case(b"restore")
+            && let Some(parts) = dump::split(payload)
+        {
+            return self.restore_in_parts(origin, &command, parts).await;
+        }
         let Some(n) = lane(&command) else {
             self.flush().await?;
             let results = self.cluster.client.pipeline(vec![command], self.cluster.level).await;
@@ -99,6 +106,20 @@ impl<'a> Loader<'a> {
         lane.commands.push(command);
         lane.origins.push(origin);
         if lane.commands.len() >= BATCH_OPS || lane.bytes >= BATCH_BYTES { self.send(n).await } else { Ok(()) }
+    }
+
+    /// A node would need several times the size of a large collection to store it at once.
+    async fn restore_in_parts(&mut self, origin: Origin, whole: &[Bytes], parts: Vec<Bytes>) -> Result<(), Failure> {
+        self.flush().await?;
+        let mut results = Vec::new();
+        for part in parts {
+            let command = [&whole[..3], &[part], &whole[4..]].concat();
+            results = self.cluster.client.pipeline(vec![command], self.cluster.level).await;
+            if results.iter().any(Result::is_err) {
+                break;
+            }
+        }
+        self.record_batch((None, vec![origin], results))
     }
 
     /// Sends a lane's batch, once the one before it is done.

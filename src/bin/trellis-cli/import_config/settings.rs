@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use trellis::base::database::DATABASES;
-use trellis::base::limits::{VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX};
+use trellis::base::limits::VALUE_BYTES_MAX;
 use trellis::base::notify::Classes;
 
 use super::super::Failure;
@@ -104,8 +104,7 @@ pub(super) fn persistence(
 }
 
 pub(super) fn limits(redis: &mut Directives, plan: &mut Plan) -> Result<(), Failure> {
-    let memory_bytes = redis.size("maxmemory")?.filter(|bytes| *bytes > 0);
-    if let Some(bytes) = memory_bytes {
+    if let Some(bytes) = redis.size("maxmemory")?.filter(|bytes| *bytes > 0) {
         plan.set("max-memory", size(bytes).into());
     }
     // Always written, because the default of mode lww evicts and that of Redis does not.
@@ -114,12 +113,12 @@ pub(super) fn limits(redis: &mut Directives, plan: &mut Plan) -> Result<(), Fail
     if policy.ends_with("lrm") {
         plan.report(Notice, "maxmemory-policy", "the node evicts the keys least recently used, not modified");
     }
-    let (default, max) = (VALUE_BYTES_DEFAULT as u64, VALUE_BYTES_MAX as u64);
-    // Redis's default is the maximum, but a node warns about a value size that exceeds its memory.
-    let value_bytes = redis.size("proto-max-bulk-len")?.unwrap_or(memory_bytes.unwrap_or(max).clamp(default, max));
-    plan.set("max-value-size", size(value_bytes.min(max)).into());
-    if value_bytes > max {
-        plan.report(Notice, "proto-max-bulk-len", &format!("a value may have at most {}", size(max)));
+    if let Some(bytes) = redis.size("proto-max-bulk-len")? {
+        let max = VALUE_BYTES_MAX as u64;
+        plan.set("max-value-size", size(bytes.min(max)).into());
+        if bytes > max {
+            plan.report(Notice, "proto-max-bulk-len", &format!("a value may have at most {}", size(max)));
+        }
     }
     if let Some(clients) = redis.number(&["maxclients"], u32::MAX)? {
         plan.set("max-connections", clients.into());

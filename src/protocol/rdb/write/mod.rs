@@ -7,6 +7,7 @@
 
 mod listpack;
 pub(super) mod output;
+mod parts;
 pub(crate) mod payload;
 mod stream;
 #[cfg(test)]
@@ -45,6 +46,7 @@ const ARRAY_STRING: u64 = 0;
 const EXPIRY_TIME: u8 = 252;
 const SELECT: u8 = 254;
 const END: u8 = 255;
+const DAMAGED: &str = "a node sent a damaged collection";
 
 /// The server whose encodings are used where the servers have none in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +88,8 @@ pub struct Writer<W> {
     target: Target,
     database: Option<u8>,
     omitted_producers: bool,
+    /// The parts so far of a collection that cannot be written part by part.
+    assembled: Option<Collection>,
 }
 
 impl<W: Write> Writer<W> {
@@ -93,7 +97,7 @@ impl<W: Write> Writer<W> {
     pub fn new(sink: W, target: Target) -> Result<Self> {
         let mut out = Output::new(sink);
         out.bytes(if target == Target::Valkey { b"VALKEY080" } else { b"REDIS0011" })?;
-        Ok(Self { out, target, database: None, omitted_producers: false })
+        Ok(Self { out, target, database: None, omitted_producers: false, assembled: None })
     }
 
     /// Writes the source code of a function library.
@@ -117,17 +121,21 @@ impl<W: Write> Writer<W> {
         payloads: Vec<Bytes>,
         now: UnixMs,
     ) -> Result<Written> {
-        let owned = assemble(payloads).ok_or_else(|| Error::other("a node sent a damaged collection"))?;
+        let owned = assemble(payloads).ok_or_else(|| Error::other(DAMAGED))?;
+        self.whole_collection(Head { key, expires_at }, &owned, now)
+    }
+
+    fn whole_collection(&mut self, head: Head<'_>, owned: &Collection, now: UnixMs) -> Result<Written> {
         let refusal = match (owned.view().kind, self.target) {
             (CollectionType::Array, Target::Valkey) => Some("an array, and Valkey has no such type"),
             (CollectionType::Bloom, Target::Valkey) => Some("a Bloom filter, and Valkey's have another hash function"),
             _ => (!module::fits_in_rdb(owned.view())).then_some("a Bloom filter of over 512 MiB"),
         };
         if let Some(refusal) = refusal {
-            return Err(Error::other(format!("the key \"{}\" is {refusal}", split(key).1.escape_ascii())));
+            return Err(Error::other(format!("the key \"{}\" is {refusal}", split(head.key).1.escape_ascii())));
         }
         self.omitted_producers = producers::are_used(owned.view());
-        self.value(Some(Head { key, expires_at }), owned.view(), now)
+        self.value(Some(head), owned.view(), now)
     }
 
     /// Returns true if the last collection was a stream with idempotent producers, which the file cannot hold.

@@ -38,8 +38,13 @@ pub(crate) fn collection(
         shift_times(&mut copy.edit(None), wall.0);
     }
     let collection = shifted.as_ref().map_or(collection, |copy| copy.view());
-    let mut writer =
-        Writer { out: Output::new(Vec::new()), target: Target::Redis7, database: None, omitted_producers: false };
+    let mut writer = Writer {
+        out: Output::new(Vec::new()),
+        target: Target::Redis7,
+        database: None,
+        omitted_producers: false,
+        assembled: None,
+    };
     let version = match writer.value(None, collection, now.saturating_add_signed(wall.0)).expect(INFALLIBLE) {
         Written::Nothing => return Ok(None),
         Written::Portable if collection.kind == CollectionType::Stream => REDIS_7_2,

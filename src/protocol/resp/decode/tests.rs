@@ -54,6 +54,24 @@ fn in_pieces(bytes: &[u8], sizes: &[usize], ops_max: usize) -> (Vec<Vec<Vec<u8>>
 }
 
 #[test]
+fn a_command_with_an_oversized_argument_is_replaced_and_its_rest_discarded() {
+    let (ping, large) = (vec![b"PING".to_vec()], vec![b'v'; 101]);
+    let commands =
+        [&ping[..], &[b"MSET".to_vec(), b"a".to_vec(), large.clone(), Vec::new(), large.clone()], &[large], &ping];
+    let (sent, refused) = (commands.map(multibulk).concat(), vec![OVERSIZED.to_vec()]);
+    for (piece, ops_max) in [(1, 1), (7, 2), (150, 1), (sent.len(), 9)] {
+        let (mut decoder, mut buf, mut out) = (Decoder::new(100), BytesMut::new(), Vec::new());
+        decoder.replaces_oversized = true;
+        for bytes in sent.chunks(piece) {
+            buf.extend_from_slice(bytes);
+            (0..4).for_each(|_| decoder.decode(&mut buf, ops_max, &mut out).unwrap());
+            assert!(buf.len() < 40, "discarded bytes are not kept");
+        }
+        assert!(owned(&out).iter().eq([&ping, &refused, &refused, &ping]) && decoder.is_idle(&buf), "{piece}");
+    }
+}
+
+#[test]
 fn unauthenticated_input_is_bounded() {
     let first = |input: &[u8]| {
         let (mut decoder, mut buf, mut out) = (Decoder::new(VALUE_BYTES_DEFAULT), BytesMut::from(input), Vec::new());

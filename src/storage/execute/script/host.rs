@@ -225,12 +225,11 @@ impl<'a> ScriptHost<'a> {
             self.check_time()?;
             return Ok(self.store.list(op, query, self.rng.random(), self.target.now));
         } else if let Some(pair) = op.swapped() {
-            self.store.check_swap(pair)?;
+            self.store.swap_key_by_key(pair, self.target.now)?;
             for key in self.store.keys_in(&pair).into_iter().flat_map(|key| [swapped_key(pair, &key), key]) {
                 // This wakes the clients that are blocked on the key.
                 self.writes.push((key, Entry { version: Version::ZERO, body: Body::Tombstone }));
             }
-            self.store.swap_databases(pair, self.target.now);
             self.check_memory(0)?;
         } else {
             for key in self.store.keys_in(&selected(database_op::query(op).map(|query| query.database))) {
@@ -248,7 +247,8 @@ impl<'a> ScriptHost<'a> {
             return Ok(Value::error(steps::LCS_WRONG_TYPE));
         }
         let [a, b] = [0, 1].map(|n| steps::bulk(replies, n).unwrap_or_default());
-        Lcs::table_bytes(a.len(), b.len()).filter(|bytes| *bytes <= options.table_bytes_max).ok_or(MEMORY_LIMIT)?;
+        let bytes = Lcs::table_bytes(a.len(), b.len()).filter(|bytes| *bytes <= options.table_bytes_max);
+        self.store.check_copies(1, bytes.ok_or(MEMORY_LIMIT)?)?;
         let mut lcs = Lcs::new(&a, &b);
         while lcs.fill(PAIRS_PER_CHECK) {
             self.check_time()?;

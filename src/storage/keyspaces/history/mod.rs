@@ -122,6 +122,9 @@ fn describe(entry: EntryRef<'_>, now: UnixMs) -> (Operation, Data, u64) {
                 (Operation::Edit, Bytes::copy_from_slice(edits))
             }
             Some(DeltaChange::Restamp) | None => (Operation::Ttl, Bytes::new()),
+            Some(DeltaChange::Copy { .. } | DeltaChange::Swap(_) | DeltaChange::Outline(_)) => {
+                unreachable!("a key with a history is logged by its effects")
+            }
         },
     };
     (operation, Data(value), deadline.map_or(0, |deadline| deadline - now))

@@ -49,7 +49,7 @@ fn undoing_entries_restores_the_earlier_data() {
         let (mut rng, mut now) = (SmallRng::seed_from_u64(seed), T0);
         let [mut leader, mut follower] = [1, 2].map(machine);
         // Each entry of the log, and the data after it.
-        let mut log = vec![(Vec::new(), data(&mut leader))];
+        let mut log = vec![(Bytes::new(), data(&mut leader))];
         for sequence in 0..120 {
             now += rng.random_range(0..12u64);
             leader.begin_batch();
@@ -58,7 +58,7 @@ fn undoing_entries_restores_the_earlier_data() {
             if rng.random_bool(0.1) {
                 leader.discard_batch(now).unwrap();
             } else {
-                log.push((leader.encode_effects().unwrap(), data(&mut leader)));
+                log.push((leader.take_effects().unwrap().into(), data(&mut leader)));
                 leader.end_batch(log.len() as u64 - 1);
             }
             if rng.random_bool(0.1) {
@@ -112,7 +112,7 @@ fn a_concurrent_snapshot_and_the_log_reproduce_the_leader() {
             if rng.random_bool(0.2) {
                 leader.expire(now);
             }
-            log.push(leader.encode_effects().unwrap());
+            log.push(Bytes::from(leader.take_effects().unwrap()));
             leader.end_batch(sequence);
             if sequence == 70 {
                 let head;
