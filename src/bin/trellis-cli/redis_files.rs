@@ -123,6 +123,8 @@ impl RedisConfig {
         for (place, line) in lines(path)? {
             let directive = parse(place, &line)?;
             match directive.name.as_str() {
+                // The line has only vertical tabs, which Redis also treats as spaces.
+                "" => {}
                 "include" => self.include(directive)?,
                 "dir" => {
                     let dir = self.working_dir.take().unwrap_or_default().join(OsStr::from_bytes(directive.value()?));
@@ -246,7 +248,7 @@ pub(crate) mod tests {
 
     #[test]
     fn lines_are_split_as_by_redis() {
-        let text = "\u{feff}Port\t1\r\n\r\n  # it's a comment\r\nA \"b c\\x41\" 'd\\'' #e\r\nSENTINEL Monitor M";
+        let text = "\u{feff}Port\t1\r\n\r\n\x0b\n  # it's a comment\r\nA \"b c\\x41\" 'd\\'' #e\r\nSENTINEL Monitor M";
         assert_eq!(read(&[("r", text)]).unwrap(), r"port=1;a=b cA,d\',#e;sentinel monitor=M;");
         assert_eq!(acl_line(String::new(), br#"user a  ~"b\x41"#).unwrap().args, ["a", r#"~"b\x41"#]);
     }
