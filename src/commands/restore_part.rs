@@ -58,7 +58,9 @@ pub(super) fn run(
 fn append(editor: &mut Editor<'_>, part: &Part<'_>, is_trusted: bool) -> Option<()> {
     let mut edits = part.edits;
     while !edits.is_empty() {
-        let edit = Edit::take(&mut edits).filter(|edit| edit.section < INCOMPLETE && edit.remove == 0)?;
+        let mut edit = Edit::take(&mut edits).filter(|edit| edit.section <= INCOMPLETE && edit.remove == 0)?;
+        // The mark precedes the pairs of its section.
+        edit.index = edit.index.checked_add(usize::from(edit.section == INCOMPLETE))?;
         match editor.section(edit.section).len() {
             len if len == edit.index => editor.apply(edit),
             len if edit.index.checked_add(edit.inserted)? <= len => {}

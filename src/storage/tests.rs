@@ -34,6 +34,7 @@ mod items;
 mod jobs;
 mod journal;
 mod notices;
+mod producers;
 mod replicas;
 mod steps;
 mod time;

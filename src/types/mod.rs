@@ -48,5 +48,5 @@ pub(crate) fn is_valid(collection: CollectionRef<'_>) -> bool {
         CollectionType::Json => json::document::is_valid,
         CollectionType::Bloom => bloom::is_valid,
     };
-    !collection.is_empty() && follows_layout(collection)
+    !collection.is_empty() && !collection.has_incomplete_mark() && follows_layout(collection)
 }

@@ -30,7 +30,8 @@ pub(crate) use crate::base::encoding::CollectionType;
 /// Largest collection that is kept as one byte string.
 pub(crate) const PACKED_BYTES_MAX: usize = 2_048;
 pub(crate) const SECTIONS_MAX: usize = 8;
-/// No type uses this section. It has a pair while the collection is restored in parts.
+/// While a collection is restored in parts, this section starts with a pair whose key is empty. Streams also keep their
+/// producers here, whose keys never are.
 pub(crate) const INCOMPLETE: usize = SECTIONS_MAX - 1;
 
 /// An owned collection. Cloning takes constant time.
@@ -112,6 +113,12 @@ impl<'a> CollectionRef<'a> {
     #[inline]
     pub(crate) fn is_incomplete(self) -> bool {
         self.trees.is_some_and(|trees| trees.sections.get(INCOMPLETE).is_some_and(|tree| tree.len > 0))
+            && self.has_incomplete_mark()
+    }
+
+    /// Like [`Self::is_incomplete`], but also for a small collection, which has the mark only if it is invalid.
+    pub(crate) fn has_incomplete_mark(self) -> bool {
+        self.section(INCOMPLETE).get(0).is_some_and(|pair| pair.key.is_empty())
     }
 
     /// Bytes of heap memory.
