@@ -121,6 +121,9 @@ pub mod cluster;
 #[cfg(feature = "server")]
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod disk;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 #[cfg(feature = "server")]
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod options;

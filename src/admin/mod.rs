@@ -29,6 +29,9 @@ mod slow_log;
 mod tests;
 mod watch;
 
+#[cfg(feature = "fuzzing")]
+pub(crate) use self::grpc::fuzzing::fuzz_grpc;
+
 use std::io;
 use std::sync::Arc;
 

@@ -48,6 +48,8 @@ pub use self::store::{Store, StoreConfig};
 #[doc(hidden)]
 pub use self::strong::image::{ImageBlock, ShardImage};
 pub(crate) use self::table::WalkCursor;
+#[cfg(feature = "fuzzing")]
+pub(crate) use self::table::fuzzing::fuzz_table;
 pub use self::table::release::release_large_by;
 pub(crate) use self::table::value::ValueCopy;
 pub use self::table::{KeyLocation, PREFETCH_BATCH, position};

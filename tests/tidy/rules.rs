@@ -20,7 +20,7 @@ const LAYERS: [&[&str]; 10] = [
     &["net", "disk"],
     &["actors", "client"],
     &["admin", "options", "telemetry"],
-    &["bin"],
+    &["bin", "fuzzing"],
 ];
 const CORES_TOP: usize = 5;
 const IO_LAYER: usize = 6;

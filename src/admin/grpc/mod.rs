@@ -1,6 +1,8 @@
 //! The gRPC endpoint: accepts HTTP/2 connections, and applies authentication and limits before a call is decoded.
 
 mod framing;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod health;
 mod messages;
 mod service;

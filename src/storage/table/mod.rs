@@ -16,6 +16,8 @@ use crate::base::system_key::is_system;
 use crate::types::collection::Collection;
 
 mod entries;
+#[cfg(feature = "fuzzing")]
+pub(super) mod fuzzing;
 mod packed;
 mod page_usage;
 mod protection;
