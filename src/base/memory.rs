@@ -27,8 +27,12 @@ const PROCESS_BYTES: usize = 32 << 20;
 pub(crate) const PLAIN_COPIES: usize = 2;
 /// A string that is replicated without Raft.
 pub(crate) const REPLICATED_COPIES: usize = 3;
+/// A collection that a command builds, what it builds it from, and its log record.
+pub(crate) const RESULT_COPIES: usize = 3;
 /// The arguments of a write to a collection.
 pub(crate) const ARGUMENT_COPIES: usize = 5;
+/// The same for hash fields that get an expiry time, which an index holds again.
+pub(crate) const EXPIRING_COPIES: usize = 2 * ARGUMENT_COPIES;
 /// A value that passes through a router from one partition to another, or through a transaction's draft.
 pub(crate) const ROUTED_COPIES: usize = 7;
 

@@ -396,7 +396,7 @@ mod tests {
             other[8] = format;
             FileHead::decode(&other)
         };
-        assert_eq!([0, 1, 7].map(of_format), [BadFile::Torn, BadFile::Other(1), BadFile::Other(7)].map(Err));
+        assert_eq!([0, 1, 8].map(of_format), [BadFile::Torn, BadFile::Other(1), BadFile::Other(8)].map(Err));
     }
 
     /// Existing data directories depend on this encoding.

@@ -386,7 +386,7 @@ mod tests {
         for seed in 0..4 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let items: Vec<_> = (0..6_000).map(|_| rng.random_range(0..5_000).to_string()).collect();
-            let mut chain = Chain::new(rng.random_range(3_000..4_000), 0.01, 2, true).unwrap();
+            let mut chain = Chain::new(rng.random_range(2_500..3_000), 0.01, 2, true).unwrap();
             let (mut single, mut expected) = (Collection::new(CollectionType::Bloom), Vec::new());
             let (mut batched, mut replica, mut single_chain) = (single.clone(), single.clone(), chain.clone());
             for item in &items {

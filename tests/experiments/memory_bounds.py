@@ -8,6 +8,7 @@ Redis and two replicas. The peak is the kernel's high-water mark of each process
 import contextlib
 import itertools
 import os
+import re
 import shutil
 import statistics
 import subprocess
@@ -106,8 +107,11 @@ def commands(mode):
                     continue
                 client.must([["DEL", "out"], ["DEL", "small"], small.split()])
                 if not size or abs((client.ask("MEMORY", "USAGE", "big") or 0) - size) > size / 5:
-                    client.must([["DEL", "big"]])
+                    # A full node may lack the memory to build it.
+                    client.must([["FLUSHALL"], small.split(), ["WAIT", 2, 20_000]], 1)
+                    eventually(lambda: client.used_bytes() < limit / 4, "the flushed keys are freed")
                     client.must(build(), 1000 if name == "stream" else 1)
+                    client.must([["WAIT", 2, 20_000]])
                     size = client.ask("MEMORY", "USAGE", "big")
                 fill(client, limit * 9 // 10, numbers)
                 client.ask("TOUCH", "big", "small")
@@ -177,8 +181,12 @@ def operations(mode):
 
     def cli(nodes, *words):
         process = subprocess.Popen([cli_bin(), nodes[0].address, *words], stderr=subprocess.DEVNULL)
-        _, status, usage = os.wait4(process.pid, 0)
-        stage.say(f"{mode}: trellis-cli {words[0]} itself", stage.mib(usage.ru_maxrss * 1024), "success", status == 0)
+        resident = 0
+        while process.poll() is None:
+            found = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{process.pid}/status").read_text())
+            resident = int(found[1]) * 1024 if found else resident
+            time.sleep(0.05)
+        stage.say(f"{mode}: trellis-cli {words[0]} itself", stage.mib(resident), "success", process.returncode == 0)
 
     def ask(*words):
         [reply] = Client(cluster.nodes[0]).pipelined([command(*words)])

@@ -57,8 +57,22 @@ class Writer:
                         connection.ask("SET", key, key)
                         self.written.append(key)
                         self.increment(connection, f"counter:{self.node.port}:{self.sent % COUNTERS}")
+                        if self.sent % 100 == 0:
+                            self.move_large_values(connection)
             except Refusal as refusal:
                 self.errors.append(str(refusal))
+
+    def move_large_values(self, connection):
+        """The new release logs these commands as operations, once every member can read them."""
+        first, second, bloom = (f"{name}:{self.node.port}" for name in ("first", "second", "bloom"))
+        value = b"%d" % self.sent + bytes(5 << 20)
+        connection.ask("SET", first, value)
+        connection.ask("RENAME", first, second)
+        connection.ask("COPY", second, first)
+        connection.ask("DEL", bloom)
+        connection.ask("BF.INSERT", bloom, "CAPACITY", 10_000, "ITEMS", *range(3000))
+        if connection.ask("GET", first) != value or not all(connection.ask("BF.MEXISTS", bloom, *range(3000))):
+            self.wrong.append(f"{first} or {bloom} after write {self.sent}")
 
     def increment(self, connection, key):
         low, high = self.bounds[key]

@@ -62,7 +62,7 @@ fn flags_of_redis_server_name_their_equivalent() {
 
 #[test]
 fn a_bit_beyond_the_value_size_limit_names_the_setting() {
-    let node = Node::start(&["0"]);
+    let node = Node::start(&["0", "--max-value-size", "64mb"]);
     let replies = send_inline(&node.main, "SETBIT k 536870912 1\r\nGETBIT k 536870912\r\n", 2);
     assert!(replies.contains("--max-value-size") && replies.ends_with(":0\r\n"), "{replies}");
 }

@@ -122,3 +122,13 @@ fn a_logged_rename_and_swap_survive_a_restart_and_raise_the_format() {
     let replies = Client::of(&node.main).pipeline(&["DBSIZE", "SELECT 1", "STRLEN b", "DBSIZE"]);
     assert_eq!(replies, [":0", "+OK", ":5000001", ":1"]);
 }
+
+#[test]
+fn a_command_that_multiplies_its_argument_is_refused_before_it_runs() {
+    let node = Node::start(&["0", "--max-memory", "16mb"]);
+    let mut client = Client::of(&node.main);
+    assert_eq!(client.ask(&format!("JSON.SET list $ [{}1]", "1,".repeat(9_999))), "+OK");
+    let reply = call(&mut client, &[b"JSON.SET", b"list", b"$[*]", format!("\"{:03000}\"", 0).as_bytes()]);
+    assert!(reply.starts_with("-OOM the command needs more memory"), "{reply}");
+    assert!(client.ask("JSON.TYPE list $[0]").contains("integer"));
+}

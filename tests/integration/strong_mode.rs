@@ -300,5 +300,5 @@ fn a_full_node_renames_but_does_not_copy_and_its_backup_restores_whole() {
         assert!(output.status.success(), "{output:?}");
     }
     assert_eq!(command(&new.nodes[0], "ZCARD scores"), command(node, "ZCARD scores"));
-    assert!(command(&new.nodes[0], "SETRANGE more 100000 x").starts_with("-OOM"), "the margin has ended");
+    assert!(command(&new.nodes[0], "SETRANGE more 400000 x").starts_with("-OOM"), "the margin has ended");
 }

@@ -75,6 +75,7 @@ pub(super) fn live(config: &Config, services: Services, address: SocketAddr) -> 
     live.mode = services.is_strong.map(|is_strong| if is_strong { Mode::Strong } else { Mode::Lww });
     live.address_policy = services.address_policy(config);
     live.data_dir = config.data_dir.clone();
+    live.is_gateway = config.weight == 0;
     live.backups = services.backups.and_then(|BackupConfig { dir, every, keep }| {
         Some(Backups { dir, schedule: Schedule::parse(&every).ok()?, keep })
     });

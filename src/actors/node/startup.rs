@@ -68,7 +68,6 @@ pub(super) async fn start(
     let (identity, advertised, reachable) =
         network::identify(config, world, &services, address, recovered.as_ref()).await?;
     let mut live = settings::live(config, services, address);
-    live.is_gateway = config.weight == 0;
     live.adopt(SharedCatalog::open(config, world.net).map_err(DiskError::Open)?);
     let live = Arc::new(live);
     let detector = network::detector(config, world, &identity, reachable)?;

@@ -1,6 +1,8 @@
 //! `HGETDEL`, `HGETEX` and `HSETEX`, which read or set fields and change their lifetimes in the same step.
 
-use super::expiry::{BAD_FIELD_COUNT, MILLISECONDS, SECONDS, UNIX_MILLISECONDS, UNIX_SECONDS, named_fields};
+use super::expiry::{
+    BAD_FIELD_COUNT, MILLISECONDS, SECONDS, UNIX_MILLISECONDS, UNIX_SECONDS, check_memory, named_fields,
+};
 use super::update;
 use crate::base::hlc::UnixMs;
 use crate::base::notify::Classes;
@@ -110,6 +112,9 @@ fn read_and_change(
     lifetime: Lifetime,
     out: &mut ReplyWriter<'_>,
 ) -> Result<(), ErrorText> {
+    if let Lifetime::ExpireAt(_) = lifetime {
+        check_memory(tx, fields)?;
+    }
     let now = tx.now();
     let hash = Fields::of(tx.read(Hash, Access::Update)?, now);
     check_reply_size(fields.iter().filter_map(|field| hash.get(field)).map(<[u8]>::len))?;
@@ -148,6 +153,9 @@ fn hgetex(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -
 fn hsetex(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let Options { fields, lifetime, must_exist } = Options::parse(&args[2..], true, tx)?;
     let (pairs, lifetime) = (fields.as_chunks::<2>().0, lifetime.unwrap_or(Lifetime::Persist));
+    if let Lifetime::ExpireAt(_) = lifetime {
+        check_memory(tx, fields)?;
+    }
     let names = || pairs.iter().map(|[field, _]| field);
     let is_set = update(tx, names(), |hash| {
         let stored = Dict::of(hash.view());

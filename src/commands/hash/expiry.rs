@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::{read, update};
 use crate::base::hlc::UnixMs;
+use crate::base::memory::{EXPIRING_COPIES, check_copies};
 use crate::base::notify::Classes;
 use crate::base::number;
 use crate::base::op::{Op, OpKind};
@@ -104,6 +105,11 @@ pub(super) fn named_fields<'a>(args: &'a [&'a [u8]], bad_count: &'static str) ->
     Ok(&args[2..])
 }
 
+/// Fails if the node cannot spare the memory to give these fields an expiry time.
+pub(super) fn check_memory(tx: &dyn Transaction, fields: &[&[u8]]) -> Result<(), ErrorText> {
+    Ok(check_copies(EXPIRING_COPIES, fields.iter().map(|field| field.len()).sum(), tx.spare_bytes())?)
+}
+
 /// `HEXPIRE key time [NX | XX | GT | LT] FIELDS count field...`
 fn expire(
     tx: &mut dyn Transaction,
@@ -125,6 +131,7 @@ fn expire(
     };
     let rest = &args[3 + usize::from(condition.is_some())..];
     let named = named_fields(rest, "ERR Parameter `numFields` should be greater than 0")?;
+    check_memory(tx, named)?;
     out.array(named.len());
     update(tx, named, |hash| {
         let mut event = None;

@@ -9,6 +9,7 @@ use super::properties::Span;
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, container};
 use crate::base::limits::VALUE_BYTES_MAX;
+use crate::base::memory::{ARGUMENT_COPIES, check_copies};
 use crate::base::notify::Classes;
 use crate::types::collection::{CollectionType, Editor};
 use crate::types::json::document::Document;
@@ -72,16 +73,20 @@ fn document(tx: &mut dyn Transaction, access: Access) -> Result<Option<Document<
     Ok(Some(tx.read(CollectionType::Json, access)?).filter(|collection| !collection.is_empty()).map(Document))
 }
 
-/// Changes a copy of a document, given the original. Returns false if there is nothing to do.
-type Change<'a> = &'a mut dyn FnMut(Document<'_>, &mut Editor<'_>) -> Result<bool, ErrorText>;
+/// Changes a copy of a document, given a selector of the original. Returns false if there is nothing to do.
+type Change<'a> = &'a mut dyn FnMut(&mut Selector<'_>, &mut Editor<'_>) -> Result<bool, ErrorText>;
 
 /// Applies a change to the document, unless it fails at any point. Returns its result.
 fn apply(tx: &mut dyn Transaction, event: &'static str, change: Change<'_>) -> Result<bool, ErrorText> {
+    let spare_bytes = tx.spare_bytes();
     let original = document(tx, Access::Update)?.ok_or(NO_KEY)?;
     let (mut copy, mut log) = (original.0.to_collection(), Vec::new());
-    if !change(original, &mut copy.edit(Some(&mut log)))? {
+    let mut selector = Selector::new(original);
+    selector.spare_bytes = spare_bytes;
+    if !change(&mut selector, &mut copy.edit(Some(&mut log)))? {
         return Ok(false);
     }
+    drop(selector);
     let old_bytes = original.0.memory();
     check_growth(tx, old_bytes, copy.memory())?;
     // The document can now change in place.
@@ -116,5 +121,7 @@ fn check_room(
     if locations.iter().any(|location| location.len() + depth > DEPTH_MAX) {
         return Err(TOO_DEEP.into());
     }
-    selector.charge(COPY_WORK * bytes * locations.len().saturating_sub(1))
+    let repeated_bytes = bytes * locations.len().saturating_sub(1);
+    selector.charge(COPY_WORK * repeated_bytes)?;
+    Ok(check_copies(ARGUMENT_COPIES, repeated_bytes, selector.spare_bytes)?)
 }

@@ -87,9 +87,7 @@ fn set_value(
     match (exists, when, path::is_root(path)) {
         (false, When::Present, _) | (true, When::Absent, true) => Ok(false),
         (false, _, false) => Err(NOT_AT_ROOT.into()),
-        (true, _, false) => apply(tx, event, &mut |original, editor| {
-            set_inside(&mut Selector::new(original), editor, path, value, when)
-        }),
+        (true, _, false) => apply(tx, event, &mut |selector, editor| set_inside(selector, editor, path, value, when)),
         (_, _, true) => {
             let expires_at = tx.get(Access::Update).and_then(|stored| stored.metadata.expires_at);
             tx.put_collection(&edit::build(&value.text), expires_at)?;
@@ -174,6 +172,7 @@ fn check(tx: &mut dyn Transaction, triples: &[Triple<'_>], mut base: usize) -> R
             let copy = copy.as_mut().ok_or(NOT_AT_ROOT)?;
             let original = copy.clone();
             let mut selector = Selector::with_base(Document(original.view()), base);
+            selector.spare_bytes = tx.spare_bytes();
             set_inside(&mut selector, &mut copy.edit(None), path, &value, When::Always)?;
             base = base.min(selector.work_left);
             check_growth(tx, old_bytes, copy.memory())?;
@@ -212,16 +211,15 @@ pub(super) fn merge(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
         check_format(option.get(1).ok_or_else(|| wrong_arity(EVENT))?)?;
     }
     let value = parse(args[3], None)?;
-    let mut merge_all = |original: Document<'_>, editor: &mut Editor<'_>| {
+    let mut merge_all = |selector: &mut Selector<'_>, editor: &mut Editor<'_>| {
         let steps = path::parse(args[2])?;
-        let mut selector = Selector::new(original);
         let mut locations = selector.locations(&steps)?;
         if locations.is_empty() {
-            return add_member(&mut selector, editor, &steps, &value);
+            return add_member(selector, editor, &steps, &value);
         }
         locations.sort_unstable();
         locations.dedup();
-        check_room(&mut selector, &locations, 0, std::slice::from_ref(&value))?;
+        check_room(selector, &locations, 0, std::slice::from_ref(&value))?;
         selector.charge(MERGE_WORK * value.text.len() * (locations.len() - 1))?;
         let stored = edit::build(&value.text);
         let patch = Document(stored.view());
@@ -255,7 +253,7 @@ pub(super) fn delete(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
         tx.notify(Classes::MODULE, EVENT);
         return Ok(());
     }
-    let mut remove_all = |_: Document<'_>, editor: &mut Editor<'_>| {
+    let mut remove_all = |_: &mut Selector<'_>, editor: &mut Editor<'_>| {
         for (position, parent) in locations.iter().filter_map(|location| location.split_last()) {
             edit::splice(editor, parent, *position..position + 1, &[]);
         }

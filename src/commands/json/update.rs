@@ -46,8 +46,8 @@ impl<'a> Update<'a> {
     /// Returns a result for each selected value, or only the last one if `missing` is set.
     fn run(&self, tx: &mut dyn Transaction, change: ChangeOne<'_>) -> Result<Vec<Vec<u8>>, ErrorText> {
         let mut results = Vec::new();
-        apply(tx, self.event, &mut |original, editor| {
-            let mut selector = Selector::new(original);
+        apply(tx, self.event, &mut |selector, editor| {
+            let original = selector.document;
             let (mut indices, mut locations) = (Vec::new(), Vec::new());
             for (n, location) in selector.locations(&path::parse(self.path)?)?.into_iter().enumerate() {
                 results.push(Vec::new());
@@ -56,7 +56,7 @@ impl<'a> Update<'a> {
                     locations.push(location);
                 }
             }
-            check_room(&mut selector, &locations, usize::from(self.kind == Kind::Array), self.added)?;
+            check_room(selector, &locations, usize::from(self.kind == Kind::Array), self.added)?;
             // A change can move only the values inside it.
             let mut order = Vec::from_iter(0..locations.len());
             order.sort_by_key(|n| Reverse(locations[*n].len()));
@@ -265,8 +265,9 @@ pub(super) fn clear(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
         Kind::Object => Some(&b"{}"[..]).filter(|empty| value != *empty),
         _ => Number::of(value).filter(|number| number.to_float() != 0.0).map(|_| &b"0"[..]),
     };
-    let mut clear_all = |original: Document<'_>, editor: &mut Editor<'_>| {
-        let mut locations = Selector::new(original).locations(&path::parse(args.get(2).unwrap_or(&&b"$"[..]))?)?;
+    let mut clear_all = |selector: &mut Selector<'_>, editor: &mut Editor<'_>| {
+        let original = selector.document;
+        let mut locations = selector.locations(&path::parse(args.get(2).unwrap_or(&&b"$"[..]))?)?;
         locations.retain(|location| cleared(edit::value_at(original, location)).is_some());
         out.int(locations.len());
         locations.sort_unstable();

@@ -21,6 +21,8 @@ mod tests;
 
 /// Argument capacity retained between batches.
 const PARTS_KEPT: usize = 8 * 1024;
+/// After a longer batch, the read buffer is replaced. It would otherwise keep that size until the connection closes.
+const BUFFER_BYTES_KEPT: usize = 1 << 20;
 /// The name of the command that replaces one with an argument above the limit. A client that sends it gets the same error.
 pub(crate) const OVERSIZED: &[u8] = b"trellis.oversized";
 /// After a value: CR LF.
@@ -440,6 +442,9 @@ impl Decoder {
             buf.advance(cut);
         } else {
             let batch = buf.split_to(cut).freeze();
+            if cut > BUFFER_BYTES_KEPT && buf.len() < cut {
+                *buf = BytesMut::from(&buf[..]);
+            }
             let commands = RawCommands { batch: &batch, parts: &self.parts, ends: &self.ends };
             let taken = take(commands);
             if taken < commands.len() {

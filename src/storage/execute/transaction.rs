@@ -9,6 +9,7 @@ use crate::base::encoding::Encoding;
 use crate::base::formats::Formats;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::KEY_BYTES_MAX;
+use crate::base::memory::RESULT_COPIES;
 use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
 use crate::base::reply::KEY_CHANGED;
@@ -249,6 +250,7 @@ impl Transaction for KeyTransaction<'_> {
                 self.delete();
             }
         } else if self.store.may_grow(table, key, growth) && self.store.admits_growth(self.target, growth) {
+            self.store.check_copies(RESULT_COPIES, growth)?;
             self.notify_if_new();
             self.store.write_collection(self.target, collection, expires_at, self.mutated);
         } else {

@@ -29,12 +29,12 @@ impl Editor<'_> {
         for numbers in numbers.chunk_by(|a, b| (a >> shift) / BLOCK_BITS == (b >> shift) / BLOCK_BITS) {
             let (key, ..) = address(numbers[0] >> shift);
             let (position, stored) = self.section(section).locate(&key);
-            let (mut block, is_new, mut changed) = (to_block(stored), stored.is_none(), BLOCK_BYTES..0);
+            let (mut block, is_new, mut changed) = (to_block(stored), stored.is_none(), 0..0);
             for number in numbers {
                 let (_, byte, mask) = address(number >> shift);
                 if block[byte] & mask == 0 {
                     block[byte] |= mask;
-                    changed = changed.start.min(byte)..byte + 1;
+                    changed = if changed.is_empty() { byte } else { changed.start }..byte + 1;
                     on_change(*number);
                     if is_listed {
                         put_varint(&mut list, ((number >> shift) - previous) as usize);

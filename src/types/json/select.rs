@@ -32,6 +32,8 @@ pub(crate) struct Selector<'a> {
     pub(crate) document: Document<'a>,
     pub(crate) work_left: usize,
     values_max: usize,
+    /// The memory that the command may use for changes at the selected locations.
+    pub(crate) spare_bytes: usize,
     /// For each visited value, the link of its container and its position there.
     parent_links: Vec<(usize, usize)>,
     pub(super) patterns: Patterns,
@@ -55,6 +57,7 @@ impl<'a> Selector<'a> {
             document,
             work_left: base + WORK_PER_BYTE * bytes,
             values_max: (VALUES_BASE + bytes).min(VALUES_MAX),
+            spare_bytes: usize::MAX,
             parent_links: Vec::new(),
             patterns: Patterns::default(),
         }

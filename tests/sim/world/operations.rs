@@ -156,8 +156,11 @@ impl Run {
                 self.apply_fault(Fault::Leave(n));
                 self.await_condition("a leave", |run| run.hosts[n].is_gone.get() && !run.hosts[n].up.get());
                 // This is the last procedure. A quick run has not filled the nodes yet, and a restart resets their counters.
-                let has_evicted =
-                    |host: &Rc<Host>| host.inspection().is_some_and(|it| it.counters.count(Counter::Evicted) > 0);
+                let has_evicted = |host: &Rc<Host>| {
+                    let evicted = host.inspection().map_or(0, |it| it.counters.count(Counter::Evicted));
+                    host.request_inspection(&[]);
+                    evicted > 0
+                };
                 self.await_condition("a node reaches its memory limit", |run| run.up().any(has_evicted));
             }
             Procedure::FillDisk(n, fails) => self.fill_disk(n, fails),

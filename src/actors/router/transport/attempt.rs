@@ -13,7 +13,7 @@ use crate::actors::strong::CallError;
 use crate::base::counters::Counter;
 use crate::base::error::{BUSY, FROZEN, Kind, Reason, RequestError, STOPPING};
 use crate::base::id::RequestId;
-use crate::base::limits::FRAME_BYTES_MAX;
+use crate::base::limits::{FRAME_BYTES_MAX, HUGE_VALUE_BYTES};
 use crate::base::reply::Wire;
 use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
@@ -176,8 +176,11 @@ fn read(router: &RouterContext, view: &View, peer: PeerIx, payload: &Bytes, want
     let unreadable = || Outcome::Unknown { until: router.clock.monotonic() };
     match frame::decode(payload) {
         Ok(Native::Forwarded { result: Ok(Replies { marks, bytes }), .. }) if marks.len() == wanted => {
-            ReplyBuf::from_encoded(wire, &marks, bytes, |large| frame::share(payload, large))
-                .map_or_else(unreadable, Outcome::Replies)
+            let share = |large: &[u8]| match large.len() {
+                HUGE_VALUE_BYTES.. => payload.slice_ref(large),
+                _ => frame::share(payload, large),
+            };
+            ReplyBuf::from_encoded(wire, &marks, bytes, share).map_or_else(unreadable, Outcome::Replies)
         }
         Ok(Native::Forwarded { result: Err(misdirected), .. }) => {
             if misdirected.epoch >= view.epoch {

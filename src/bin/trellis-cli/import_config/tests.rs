@@ -52,8 +52,7 @@ fn expect_local(redis: &str, is_serious: bool, expectations: &[&str]) {
 
 #[test]
 fn an_absent_directive_means_the_default_of_redis() {
-    let defaults =
-        ["port = 6379", "eviction = \"noeviction\"", "data-dir =", "max-value-size = \"512mb\"", "!password"];
+    let defaults = ["port = 6379", "eviction = \"noeviction\"", "data-dir =", "!max-value-size", "!password"];
     expect(&[("redis.conf", "hz 10")], false, &defaults);
 }
 

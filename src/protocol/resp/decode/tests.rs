@@ -275,3 +275,15 @@ proptest! {
         prop_assert_eq!(in_pieces(&bytes, &sizes, ops_max), whole(&bytes));
     }
 }
+
+#[test]
+fn the_read_buffer_does_not_keep_the_size_of_a_long_command() {
+    let input = format!("*200000\r\n{}*1\r\n$4\r\nPI", "$3\r\nabc\r\n".repeat(200_000));
+    let (mut decoder, mut buf, mut out) = (Decoder::new(VALUE_BYTES_DEFAULT), BytesMut::from(&input[..]), Vec::new());
+    decoder.decode(&mut buf, usize::MAX, &mut out).unwrap();
+    assert_eq!(out.pop().unwrap().len(), 200_000);
+    assert!(!buf.try_reclaim(BUFFER_BYTES_KEPT));
+    buf.extend_from_slice(b"NG\r\n");
+    decoder.decode(&mut buf, usize::MAX, &mut out).unwrap();
+    assert_eq!(out[0][0], "PING");
+}

@@ -89,7 +89,10 @@ fn change(store: &mut Store, other: &mut Store, cold: &mut ColdValues, rng: &mut
         34 => _ = store.apply_flush(partition, Version::earliest_at(now - 100), now),
         35 if rng.random_bool(0.3) => store.drop_partition(partition),
         35 | 36 => store.advance_watermark(partition, Version::earliest_at(now - 50), now),
-        37 => offload(store, cold),
+        37 => {
+            store.take_journal();
+            offload(store, cold);
+        }
         _ => _ = store.tick(now),
     }
 }
