@@ -13,7 +13,7 @@ use std::f64::consts::LN_2;
 
 use smallvec::SmallVec;
 
-use super::collection::bits::{BLOCK_BYTES, address, to_block};
+use super::collection::bits::{BLOCK_BYTES, address, is_set, to_block};
 use super::collection::pair::prefix;
 use super::collection::{CollectionRef, Editor, SECTIONS_MAX};
 use super::murmur::murmur_hash_64a;
@@ -113,12 +113,10 @@ fn hash(item: &[u8]) -> [u64; 2] {
 
 /// Returns true if one of the first filters of a chain, which have `end` bytes together, has an item's bits.
 fn has_bits(filters: &[Filter], mut end: u64, collection: CollectionRef<'_>, hash: [u64; 2]) -> bool {
-    let is_set = |(key, byte, mask): ([u8; 8], usize, u8)| {
-        collection.section(BLOCKS).value_of(&key).and_then(|block| block.get(byte)).is_some_and(|it| it & mask != 0)
-    };
+    let blocks = collection.section(BLOCKS);
     filters.iter().rev().any(|filter| {
         end -= filter.bytes;
-        filter.bits(end, hash).map(address).all(is_set)
+        filter.bits(end, hash).all(|bit| is_set(blocks, bit))
     })
 }
 

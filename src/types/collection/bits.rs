@@ -5,7 +5,7 @@
 
 use super::editor::BITS_TAG;
 use super::pair::{put_bytes, put_varint, take_varint};
-use super::{Editor, SECTIONS_MAX};
+use super::{Editor, SECTIONS_MAX, Section};
 
 pub(crate) const BLOCK_BYTES: usize = 64;
 const BLOCK_BITS: u64 = 8 * BLOCK_BYTES as u64;
@@ -21,6 +21,12 @@ pub(crate) fn to_block(stored: Option<&[u8]>) -> [u8; BLOCK_BYTES] {
     stored.and_then(|block| block.try_into().ok()).unwrap_or([0; BLOCK_BYTES])
 }
 
+#[inline]
+pub(crate) fn is_set(blocks: Section<'_>, bit: u64) -> bool {
+    let (key, byte, mask) = address(bit);
+    blocks.value_of(&key).and_then(|block| block.get(byte)).is_some_and(|byte| byte & mask != 0)
+}
+
 impl Editor<'_> {
     /// Sets the bits `numbers[n] >> shift`, which must ascend, and calls `on_change` with each number whose bit was clear.
     pub(crate) fn set_bits(&mut self, section: usize, numbers: &[u64], shift: u32, on_change: &mut dyn FnMut(u64)) {
@@ -28,6 +34,10 @@ impl Editor<'_> {
         let is_listed = log.is_some() && self.allows_format_7 && numbers.len() >= LISTED_BITS_MIN;
         for numbers in numbers.chunk_by(|a, b| (a >> shift) / BLOCK_BITS == (b >> shift) / BLOCK_BITS) {
             let (key, ..) = address(numbers[0] >> shift);
+            // This search is faster than one for an edit, which has to count the blocks before the key.
+            if numbers.len() == 1 && is_set(self.section(section), numbers[0] >> shift) {
+                continue;
+            }
             let (position, stored) = self.section(section).locate(&key);
             let (mut block, is_new, mut changed) = (to_block(stored), stored.is_none(), 0..0);
             for number in numbers {
