@@ -32,7 +32,7 @@ pub(crate) use backups::{BackupConfig, BackupSettings};
 pub use memcached::Memcached;
 pub(crate) use sentinel::{Sentinel, SentinelSettings};
 pub(crate) use services::{Commands, ServiceSettings};
-pub use services::{PipelineOrder, ReadFrom, Services};
+pub use services::{PipelineOrder, ReadFrom, Services, StrongReads};
 pub(crate) use settings::FileSettings;
 pub use settings::Settings;
 

@@ -72,9 +72,16 @@ struct Flags {
     /// Whether the node's passwords also apply to the Sentinel port: required or none [default: required]
     #[arg(long, value_name = "MODE", env = "TRELLIS_SENTINEL_AUTH")]
     sentinel_auth: Option<String>,
-    /// Port that serves like the main port, but as a replica; Sentinel lists it. 0 picks a free port [default: none]
+    /// Port with the role of a replica, which Sentinel lists; 0 picks a free port [default: none]
     #[arg(long, value_name = "PORT", env = "TRELLIS_REPLICA_PORT")]
     replica_port: Option<String>,
+    /// Refuse writes on the replica port with READONLY, instead of forwarding them
+    #[arg(long, value_name = "BOOL", env = "TRELLIS_REPLICA_READ_ONLY", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true")]
+    replica_read_only: Option<String>,
+    /// How strong reads are kept current: confirmed by a majority, or lease, which is faster [default: confirmed]
+    #[arg(long, value_name = "METHOD", env = "TRELLIS_STRONG_READS")]
+    strong_reads: Option<String>,
     /// Whether CLUSTER answers: on, or off to be taken for a standalone Redis [default: on in lww mode, off in strong]
     #[arg(long, value_name = "SWITCH", env = "TRELLIS_CLUSTER_COMMANDS")]
     cluster_commands: Option<String>,
@@ -373,6 +380,8 @@ fn from_flags(
         warnings.push("sentinel-name and sentinel-auth have no effect without sentinel-port".into());
     }
     services.replica_port = flags.replica_port.take().or(services.replica_port);
+    services.replica_read_only = flags.replica_read_only.take().or(services.replica_read_only);
+    services.strong_reads = flags.strong_reads.take().or(services.strong_reads);
     services.cluster_commands = flags.cluster_commands.take().or(services.cluster_commands);
     services.io_threads = flags.io_threads.take().or(services.io_threads);
     services.require_join = flags.require_join.take().or(services.require_join);

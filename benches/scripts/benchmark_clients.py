@@ -50,6 +50,23 @@ class ValkeyBenchmark:
         return {"rate": float(report["rps"]), "p99_ms": float(report["p99_latency_ms"])}
 
 
+class OneConnection(ValkeyBenchmark):
+    """Valkey's SET is followed by WAIT 1, which is its nearest guarantee to that of strong mode."""
+
+    def __init__(self, stack, node, keys):
+        super().__init__(stack, node, keys)
+        self.program += ["-c", 1]
+        self.waits = b"trellis" not in ask(node, "INFO", "server")
+
+    def preload(self, _commands):
+        output_of(*self.program, "-P", 100, "-n", self.keys, "--sequential", "-t", "set")
+
+    def arguments(self, command):
+        if command == "SET" and self.waits:
+            return ["--", "SET", "key:__rand_int__", "__data__", ";", "WAIT", 1, 0]
+        return super().arguments(command)
+
+
 class TrellisBench:
     """Needs less CPU time than valkey-benchmark, speaks memcached, and adds no hash tags in cluster mode."""
 

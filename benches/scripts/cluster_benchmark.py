@@ -26,6 +26,7 @@ from benchmark_clients import (
     BullMQ,
     ContendedWatch,
     FullCache,
+    OneConnection,
     SerialSidekiq,
     Sidekiq,
     TrellisBench,
@@ -87,6 +88,11 @@ def strong_comparisons():
     name, logged = "Three nodes, strong", partial(valkey, 2, "--appendonly", "yes")
     strong = partial(Comparison, name, trellis_strong, "2 replicas, AOF", logged)
     yield strong(get_and_set(0.95, 0.9, 1.2, None))
+    leased, baseline = partial(trellis_strong, "--strong-reads", "lease"), ("2 replicas, AOF", logged)
+    yield Comparison(f"{name}, leases", leased, *baseline, {("GET", 1): 1.0, ("GET", 16): 1.15})
+    workloads = {("GET", 1): None, ("SET", 1): 0.9}
+    yield Comparison(f"{name}, one connection", trellis_strong, *baseline, workloads, OneConnection)
+    yield Comparison(f"{name}, leases, one connection", leased, *baseline, {("GET", 1): 0.85}, OneConnection)
     yield strong({("BullMQ jobs", 1): 1.1}, BullMQ)
     follower = partial(trellis_strong, is_follower_first=True)
     yield Comparison(f"{name}, via a follower", follower, "2 replicas, AOF", logged, {("BullMQ jobs", 1): 0.6}, BullMQ)

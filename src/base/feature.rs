@@ -43,6 +43,8 @@ pub(crate) enum Feature {
     ReplicaChecks = 20,
     /// The records of format 7, snapshot blocks in pieces, and a memory limit in the catalog.
     LargeValues = 21,
+    /// Read leases, and read index requests.
+    StrongReads = 22,
 }
 
 impl Feature {
@@ -63,6 +65,7 @@ impl Feature {
         (Self::ReplicaPort, "replica-port"),
         (Self::ReplicaChecks, "replica-checks"),
         (Self::LargeValues, "large-values"),
+        (Self::StrongReads, "strong-reads"),
     ];
 }
 

@@ -133,6 +133,10 @@ pub enum ExtraBug {
     UnfencedCommit,
     /// The time of day stays that of the clocks at startup.
     IgnoredSystemClock,
+    /// A read lease outlasts the promises of the followers.
+    LongLease,
+    /// A follower reads before it has reached the read index.
+    EarlyRead,
 }
 
 impl ExtraBug {
@@ -146,6 +150,8 @@ impl ExtraBug {
         ("ignored-freeze", Self::IgnoredFreeze),
         ("unfenced-commit", Self::UnfencedCommit),
         ("ignored-system-clock", Self::IgnoredSystemClock),
+        ("long-lease", Self::LongLease),
+        ("early-read", Self::EarlyRead),
     ];
 
     /// Enables the bug for the whole process.

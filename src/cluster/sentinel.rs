@@ -18,6 +18,7 @@ use crate::base::level::Level;
 use crate::base::slot::Partition;
 use crate::commands::sentinel::topology::{Instance, Topology};
 use crate::commands::session::role::Role;
+use crate::protocol::keyspace::Roles;
 use crate::protocol::native::{decode_payload, decode_prefix, encode_payload};
 
 /// What a member reports about itself. This is a wire format.
@@ -331,6 +332,12 @@ fn lacks_majority(view: &View, level: Level) -> bool {
         None => view.current_members().filter(|(_, peer)| peer.partitions > 0).map(|(ix, _)| Some(ix)).collect(),
     };
     2 * members.iter().flatten().filter(|ix| view.may_answer(**ix)).count() <= members.len()
+}
+
+/// Returns true if the leader of the main shard, or a majority of its voters, has failed as far as this node knows.
+pub(crate) fn cannot_reach_leader(view: &View, roles: &Roles) -> bool {
+    let may_answer = view.find(&roles.leader).is_some_and(|(leader, _)| view.may_answer(leader));
+    !may_answer || view.is_stopped() || lacks_majority(view, Level::Quorum)
 }
 
 fn public_members(view: &View) -> impl Iterator<Item = (PeerIx, &Peer)> {

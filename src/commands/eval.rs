@@ -62,6 +62,8 @@ pub(crate) struct Script {
 pub(crate) struct Client<'a> {
     /// `CLIENT NO-TOUCH` is on.
     pub(crate) is_untouched: bool,
+    /// The script could write, but its client uses a read-only replica port.
+    pub(crate) is_read_only: bool,
     /// The ID of the client's node if it has a monitor, otherwise empty.
     pub(crate) monitor: &'a [u8],
 }
@@ -91,8 +93,9 @@ impl<'a> Invocation<'a> {
         let (key, others) = declared.split_first().map_or((&[][..], declared), |(key, others)| (key, others));
         let rights = user.map_or_else(Vec::new, script_user::encode);
         let key_count = (keys.len() as u32).to_le_bytes();
-        let with_client = (client.is_untouched || !client.monitor.is_empty())
-            .then(|| [&key_count[..], &[u8::from(client.is_untouched)], client.monitor].concat());
+        let flags = u8::from(client.is_untouched) | u8::from(client.is_read_only) << 1;
+        let with_client =
+            (flags != 0 || !client.monitor.is_empty()).then(|| [&key_count[..], &[flags], client.monitor].concat());
         let key_count = with_client.as_deref().unwrap_or(&key_count);
         let sha_and_name = script.function.as_ref().map(|name| [&script.sha[..], name.as_bytes()].concat());
         let (sha, source) = (sha_and_name.as_deref().unwrap_or(&script.sha), &script.source[..]);
@@ -171,7 +174,9 @@ impl<'a> Call<'a> {
         };
         let (key_count, client) = match rest.next()?.split_first_chunk()? {
             (count, []) => (count, Client::default()),
-            (count, [flags, monitor @ ..]) => (count, Client { is_untouched: flags & 1 == 1, monitor }),
+            (count, [flags, monitor @ ..]) => {
+                (count, Client { is_untouched: flags & 1 != 0, is_read_only: flags & 2 != 0, monitor })
+            }
         };
         let key_count = u32::from_le_bytes(*key_count) as usize;
         let mut args = Vec::with_capacity(ARGS_USUAL);

@@ -70,6 +70,17 @@ impl PipelineOrder {
     }
 }
 
+/// How the leader of a Raft group knows that its data is current.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StrongReads {
+    /// A majority confirms each batch of reads.
+    #[default]
+    Confirmed,
+    /// A confirmation holds for a fraction of a second, which assumes that clocks run at similar rates.
+    Lease,
+}
+
 /// The unparsed form of [`Services`].
 #[derive(Debug, Default)]
 pub(crate) struct ServiceSettings {
@@ -77,6 +88,8 @@ pub(crate) struct ServiceSettings {
     pub(crate) grpc_port: Option<String>,
     pub(crate) sentinel: SentinelSettings,
     pub(crate) replica_port: Option<String>,
+    pub(crate) replica_read_only: Option<String>,
+    pub(crate) strong_reads: Option<String>,
     pub(crate) cluster_commands: Option<String>,
     pub(crate) io_threads: Option<String>,
     pub(crate) require_join: Option<String>,
@@ -100,8 +113,12 @@ pub(crate) struct ServiceSettings {
 pub struct Services {
     /// The gRPC port, if gRPC is enabled. 0 picks a free port.
     pub grpc_port: Option<u16>,
-    /// A port that serves what the main port does, but reports the role of a replica. 0 picks a free port.
+    /// A port with the role of a replica. In strong mode, a follower answers its reads. 0 picks a free port.
     pub replica_port: Option<u16>,
+    /// The replica port refuses the writes of Redis clients.
+    pub is_replica_read_only: bool,
+    /// Applies while this node leads a Raft group.
+    pub strong_reads: StrongReads,
     /// Whether `CLUSTER` answers. By default it does in `lww` mode only.
     pub cluster_commands: Option<bool>,
     /// Threads that serve connections. With none, the data threads do.
@@ -153,6 +170,14 @@ impl ServiceSettings {
 /// Parses a setting that is off by default.
 fn switch(name: &'static str, text: Option<&str>) -> Result<bool, ConfigError> {
     text.map_or(Ok(false), |text| text.to_ascii_lowercase().parse().map_err(|_| bad(name, text, "true or false")))
+}
+
+fn strong_reads(text: Option<&str>) -> Result<StrongReads, ConfigError> {
+    match text {
+        Some(text) if text.eq_ignore_ascii_case("lease") => Ok(StrongReads::Lease),
+        Some(text) if !text.eq_ignore_ascii_case("confirmed") => Err(bad("strong-reads", text, "confirmed or lease")),
+        _ => Ok(StrongReads::Confirmed),
+    }
 }
 
 /// Fails if one of the optional listeners has the port of another listener.
@@ -214,6 +239,8 @@ impl Services {
         let mut services = Self {
             grpc_port,
             replica_port,
+            is_replica_read_only: switch("replica-read-only", settings.replica_read_only.as_deref())?,
+            strong_reads: strong_reads(settings.strong_reads.as_deref())?,
             cluster_commands,
             io_threads: settings.io_threads.map_or(Ok(0), |text| number("io-threads", &text, 0..=128))?,
             sentinel,

@@ -76,7 +76,7 @@ macro_rules! settings {
             $($name,)*
             "seeds", "mode", "grpc-port", "sentinel-port", "sentinel-name", "sentinel-auth", "replica-port",
             "cluster-commands", "require-join", "allow-copied-data-dir", "read-from", "pipeline-order",
-            "memcached-cas-bits",
+            "replica-read-only", "strong-reads", "memcached-cas-bits",
             "script-time-limit", "outbound-only", "max-round-trip", "previous-password-file", "backup-dir",
             "backup-every", "backup-keep", "io-threads", "webhook-allow", "commands", "keyspace",
         ];
@@ -92,6 +92,8 @@ macro_rules! settings {
                     "sentinel-port" => &mut services.sentinel.port,
                     "sentinel-auth" => &mut services.sentinel.auth,
                     "replica-port" => &mut services.replica_port,
+                    "replica-read-only" => &mut services.replica_read_only,
+                    "strong-reads" => &mut services.strong_reads,
                     "cluster-commands" => &mut services.cluster_commands,
                     "io-threads" => &mut services.io_threads,
                     "require-join" => &mut services.require_join,

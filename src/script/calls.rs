@@ -16,6 +16,7 @@ use crate::commands::properties::{Flag, Span, Special};
 use crate::commands::request::Request;
 use crate::commands::session::SessionCommand;
 use crate::commands::session::info::Sections;
+use crate::commands::session::role::READ_ONLY_REPLICA;
 use crate::commands::session::slowlog::CapturedArgs;
 use crate::commands::session::subscriptions::PubSubCommand;
 use crate::commands::{Command, Context, Parsed, access, generic, lookup, parse, rules, sort};
@@ -176,20 +177,23 @@ impl<'a> Calls<'a> {
             let refused = refusal.text("ERR ACL failure in script:", user.name(), command);
             return Err(if command.has(Flag::NoScript) { NOT_ALLOWED.into() } else { refused });
         }
+        let is_on_replica = self.call.client.is_read_only;
+        let refusal = if is_on_replica { READ_ONLY_REPLICA } else { READ_ONLY };
         let (command, mut parsed) = parse(args, &self.context).map_err(|error| match error.command {
             None => "ERR Unknown Redis command called from script".into(),
             Some(command) if !command.takes(count) => {
                 "ERR Wrong number of args calling Redis command from script".into()
             }
-            Some(command) if command.writes() && !self.may_write => READ_ONLY.into(),
+            Some(command) if command.writes() && !self.may_write => refusal.into(),
             Some(_) => error.text,
         })?;
         if let Some(user) = self.call.user.as_ref().filter(|user| !user.has_rules()) {
             access::command(user, command, &parsed)
                 .map_err(|denied| access::text(denied, command.name).into_owned())?;
         }
-        if !self.may_write && (command.writes() || matches!(parsed, Parsed::PubSub(PubSubCommand::Publish { .. }))) {
-            return Err(READ_ONLY.into());
+        let publishes = matches!(parsed, Parsed::PubSub(PubSubCommand::Publish { .. }));
+        if !self.may_write && (command.writes() || publishes && !is_on_replica) {
+            return Err(refusal.into());
         }
         if let Parsed::Request(_) = parsed {
             scope_command(command, &mut parsed, self.database).map_err(|error| error.text)?;

@@ -290,6 +290,9 @@ impl Store {
     /// Removes an expired value, leaving a tombstone if another replica may still need it.
     #[inline(never)]
     pub(super) fn expire(&mut self, table: usize, key: Key<'_>) {
+        if self.reads.is_on_follower {
+            return;
+        }
         self.counters.inc(Counter::Expired);
         self.data.remove_value(Write::new(Cause::Expiry, table, key), self.policy.is_replicated());
     }

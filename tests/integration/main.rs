@@ -74,6 +74,7 @@ mod strong_disks;
 mod strong_events;
 mod strong_mode;
 mod strong_operations;
+mod strong_reads;
 mod strong_status;
 mod tls;
 mod tombstone_gc;

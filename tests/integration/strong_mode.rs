@@ -6,8 +6,8 @@ use tempfile::TempDir;
 use crate::running::cli::{cli, cli_with};
 use crate::running::{Client, Node, Reply, command, refused, until};
 
-struct Cluster {
-    nodes: Vec<Node>,
+pub(crate) struct Cluster {
+    pub(crate) nodes: Vec<Node>,
     directory: TempDir,
     options: Vec<&'static str>,
 }
@@ -20,7 +20,7 @@ impl Cluster {
         cluster
     }
 
-    fn strong(count: usize, options: &[&'static str]) -> Self {
+    pub(crate) fn strong(count: usize, options: &[&'static str]) -> Self {
         let cluster = Self::start(count, &[&["--mode", "strong"], options].concat());
         cluster.await_voters(count.min(3));
         cluster
@@ -65,7 +65,7 @@ fn last_reply(client: &mut Client, commands: &str) -> String {
     client.pipeline(&Vec::from_iter(commands.split(", "))).pop().expect("a reply")
 }
 
-fn run_script(client: &mut Client, source: &str) -> String {
+pub(crate) fn run_script(client: &mut Client, source: &str) -> String {
     client.call(&[["EVAL", source, "0"].map(|arg| arg.to_owned().into()).into()]).remove(0).to_string()
 }
 

@@ -69,6 +69,7 @@ fn strong_keyspaces_are_linearizable() {
 
 scenarios! {
     a_converted_cluster_is_linearizable => StrongMode,
+    leased_and_follower_reads_are_linearizable => StrongReads,
     pauses_and_corrected_clocks => Pauses,
     cluster_forms_in_any_order => Form,
     crash_and_restart => Crash,

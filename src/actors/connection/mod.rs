@@ -349,6 +349,7 @@ impl Connections {
             self.context.now(),
         );
         session.is_replica = service == Service::Replica;
+        session.is_read_only = session.is_replica && self.context.handles.live.is_replica_read_only;
         let entry = Rc::new(ConnectionState {
             session: RefCell::new(session),
             transaction: RefCell::default(),

@@ -83,6 +83,9 @@ pub(super) fn live(config: &Config, services: Services, address: SocketAddr) -> 
     live.declared_keyspaces = services.keyspaces;
     live.read_from = services.read_from;
     live.pipeline_order = services.pipeline_order;
+    live.strong_reads = services.strong_reads;
+    live.is_replica_read_only = services.is_replica_read_only;
+    live.failure_timeout = config.failure_timeout;
     live.cluster_commands = services.cluster_commands;
     live.has_short_cas = services.has_short_cas;
     live.scripts = Arc::new(services.script_time_limit.map(ScriptControl::new).unwrap_or_default());

@@ -205,7 +205,16 @@ impl RouterHandle {
         }
         router.count(Counter::OpsReceived, batch.ops.len() as u64);
         let PeerBatch { ops, requests, together: atomic, retry, begun_ms, wire, level, deadline, start_by, .. } = batch;
-        let options = RequestOptions { wire, level, deadline, start_by, holder, names_level: true, is_strict: false };
+        let options = RequestOptions {
+            wire,
+            level,
+            deadline,
+            start_by,
+            holder,
+            names_level: true,
+            is_strict: false,
+            is_on_replica_port: false,
+        };
         let ops = Ops { ops, requests, atomic, retry, begun_ms };
         if is_elsewhere {
             return Ok(Box::pin(transport::send(router, &ops, options)).await);

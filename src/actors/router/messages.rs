@@ -86,6 +86,8 @@ pub(crate) struct ClientOptions {
     pub(crate) names_level: bool,
     /// Every request must take effect after the previous one.
     pub(crate) is_strict: bool,
+    /// A follower of the main shard may answer the client's reads.
+    pub(crate) is_on_replica_port: bool,
     /// See [`super::RouterHandle::isolate_reads`].
     pub(crate) holder: Option<RequestId>,
 }

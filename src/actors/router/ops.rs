@@ -88,13 +88,17 @@ pub(crate) struct RequestOptions {
     pub(super) holder: Option<RequestId>,
     pub(super) names_level: bool,
     pub(super) is_strict: bool,
+    pub(super) is_on_replica_port: bool,
 }
 
 impl RequestOptions {
     #[inline]
-    pub(super) fn new(batch: &Batch, ClientOptions { names_level, is_strict, holder }: ClientOptions) -> Self {
+    pub(super) fn new(
+        batch: &Batch,
+        ClientOptions { names_level, is_strict, is_on_replica_port, holder }: ClientOptions,
+    ) -> Self {
         let &Batch { wire, level, deadline, .. } = batch;
-        Self { wire, level, deadline, start_by: None, holder, names_level, is_strict }
+        Self { wire, level, deadline, start_by: None, holder, names_level, is_strict, is_on_replica_port }
     }
 }
 

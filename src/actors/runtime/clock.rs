@@ -4,9 +4,10 @@
 //! does, and is only for the times that clients give or see.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use nix::time::{ClockId, clock_gettime};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio::time::error::Elapsed;
@@ -23,6 +24,11 @@ use crate::protocol::datagram::WallSetting;
 
 /// The most that long requests add to a deadline. It exceeds the longest script and the longest blocked thread.
 const EXTENSION_MAX: Duration = SCRIPT_TIME_MAX.saturating_add(BLOCKED_MAX);
+
+#[cfg(target_os = "linux")]
+const LEASE_CLOCK: ClockId = ClockId::CLOCK_BOOTTIME;
+#[cfg(not(target_os = "linux"))]
+const LEASE_CLOCK: ClockId = ClockId::CLOCK_MONOTONIC;
 
 /// Unix time, computed as the system clock at startup plus elapsed monotonic time plus a correction from the cluster.
 /// Steps of the system clock therefore do not affect expiry times.
@@ -47,6 +53,8 @@ struct Shared {
     wall_offset_ms: AtomicI64,
     /// The steps of a simulated system clock. `None` for the operating system's.
     simulated_steps_ms: Option<AtomicI64>,
+    /// By how much a simulated lease clock is slow.
+    simulated_drift_percent: AtomicU64,
     check_requested: Notify,
 }
 
@@ -167,6 +175,21 @@ impl Clock {
     /// A point on the monotonic clock, for deadlines of requests.
     pub fn monotonic(&self) -> Instant {
         Instant::now()
+    }
+
+    /// The clock of read leases, in microseconds. Unlike [`Self::monotonic`], it counts a suspend of the machine.
+    pub(crate) fn lease_us(&self) -> u64 {
+        if self.shared.simulated_steps_ms.is_some() {
+            let percent = 100 - self.shared.simulated_drift_percent.load(Ordering::Relaxed);
+            return self.uptime().as_micros() as u64 * percent / 100;
+        }
+        Duration::from(clock_gettime(LEASE_CLOCK).expect("the system has this clock")).as_micros() as u64
+    }
+
+    /// Slows the lease clock of a machine that [`Self::starting_at`] simulates. Call it before the node starts.
+    #[doc(hidden)]
+    pub fn slow_lease_clock(&self, percent: u64) {
+        self.shared.simulated_drift_percent.store(percent.min(100), Ordering::Relaxed);
     }
 
     /// Time since the start.

@@ -20,7 +20,7 @@ use crate::base::mutex::lock;
 use crate::base::notify::Classes;
 use crate::commands::session::settings::{Change, mutable_names, parse};
 use crate::config::address_policy::AddressPolicy;
-use crate::config::{Commands, PipelineOrder, ReadFrom};
+use crate::config::{Commands, PipelineOrder, ReadFrom, StrongReads};
 use crate::jobs::backup::Schedule;
 use crate::protocol::catalog::Section;
 use crate::protocol::keyspace::Mode;
@@ -90,6 +90,9 @@ pub struct RuntimeSettings {
     pub(crate) deliveries_max: usize,
     pub(crate) read_from: ReadFrom,
     pub(crate) pipeline_order: PipelineOrder,
+    pub(crate) strong_reads: StrongReads,
+    pub(crate) is_replica_read_only: bool,
+    pub(crate) failure_timeout: Duration,
     pub(crate) has_short_cas: bool,
     /// The value of `--cluster-commands`, if it was given.
     pub(crate) cluster_commands: Option<bool>,
@@ -134,6 +137,9 @@ impl RuntimeSettings {
             deliveries_max: DELIVERIES_MAX,
             read_from: ReadFrom::default(),
             pipeline_order: PipelineOrder::default(),
+            strong_reads: StrongReads::default(),
+            is_replica_read_only: false,
+            failure_timeout: Duration::ZERO,
             has_short_cas: false,
             cluster_commands: None,
             declared_keyspaces: Vec::new(),

@@ -8,10 +8,12 @@ use futures_util::future::LocalBoxFuture;
 use tokio::task::yield_now;
 
 use super::state::{Calls, Exit, Group, Groups, HeldEvents, Proposed, Queued, Respond};
+use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{ENTRY_BYTES_MAX, LINK_BYTES_PER_SEC_MIN};
 use crate::cluster::raft::Reset;
-use crate::protocol::strong::call::{Call, GroupRequest, GroupResponse};
+use crate::config::StrongReads;
+use crate::protocol::strong::call::{Call, GroupRequest, GroupResponse, ReadIndex};
 use crate::storage::strong::StateMachine;
 use crate::storage::strong::events::BatchEvents;
 
@@ -19,7 +21,7 @@ use crate::storage::strong::events::BatchEvents;
 const BATCHES_MAX: usize = 2;
 /// A batch takes no further call after this many bytes of changes and replies, or this much time.
 const BATCH_BYTES_TARGET: usize = 1 << 20;
-const BATCH_MS_TARGET: u64 = 10;
+pub(super) const BATCH_MS_TARGET: u64 = 10;
 /// Sending a larger entry may delay the heartbeats behind it.
 const LARGE_ENTRY_BYTES: usize = 4 << 20;
 
@@ -54,7 +56,7 @@ impl Calls {
     }
 }
 
-fn as_call(request: &GroupRequest) -> Option<&Call> {
+pub(super) fn as_call(request: &GroupRequest) -> Option<&Call> {
     if let GroupRequest::Call(call) = request { Some(call) } else { None }
 }
 
@@ -82,6 +84,11 @@ impl Group {
             self.expire_at = if next <= now + 1 && self.machine.batch_bytes() > 0 { 0 } else { next };
         }
         while let Some(Queued(request, respond)) = self.calls.queue.pop_front() {
+            if let GroupRequest::ReadIndex = *request {
+                let response = GroupResponse::ReadIndex(ReadIndex { term, index: 0, now });
+                self.calls.executing.push((Queued(request, respond), response));
+                continue;
+            }
             let (Some(call), false) = (as_call(&request), respond.is_closed()) else { continue };
             let Some(response) = self.machine.execute(call, now) else {
                 self.finish_on_other_thread(Queued(request, respond), term, now);
@@ -149,14 +156,30 @@ impl Group {
             let transfer = Duration::from_secs_f64(sent_bytes as f64 / LINK_BYTES_PER_SEC_MIN as f64);
             self.groups.clock.busy.report_blocked_until(self.groups.clock.uptime() + transfer);
         }
-        let responses: Vec<_> =
+        let is_leased = effects.is_none() && self.is_covered_by_lease();
+        let mut responses: Vec<_> =
             self.calls.executing.drain(..).map(|(Queued(_, respond), response)| (respond, response)).collect();
         if effects.is_some() || !responses.is_empty() {
-            let events = self.hold_events(events);
-            self.calls.proposed.push_back(Proposed { barrier: self.replica.propose(effects)?, events, responses });
+            let (events, barrier) = (self.hold_events(events), self.replica.propose(effects, is_leased)?);
+            for (_, response) in &mut responses {
+                if let GroupResponse::ReadIndex(at) = response {
+                    at.index = self.replica.executed();
+                }
+            }
+            self.calls.proposed.push_back(Proposed { barrier, events, responses });
         }
         self.machine.end_batch(self.replica.executed());
         Ok(())
+    }
+
+    /// Call this after the batch has read its data. A write never relies on a lease, even if it has changed nothing.
+    fn is_covered_by_lease(&mut self) -> bool {
+        let mut calls = self.calls.executing.iter().filter_map(|(Queued(request, _), _)| as_call(request));
+        self.groups.settings.strong_reads == StrongReads::Lease
+            && !self.calls.executing.is_empty()
+            && !calls.any(|call| call.task.writes())
+            && self.groups.view.load().supports(Feature::StrongReads)
+            && self.replica.use_lease(self.groups.clock.lease_us())
     }
 
     /// Undoes the batch and queues its calls again.

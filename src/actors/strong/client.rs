@@ -10,7 +10,7 @@ use actix::Addr;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::state::{Groups, Input};
+use super::state::{Groups, Input, Respond};
 use crate::actors::replication::{LinkError, PeerError, Replication, call_peer};
 use crate::actors::runtime::wait::Backoff;
 use crate::base::error::{Applied, FROZEN, Kind, OwnedError, Reason, RequestError};
@@ -37,8 +37,17 @@ impl Groups {
         if matches!(*request, GroupRequest::Status) && self.lacks_replica(group) {
             return GroupResponse::NoReplica;
         }
+        self.post_request(group, request, Input::Request).await
+    }
+
+    async fn post_request(
+        &self,
+        group: GroupId,
+        request: Arc<GroupRequest>,
+        input: fn(Arc<GroupRequest>, Respond) -> Input,
+    ) -> GroupResponse {
         let (respond, response) = oneshot::channel();
-        if !self.post(group, Input::Request(request, respond)) {
+        if !self.post(group, input(request, respond)) {
             return GroupResponse::Refused(None);
         }
         response.await.unwrap_or(GroupResponse::Unknown)
@@ -138,6 +147,31 @@ impl GroupClient {
         }
     }
 
+    fn begin_call(&self, group: GroupId) -> (RequestId, Unfinished<'_>) {
+        let sequence = self.sequence.replace(self.sequence.get() + 1);
+        self.unfinished.borrow_mut().insert((group, sequence));
+        (RequestId { router: self.router, sequence }, Unfinished(self, (group, sequence)))
+    }
+
+    /// Runs a read on this node's replica of the main shard. Returns `None` if it must go to the leader.
+    pub(crate) async fn read_here(
+        &self,
+        group: GroupId,
+        task: &Task,
+        deadline: Instant,
+    ) -> Option<Result<EncodedReplies, OwnedError>> {
+        if !task.may_run_on_follower() || !self.groups.view.load().keyspaces.is_main_shard(group) {
+            return None;
+        }
+        let (id, _unfinished) = self.begin_call(group);
+        let request = Arc::new(GroupRequest::Call(Call { id, finished_below: 0, is_retry: false, task: task.clone() }));
+        match self.groups.clock.timeout_at(deadline, self.groups.post_request(group, request, Input::Read)).await {
+            Ok(GroupResponse::Replies(replies)) => Some(Ok(replies)),
+            Ok(GroupResponse::Failed(line)) => Some(Err(OwnedError::decode(line.into()))),
+            _ => None,
+        }
+    }
+
     /// Runs a task on the group's leader. The error says whether the task was applied.
     pub(crate) async fn call(
         &self,
@@ -158,11 +192,9 @@ impl GroupClient {
         task: Task,
         deadline: Instant,
     ) -> Result<EncodedReplies, CallError> {
-        let sequence = self.sequence.replace(self.sequence.get() + 1);
-        self.unfinished.borrow_mut().insert((group, sequence));
-        let _unfinished = Unfinished(self, (group, sequence));
-        let finished_below = self.unfinished.borrow().range((group, 0)..).next().map_or(sequence, |(_, first)| *first);
-        let (id, writes, mut applied) = (RequestId { router: self.router, sequence }, task.writes(), Applied::No);
+        let ((id, _unfinished), writes, mut applied) = (self.begin_call(group), task.writes(), Applied::No);
+        let finished_below =
+            self.unfinished.borrow().range((group, 0)..).next().map_or(id.sequence, |(_, first)| *first);
         let mut request = Arc::new(GroupRequest::Call(Call { id, finished_below, is_retry: false, task }));
         let (mut next, mut untried) = (self.leaders.borrow().get(&group).cloned(), Vec::new());
         let mut omits_sources = true;

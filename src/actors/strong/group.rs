@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::sleep_until;
 
-use super::state::{Calls, Exit, Group, Groups, Input, Machine, Sending, Snapshots, Writing};
+use super::state::{Calls, Exit, FollowerReads, Group, Groups, Input, Machine, Queued, Sending, Snapshots, Writing};
 use crate::actors::store::Defrag;
 use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
@@ -52,6 +52,7 @@ impl Group {
             snapshots: Snapshots::default(),
             blocked_waker: None,
             calls: Calls::default(),
+            reads: FollowerReads::default(),
             writing: Writing::default(),
             background: FuturesUnordered::new(),
             ticked_at: clock.monotonic(),
@@ -79,7 +80,7 @@ impl Group {
             if timer.deadline() != wake_at {
                 timer.as_mut().reset(wake_at);
             }
-            let (has_work, is_lent) = (self.has_work(), self.machine.is_lent());
+            let (has_work, is_lent) = (self.has_work() || self.has_runnable_read(), self.machine.is_lent());
             tokio::select! {
                 biased;
                 Some(files) = OptionFuture::from(self.writing.write.as_mut()) => self.finish_write(files)?,
@@ -104,6 +105,7 @@ impl Group {
     /// Answers the remaining calls and waits for the log write.
     pub(super) async fn finish(&mut self) -> io::Result<()> {
         self.release_memory();
+        self.set_leaderless_since(0);
         self.abandon_calls();
         if let Some(write) = self.writing.write.take() {
             self.files = write.await?;
@@ -121,6 +123,13 @@ impl Group {
                     self.replica.wake();
                     self.calls.enqueue(request, respond);
                 }
+                GroupRequest::ReadIndex => {
+                    if !std::mem::replace(&mut self.sending.has_readers, true) {
+                        self.send_delayed();
+                    }
+                    self.replica.wake();
+                    self.calls.enqueue(request, respond);
+                }
                 GroupRequest::Bootstrap if self.replica.is_empty() && self.replica.term() == 0 => {
                     let members = Members::only(self.replica.id(), self.groups.node.clone());
                     return Err(Exit::Bootstrap(Checkpoint { index: 1, term: 1, members }));
@@ -134,6 +143,7 @@ impl Group {
                 GroupRequest::Statistics => drop(respond.send(GroupResponse::Statistics(self.statistics()))),
                 GroupRequest::ReadSnapshot { reader, index, block } => self.upload(reader, index, block, respond),
             },
+            Input::Read(request, respond) => self.enqueue_read(Queued(request, respond)),
             Input::Visit(visit) if self.machine.is_lent() => self.machine.defer(visit),
             Input::Visit(visit) => visit(self),
             Input::CountKeys(respond) => {
@@ -166,7 +176,10 @@ impl Group {
         self.replica
             .tick(|node| view.find(node).is_some_and(|(peer, _)| clock.busy.blocked_at(peer, uptime).is_some()))?;
         self.log_leader_change();
+        self.note_if_leaderless(uptime);
+        self.tick_reads();
         self.sending.checked_links.clear();
+        self.sending.has_readers = false;
         if let Some(since) = self.machine.lent_at() {
             clock.note_progress(since);
         } else if self.machine.free_flushed() {
@@ -193,7 +206,9 @@ impl Group {
     }
 
     fn step(&mut self) -> Result<(), Exit> {
+        self.commit_for_reads();
         self.advance()?;
+        self.serve_reads();
         if !self.replica.is_leader() || self.is_stopped {
             self.refuse_calls();
         } else if self.has_work() {

@@ -93,7 +93,7 @@ impl Lifecycle {
                 biased;
                 result = &mut work => return Ok(result),
                 input = self.inbox.recv() => match input {
-                    Some(Input::Request(request, respond)) => drop(respond.send(self.refusal(&request))),
+                    Some(Input::Request(request, respond) | Input::Read(request, respond)) => drop(respond.send(self.refusal(&request))),
                     Some(Input::Report(respond)) => {
                         let report = LocalReport { disk_error: self.disk_error.clone(), ..LocalReport::default() };
                         let _ = respond.send(report);

@@ -6,6 +6,7 @@ mod blocking;
 mod client;
 mod counts;
 mod events;
+mod follower_reads;
 mod group;
 mod health;
 mod lifecycle;

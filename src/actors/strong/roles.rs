@@ -1,6 +1,8 @@
-//! Lets the leader of the main shard tell the cluster who leads and who votes.
+//! Lets the leader of the main shard tell the cluster who leads and who votes, and notices when there is none.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use super::state::{Group, Groups, Input};
 use crate::protocol::keyspace::{GroupId, Roles};
@@ -16,6 +18,12 @@ impl Groups {
         }
     }
 
+    /// Returns true if this node votes in the main shard, and has known no leader of it for the failure timeout.
+    pub(crate) fn lacks_leader(&self) -> bool {
+        let since = Duration::from_millis(self.running.leaderless_since_ms.load(Relaxed));
+        !since.is_zero() && self.clock.uptime() >= since + self.settings.failure_timeout
+    }
+
     /// Makes an idle group check that its leader is alive.
     pub(crate) fn wake(&self, group: GroupId) {
         self.post(group, Input::Visit(Box::new(|group| group.replica.wake())));
@@ -23,6 +31,20 @@ impl Groups {
 }
 
 impl Group {
+    pub(super) fn note_if_leaderless(&self, uptime: Duration) {
+        if self.replica.leader().is_some() || !self.replica.members().is_voter(self.replica.id()) {
+            self.set_leaderless_since(0);
+        } else if self.groups.running.leaderless_since_ms.load(Relaxed) == 0 {
+            self.set_leaderless_since(uptime.as_millis() as u64);
+        }
+    }
+
+    pub(super) fn set_leaderless_since(&self, uptime_ms: u64) {
+        if self.is_main_shard {
+            self.groups.running.leaderless_since_ms.store(uptime_ms, Relaxed);
+        }
+    }
+
     pub(super) fn announce_roles(&mut self) {
         let version = self.replica.roles_version();
         if self.is_main_shard

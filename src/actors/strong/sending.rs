@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::state::{Group, Sending};
 use crate::actors::replication::SendToPeer;
-use crate::base::feature::Feature;
 use crate::base::id::NodeId;
 use crate::protocol::strong::message::{Body, Envelope};
 
@@ -23,7 +22,7 @@ impl Group {
     pub(super) fn send_messages(&mut self) {
         for (node, envelope) in std::mem::take(&mut self.replica.outbox) {
             let is_confirmation = confirms_reads(&envelope);
-            if (is_confirmation || is_append(&envelope)) && self.replica.is_spare(&node) {
+            if (is_confirmation || is_append(&envelope) && !self.sending.has_readers) && self.replica.is_spare(&node) {
                 let Sending { delayed, due, .. } = &mut self.sending;
                 // A confirmation covers all earlier reads.
                 delayed.retain(|(to, earlier)| !(is_confirmation && *to == node && confirms_reads(earlier)));
@@ -48,7 +47,7 @@ impl Group {
     fn send(&mut self, node: &NodeId, envelope: &Envelope) {
         let view = self.groups.view.load();
         let Some((peer, _)) = view.find(node) else { return };
-        if envelope.body.needs_replica_checks() && !view.peer_supports(peer, Feature::ReplicaChecks) {
+        if envelope.body.feature().is_some_and(|feature| !view.peer_supports(peer, feature)) {
             return;
         }
         // A reply checks the link, but doubles the frames. Reads cause many heartbeats, so only one per tick asks.

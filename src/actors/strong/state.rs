@@ -37,7 +37,7 @@ use crate::config::Fsync;
 use crate::disk::raft::{BlockWriter, NewFiles, ReplicaFiles};
 use crate::disk::{Counted, FileSystem, Space};
 use crate::protocol::keyspace::{GroupId, ReplicaId, Roles};
-use crate::protocol::strong::call::{GroupRequest, GroupResponse};
+use crate::protocol::strong::call::{GroupRequest, GroupResponse, ReadIndex};
 use crate::protocol::strong::log::Checkpoint;
 use crate::protocol::strong::message::Envelope;
 use crate::storage::strong::StateMachine;
@@ -84,6 +84,8 @@ pub(crate) struct Running {
     /// Every replica found on disk has a mailbox.
     pub(super) has_started: AtomicBool,
     pub(super) has_caught_up: AtomicBool,
+    /// The uptime in milliseconds since which this node votes in the main shard without knowing its leader, or 0.
+    pub(super) leaderless_since_ms: AtomicU64,
     pub(super) syncs: AtomicU64,
     pub(super) disk_errors: AtomicU64,
     pub(super) set_aside: ArcSwap<Vec<String>>,
@@ -164,6 +166,8 @@ pub(super) type Visit = Box<dyn FnOnce(&mut Group) + Send>;
 
 pub(super) enum Input {
     Request(Arc<GroupRequest>, Respond),
+    /// A call that a follower may answer too.
+    Read(Arc<GroupRequest>, Respond),
     Message(Envelope),
     Visit(Visit),
     /// Unlike a visit, this does not wait for a slow call.
@@ -213,6 +217,7 @@ pub(super) struct Group {
     pub(super) defrag: Defrag,
     pub(super) blocked_waker: Option<actix::Recipient<WakeWaits>>,
     pub(super) calls: Calls,
+    pub(super) reads: FollowerReads,
     pub(super) writing: Writing,
     pub(super) background: FuturesUnordered<LocalBoxFuture<'static, Continuation>>,
     pub(super) ticked_at: Instant,
@@ -286,6 +291,18 @@ pub(super) struct Calls {
     pub(super) proposed: VecDeque<Proposed>,
 }
 
+/// The reads that a follower has not answered yet.
+#[derive(Default)]
+pub(super) struct FollowerReads {
+    /// These have arrived after the last request for a read index.
+    pub(super) waiting: Vec<Queued>,
+    pub(super) is_asking: bool,
+    pub(super) confirmed: VecDeque<(ReadIndex, Queued)>,
+    pub(super) stalled_ticks: u32,
+    /// The caller of the read that is running on another thread.
+    pub(super) slow: Option<Respond>,
+}
+
 /// A call and its caller.
 pub(super) struct Queued(pub(super) Arc<GroupRequest>, pub(super) Respond);
 
@@ -315,6 +332,8 @@ pub(super) struct Sending {
     pub(super) delayed: Vec<(NodeId, Envelope)>,
     /// When the delayed messages leave.
     pub(super) due: Option<Instant>,
+    /// A follower has asked for a read index since the last tick, so it needs the entries at once.
+    pub(super) has_readers: bool,
     /// The links that a confirmation of reads has checked since the last tick.
     pub(super) checked_links: BTreeSet<PeerIx>,
 }

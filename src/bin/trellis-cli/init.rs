@@ -172,6 +172,12 @@ impl Init {
         if is_strong(&table) && self.hosts.len() >= usize::from(VOTERS) {
             table.insert("replication-factor".to_owned(), VOTERS.into());
         }
+        if is_strong(&table) {
+            table.insert("strong-reads".to_owned(), "lease".into());
+        }
+        if table.contains_key("replica-port") {
+            table.insert("replica-read-only".to_owned(), true.into());
+        }
         let backup_dir = table.remove("backup-dir").unwrap_or(BACKUP_DIR.into());
         let text = format!(
             "{table}\n\

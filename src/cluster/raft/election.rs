@@ -80,7 +80,7 @@ impl Replica {
         // Repeated elections wait longer, because slow disks can delay every vote beyond the timeout.
         let backoff = self.election.terms_without_entry.saturating_sub(1).clamp(1, BACKOFF_MAX);
         let timeout = backoff as usize * (ELECTION_TICKS as usize + 2 * (rank + 1));
-        let may_time_out = self.doubt().is_none() && !self.is_only_voter();
+        let may_time_out = self.doubt().is_none() && !self.is_only_voter() && !self.has_promised();
         self.node.raft.set_randomized_election_timeout(if may_time_out { timeout } else { usize::MAX - 1 });
         if self.writes.is_empty() {
             self.lead_if_only_voter();

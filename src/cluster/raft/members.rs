@@ -60,7 +60,7 @@ impl Replica {
         }
         if let Some(successor) = self.successor() {
             self.transferred_at = self.ticks;
-            self.node.transfer_leader(successor);
+            self.transfer_leadership(successor);
         } else if let Some(changes) = self.next_changes() {
             // A dropped proposal is repeated on the next tick.
             let _ = self.node.propose_conf_change(encode_payload(&changes), conf_change(&changes));
@@ -113,7 +113,7 @@ impl Replica {
     pub(crate) fn step_down(&mut self) {
         self.wake();
         if let Some(successor) = self.placement.wanted.iter().find_map(|node| Some(self.ready_voter(node)?.id)) {
-            self.node.transfer_leader(successor);
+            self.transfer_leadership(successor);
         }
     }
 

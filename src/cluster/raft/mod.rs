@@ -7,6 +7,7 @@ mod lineage;
 mod log;
 mod members;
 pub(crate) mod placement;
+mod reads;
 mod receive;
 mod recovery;
 mod rewind;
@@ -28,6 +29,7 @@ use self::comparison::Comparisons;
 use self::election::Election;
 pub(crate) use self::log::Log;
 use self::placement::Placement;
+use self::reads::Leases;
 pub(crate) use self::receive::SnapshotOffer;
 use self::trust::Trust;
 pub(crate) use self::trust::{Doubt, SetAsideCause};
@@ -125,6 +127,7 @@ pub(crate) struct Replica {
     contacts: VecMap<NodeId, Contact>,
     writes: Writes,
     election: Election,
+    leases: Leases,
     trust: Trust,
     comparisons: Comparisons,
     limits: Limits,
@@ -182,6 +185,7 @@ impl Replica {
             contacts: VecMap::new(),
             writes: Writes::new(config.applied),
             election: Election::new(start.restart_draw),
+            leases: Leases::default(),
             trust: Trust::new(start.was_repaired),
             comparisons: Comparisons::default(),
             limits: Limits {
@@ -289,14 +293,15 @@ impl Replica {
         self.follow_placement();
     }
 
-    /// Proposes the effects of an executed batch. For a batch without effects, confirms leadership instead.
-    pub(crate) fn propose(&mut self, effects: Option<Vec<u8>>) -> Result<Barrier, Reset> {
+    /// Proposes the effects of an executed batch. For a batch without effects, confirms leadership instead, unless
+    /// a lease covers it.
+    pub(crate) fn propose(&mut self, effects: Option<Vec<u8>>, is_leased: bool) -> Result<Barrier, Reset> {
         self.wake();
         let mut read = 0;
         if let Some(effects) = effects {
             self.node.propose(Vec::new(), effects).map_err(|_| Reset::Reload)?;
             self.executed = (self.node.raft.raft_log.last_index(), self.term());
-        } else {
+        } else if !is_leased {
             self.reads_started += 1;
             read = self.reads_started;
             self.node.read_index(read.to_le_bytes().into());

@@ -60,6 +60,9 @@ impl Replica {
             Body::Compare { term, index } => self.request_digest(from, term, index),
             Body::Digest { index, digest } => self.receive_digest(from, index, digest),
             Body::Compared(result) => self.receive_comparison(from, result),
+            Body::LeaseRequest(id) => self.grant_lease(node, from, id),
+            Body::LeaseGrant(id) => self.receive_grant(from, id),
+            Body::LeaseRelease(id) => self.end_promise(id),
             Body::Raft(message) => {
                 if from == self.node.raft.leader_id {
                     self.replicated = message.replicated;
@@ -93,8 +96,8 @@ impl Replica {
         let log = &self.node.raft.raft_log;
         match message.msg_type {
             _ if message.term < self.term() => {}
-            MsgTimeoutNow if !self.may_lead() => return None,
-            MsgRequestPreVote | MsgRequestVote if self.abstains() => return None,
+            MsgTimeoutNow if !self.may_lead() || self.has_promised() => return None,
+            MsgRequestPreVote | MsgRequestVote if self.abstains() || self.has_promised() => return None,
             MsgRequestVoteResponse if message.term == self.term() => {
                 self.receive_vote(message);
                 return None;

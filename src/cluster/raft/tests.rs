@@ -1,4 +1,4 @@
-//! Tests elections in situations that the simulator rarely or never produces.
+//! Tests elections and leases in situations that the simulator rarely or never produces.
 
 use super::*;
 
@@ -85,5 +85,65 @@ fn the_same_disks_do_not_repeat_a_term_after_a_restart() {
             replicas[0].applied().term
         });
         assert_eq!(terms, [7, 702]);
+    }
+}
+
+/// Three replicas. The first one leads, and has a lease that it has asked for at time 0.
+fn leased() -> Vec<Replica> {
+    let mut replicas = start(&[1, 2, 3], &[], None);
+    run(&mut replicas, [0; 3]);
+    replicas[0].wake();
+    assert!(!replicas[0].use_lease(0));
+    while deliver(&mut replicas) {}
+    replicas
+}
+
+/// Completes all writes and delivers all messages, while no time passes.
+fn settle(replicas: &mut Vec<Replica>) {
+    for _ in 0..10 {
+        deliver(replicas);
+        replicas.iter_mut().filter_map(|it| it.take_write().map(|_| it)).for_each(Replica::finish_write);
+    }
+}
+
+#[test]
+fn a_lease_counts_from_its_request() {
+    let mut replicas = leased();
+    assert_eq!([1, 199_999, 200_000].map(|now_us| replicas[0].use_lease(now_us)), [true, true, false]);
+    while deliver(&mut replicas) {}
+    assert_eq!([399_998, 399_999].map(|now_us| replicas[0].use_lease(now_us)), [true, false]);
+}
+
+#[test]
+fn a_handover_ends_the_lease_and_does_not_wait_for_it() {
+    let mut replicas = leased();
+    replicas[0].transfer_leadership(2);
+    assert!(!replicas[0].use_lease(1));
+    settle(&mut replicas);
+    assert!(replicas[1].is_serving());
+}
+
+#[test]
+fn a_handover_that_arrives_after_it_was_given_up_does_not_break_a_new_lease() {
+    let mut replicas = leased();
+    replicas[0].transfer_leadership(2);
+    replicas[0].advance().unwrap();
+    let late = std::mem::take(&mut replicas[0].outbox);
+    replicas[0].node.raft.abort_leader_transfer();
+    assert!(!replicas[0].use_lease(100_000), "the old lease has been released");
+    settle(&mut replicas);
+    replicas[0].outbox = late;
+    settle(&mut replicas);
+    assert!(replicas[0].use_lease(100_001) && replicas.iter().all(|replica| replica.term() == 2));
+}
+
+#[test]
+fn a_replica_that_has_just_started_does_not_vote() {
+    let mut replicas = start(&[1, 2, 3], &[], None);
+    for ticks in 0..=7 {
+        replicas[0].node.campaign().unwrap();
+        settle(&mut replicas);
+        assert_eq!(replicas[0].is_leader(), ticks == 7, "after {ticks} ticks");
+        replicas[1..].iter_mut().for_each(|replica| replica.tick(|_| false).unwrap());
     }
 }

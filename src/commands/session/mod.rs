@@ -7,6 +7,7 @@ use bytes::Bytes;
 use self::control::{ClientFilter, ClientKind, KillFilter, Pause, Replies};
 use self::info::Sections;
 use self::login::Login;
+use self::role::READ_ONLY_REPLICA;
 use self::settings::Change;
 use super::access::NOAUTH_HELLO;
 use super::action::{ClusterQuery, SlowLogCommand};
@@ -101,6 +102,8 @@ pub struct Session {
     pub(crate) is_monitor: bool,
     /// The client has connected to the replica port.
     pub(crate) is_replica: bool,
+    /// That port refuses writes.
+    pub(crate) is_read_only: bool,
     /// `CLIENT NO-TOUCH` is on.
     pub(crate) is_untouched: bool,
     /// While tracking is on, the client that gets the invalidations, or 0 for this one.
@@ -133,6 +136,7 @@ impl Session {
             is_blocked: false,
             is_monitor: false,
             is_replica: false,
+            is_read_only: false,
             is_untouched: false,
             redirect: None,
             last_command: "NULL",
@@ -166,7 +170,7 @@ impl Session {
 
     /// Returns true if commands need permission or subscriber-mode checks.
     pub fn is_restricted(&self) -> bool {
-        self.is_subscribed() || !matches!(self.login, Login::Open)
+        self.is_subscribed() || self.is_read_only || !matches!(self.login, Login::Open)
     }
 
     /// Returns the client ID, unique on this node.
@@ -215,10 +219,12 @@ impl Session {
         self.subscribed = subscribed;
     }
 
-    /// Returns an error if the command is not allowed while subscribed. RESP2 clients cannot distinguish messages from
-    /// replies.
+    /// Returns an error for a write on a read-only port, and for a command that is not allowed while subscribed. RESP2
+    /// clients cannot distinguish messages from replies.
     pub fn refuses(&self, command: &'static Command) -> Option<ParseError> {
-        if !self.is_subscribed() || self.wire != Wire::Resp2 || command.has(Flag::WhileSubscribed) {
+        if self.is_read_only && command.writes() {
+            return Some(ParseError { command: Some(command), text: READ_ONLY_REPLICA.into(), is_late: false });
+        } else if !self.is_subscribed() || self.wire != Wire::Resp2 || command.has(Flag::WhileSubscribed) {
             return None;
         }
         let text = format!(

@@ -3,6 +3,8 @@
 use crate::commands::sentinel::topology::Instance;
 use crate::protocol::resp::value::Value;
 
+pub(crate) const READ_ONLY_REPLICA: &str = "READONLY You can't write against a read only replica.";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     /// `copies` counts the other live copies of the data, and `replicas` lists those that clients can reach.
@@ -12,6 +14,7 @@ pub(crate) enum Role {
     },
     Replica {
         master: Instance,
+        is_read_only: bool,
     },
 }
 
@@ -30,7 +33,7 @@ impl Role {
                 let replica = |it: &Instance| Value::Array(vec![text(&it.host), text(&it.port.to_string()), text("0")]);
                 vec![text("master"), Value::Int(0), Value::Array(replicas.iter().map(replica).collect())]
             }
-            Self::Replica { master: Instance { host, port, is_up, .. } } => {
+            Self::Replica { master: Instance { host, port, is_up, .. }, .. } => {
                 let state = if *is_up { "connected" } else { "connect" };
                 vec![text("slave"), text(host), Value::Int((*port).into()), text(state), Value::Int(0)]
             }
@@ -47,12 +50,13 @@ impl Role {
                 }
                 lines
             }
-            Self::Replica { master: Instance { host, port, is_up, .. } } => format!(
+            Self::Replica { master: Instance { host, port, is_up, .. }, is_read_only } => format!(
                 "role:slave\r\nmaster_host:{host}\r\nmaster_port:{port}\r\nmaster_link_status:{}\r\n\
                  master_last_io_seconds_ago:0\r\nmaster_sync_in_progress:0\r\nslave_read_repl_offset:0\r\n\
-                 slave_repl_offset:0\r\nslave_priority:100\r\nslave_read_only:0\r\nreplica_announced:1\r\n\
+                 slave_repl_offset:0\r\nslave_priority:100\r\nslave_read_only:{}\r\nreplica_announced:1\r\n\
                  connected_slaves:0\r\n",
-                if *is_up { "up" } else { "down" }
+                if *is_up { "up" } else { "down" },
+                u8::from(*is_read_only)
             ),
         }
     }

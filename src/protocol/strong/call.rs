@@ -5,9 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use super::listing::KeysTask;
 use crate::base::database::KeyCount;
+use crate::base::hlc::UnixMs;
 use crate::base::id::{NodeId, RequestId};
 use crate::base::limits::LARGE_VALUE_BYTES;
-use crate::base::op::Op;
+use crate::base::op::{Op, OpKind};
 use crate::base::reply::{REPLIES_DROPPED, ReplyKind, Wire};
 use crate::protocol::backup::ShardTask;
 use crate::protocol::hook::HookTable;
@@ -32,6 +33,8 @@ pub(crate) enum GroupRequest {
     /// Syncs the replica's log. Answered with its status.
     Sync,
     Statistics,
+    /// Asks the leader what a follower must have applied to answer its waiting reads. Needs `Feature::StrongReads`.
+    ReadIndex,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -91,6 +94,16 @@ impl Task {
             Self::Import(_) => true,
         }
     }
+
+    /// Returns true for a client's read, except one for `WATCH`: only the leader sees a key come and go.
+    pub(crate) fn may_run_on_follower(&self) -> bool {
+        let is_watch = |op: &Op| matches!(op.act, OpKind::Look | OpKind::Unchanged { .. } | OpKind::Absent { .. });
+        match self {
+            Self::Ops { ops, .. } => !ops.iter().any(|op| op.act.writes() || is_watch(op)),
+            Self::Keys(_) | Self::KeysIn(..) => !self.writes(),
+            _ => false,
+        }
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -111,6 +124,15 @@ pub(crate) enum GroupResponse {
     Statistics(ShardStatistics),
     /// The start or the middle of a large block, which `Block` ends. Needs `Feature::LargeValues`.
     BlockPiece(Bytes),
+    ReadIndex(ReadIndex),
+}
+
+/// A committed log position that covers every write acknowledged before the request, and the leader's time there.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadIndex {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+    pub(crate) now: UnixMs,
 }
 
 impl GroupRequest {

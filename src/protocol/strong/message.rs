@@ -6,6 +6,7 @@ use raft::eraftpb::{Message, MessageType, Snapshot};
 use serde::{Deserialize, Serialize};
 
 use super::log::{Checkpoint, Lineage, LogEntry};
+use crate::base::feature::Feature;
 use crate::base::id::NodeId;
 use crate::protocol::keyspace::{Epoch, GroupId, ReplicaId};
 use crate::protocol::native::frame::Call;
@@ -47,7 +48,7 @@ pub(crate) enum Body {
         term: u64,
         index: u64,
     },
-    /// This variant and the later ones need `Feature::ReplicaChecks`.
+    /// The variants from here to `Compared` need `Feature::ReplicaChecks`.
     Report(Box<ReplicaReport>),
     /// The sender votes for the receiver in this term, and will say so once that is on disk.
     VoteSyncing {
@@ -64,12 +65,29 @@ pub(crate) enum Body {
         digest: u64,
     },
     Compared(Comparison),
+    /// The leader asks the receiver not to vote for a while. This variant and the later ones need `Feature::StrongReads`.
+    LeaseRequest(LeaseId),
+    LeaseGrant(LeaseId),
+    /// The leader no longer relies on the grants of this request and earlier ones.
+    LeaseRelease(LeaseId),
+}
+
+/// Identifies a request for a read lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct LeaseId {
+    pub(crate) term: u64,
+    /// The leader's lease clock before it sent the request.
+    pub(crate) asked_us: u64,
 }
 
 impl Body {
-    /// Returns true if release 0.4.0 cannot decode this.
-    pub(crate) fn needs_replica_checks(&self) -> bool {
-        !matches!(self, Self::Raft(_) | Self::Identify | Self::Hello | Self::Idle { .. } | Self::Removed { .. })
+    /// What the receiver needs to decode this.
+    pub(crate) fn feature(&self) -> Option<Feature> {
+        match self {
+            Self::Raft(_) | Self::Identify | Self::Hello | Self::Idle { .. } | Self::Removed { .. } => None,
+            Self::LeaseRequest(_) | Self::LeaseGrant(_) | Self::LeaseRelease(_) => Some(Feature::StrongReads),
+            _ => Some(Feature::ReplicaChecks),
+        }
     }
 }
 

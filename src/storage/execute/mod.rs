@@ -149,7 +149,7 @@ impl Store {
             Some(read) => self.execute_nested(&read, now, &mut reply, mutated),
             None => reply.reply(error("ERR malformed operation")),
         }
-        self.reads.is_untouched = false;
+        self.reads.is_untouched = self.reads.is_on_follower;
         reply
     }
 

@@ -10,6 +10,8 @@ pub(crate) struct ReadLog {
     pub(in crate::storage) is_open: bool,
     /// The running operation is that of a client with `CLIENT NO-TOUCH`.
     pub(in crate::storage) is_untouched: bool,
+    /// The running operation is a read on a Raft follower, which must change nothing.
+    pub(in crate::storage) is_on_follower: bool,
     bytes: Vec<u8>,
     pub(in crate::storage) ends: Vec<usize>,
     /// The use clock when the first key was logged.

@@ -71,6 +71,12 @@ impl StateMachine {
         self.store.invalidated().is_enabled = listeners.is_tracking || self.store.watch_log().is_active();
     }
 
+    /// Returns the events of reads on a follower.
+    pub(crate) fn take_read_events(&mut self) -> BatchEvents {
+        let messages = std::mem::take(&mut self.store.scripts.messages);
+        BatchEvents { notifications: self.store.take_events(), messages, ..BatchEvents::default() }
+    }
+
     /// Returns the events of the batch. Call it before [`Self::take_effects`], because it may add hook jobs.
     pub(crate) fn take_events(&mut self, now: UnixMs) -> BatchEvents {
         if self.store.has_expiries(now) {

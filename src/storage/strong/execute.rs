@@ -1,4 +1,4 @@
-//! Executes calls on the leader's state machine.
+//! Executes calls on the leader's state machine, and reads on that of a follower.
 
 use bytes::Buf;
 
@@ -64,10 +64,27 @@ impl StateMachine {
 
     /// Completes a slow call. Use a thread that may block.
     pub(crate) fn finish(&mut self, call: &Call, now: UnixMs) -> GroupResponse {
+        self.finish_at(call, now, now)
+    }
+
+    fn finish_at(&mut self, call: &Call, began: UnixMs, now: UnixMs) -> GroupResponse {
         let limit_ms =
             if injected_bug!(ExtraBug::PartialTransaction) { 500 } else { SCRIPT_TIME_MAX.as_millis() as u64 };
         self.limit_time(false, now + limit_ms);
-        self.continue_call(call, now).expect("the call may not change its thread again")
+        self.continue_call(call, began).expect("the call may not change its thread again")
+    }
+
+    /// Answers a read on a follower, as of the leader's time `at`. Expired keys are hidden, and stay. Returns `None` if
+    /// the call is slow: it must then be repeated on a thread that `may_block`.
+    pub(crate) fn read(&mut self, call: &Call, at: UnixMs, now: UnixMs, may_block: bool) -> Option<GroupResponse> {
+        (self.store.reads.is_on_follower, self.store.reads.is_untouched) = (true, true);
+        let mut response = if may_block { Some(self.finish_at(call, at, now)) } else { self.resume(call, at, now) };
+        if self.has_aborted(call) {
+            response = self.continue_call(call, at);
+        }
+        (self.store.reads.is_on_follower, self.store.reads.is_untouched) = (false, false);
+        debug_assert!(self.changes.is_empty(), "a read on a follower has changed its data");
+        response
     }
 
     fn limit_time(&mut self, may_change_thread: bool, deadline: UnixMs) {

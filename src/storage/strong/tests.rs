@@ -1,4 +1,4 @@
-//! Tests that renames, copies and swaps that are logged as operations survive a snapshot that is written meanwhile.
+//! Tests reads on a follower, and that operations in the log survive a snapshot that is written meanwhile.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::base::slot::Partition;
 use crate::commands::request::Request;
 use crate::commands::{Context, Parsed, database, database_op, parse, steps};
 use crate::protocol::keyspace::{Keyspace, Keyspaces};
-use crate::protocol::strong::call::{Call, Task};
+use crate::protocol::strong::call::{Call, GroupResponse, Task};
 
 pub(super) fn machine() -> StateMachine {
     let mut machine = StateMachine::new(GroupId { keyspace: 0, shard: 0 }, 1 << 20, 1, 1);
@@ -157,4 +157,19 @@ fn a_transaction_that_pauses_in_a_swap_is_admitted_once() {
     }
     assert!(response.is_some() && !leader.is_swapping());
     assert_eq!(leader.store.keys_in(&[1]).len(), 1);
+}
+
+#[test]
+fn a_read_on_a_follower_hides_an_expired_key_and_keeps_it() {
+    let (mut follower, now) = (machine(), 1_000_000);
+    execute(&mut follower, &[(0, "SET k v PX 10".into())], now);
+    follower.take_effects();
+    follower.end_batch(1);
+    let (digest, get) = (follower.digest(), call(&follower, &[(0, "GET k".into())], now + 1));
+    for (at, expected) in [(now + 20, "$-1\r\n"), (now + 5, "$1\r\nv\r\n")] {
+        let Some(GroupResponse::Replies(replies)) = follower.read(&get, at, now + 20, false) else {
+            panic!("no reply")
+        };
+        assert_eq!((replies.bytes, follower.digest(), follower.take_effects()), (expected.into(), digest, None));
+    }
 }

@@ -23,7 +23,7 @@ use trellis::base::entry::{Body, Entry};
 use trellis::base::eviction::Eviction;
 use trellis::base::slot::Partition;
 use trellis::cluster::view::{Liveness, PeerIx, View};
-use trellis::config::{Advertise, Config, Fsync, Replication, Services};
+use trellis::config::{Advertise, Config, Fsync, Replication, Services, StrongReads};
 use trellis::net::Net;
 
 use super::rng::SimRng;
@@ -32,6 +32,9 @@ use super::scenario::Plan;
 /// Initial cluster size.
 pub(crate) const NODES: usize = 5;
 pub(crate) const PORT: u16 = 5_000;
+pub(super) const REPLICA_PORT: u16 = 5_001;
+/// The bound that read leases assume.
+const DRIFT_PERCENT_MAX: u64 = 25;
 /// Unix time at the start of every run.
 pub(super) const EPOCH_MS: u64 = 1_700_000_000_000;
 /// How far a host's clock is ahead at most, unless a fault changes it.
@@ -119,6 +122,7 @@ pub(crate) struct Host {
     has_disk: bool,
     fsync: Fsync,
     forms_strong_cluster: bool,
+    has_fast_reads: bool,
     is_outbound_only: bool,
     max_round_trip: Option<Duration>,
     seed: u64,
@@ -165,6 +169,7 @@ impl Host {
             has_disk: plan.is_strong || plan.has_objects || plan.has_pauses || plan.disk_faults.is_some(),
             fsync: plan.fsync,
             forms_strong_cluster: plan.strong_mode == Some(super::strong::Origin::Formed),
+            has_fast_reads: plan.has_fast_reads,
             is_outbound_only: plan.outbound_only.contains(&n),
             max_round_trip: plan.distance.map(|(_, bound)| bound),
             seed,
@@ -236,6 +241,9 @@ impl Host {
         let mut services = self.volatile.into_iter().try_fold(Services::default(), Services::eviction)?;
         (services.is_outbound_only, services.max_round_trip) = (self.is_outbound_only, self.max_round_trip);
         services.io_threads = [0, 0, 2][self.seed as usize % 3];
+        if self.has_fast_reads {
+            (services.strong_reads, services.replica_port) = (StrongReads::Lease, Some(REPLICA_PORT));
+        }
         Ok(if self.forms_strong_cluster { services.mode("strong", config)? } else { services })
     }
 
@@ -270,6 +278,7 @@ impl Host {
             rounds: self.rounds,
             threads: false,
         };
+        world.clock.slow_lease_clock(world.seed % (DRIFT_PERCENT_MAX + 1));
         let bound = node::bind(&config, world.net).await?;
         let services = self.services(&config)?;
         Ok(node::start_simulated(bound, (&config, services), world, None, super::jobs::receive).await?)

@@ -86,10 +86,12 @@ pub(crate) enum Scenario {
     CopiedDisk,
     /// One replica loses a key, or has an older version of it.
     DamagedReplica,
+    /// As `StrongMode`, with read leases, clocks that drift, and clients on the replica ports.
+    StrongReads,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 31] = [
+    pub(crate) const ALL: [Self; 32] = [
         Self::Calm,
         Self::Form,
         Self::Crash,
@@ -121,6 +123,7 @@ impl Scenario {
         Self::OldDisks,
         Self::CopiedDisk,
         Self::DamagedReplica,
+        Self::StrongReads,
     ];
 
     /// Returns the name used by `--scenario`.
@@ -268,6 +271,8 @@ pub(crate) struct Plan {
     pub(crate) is_strong: bool,
     /// With `is_strong`, the clients use the main shard instead of a keyspace.
     pub(crate) strong_mode: Option<Origin>,
+    /// Nodes have read leases and replica ports.
+    pub(crate) has_fast_reads: bool,
     /// Nodes have disks, and clients use causal keys, immutable keys and blobs instead of the usual workload.
     pub(crate) has_objects: bool,
     /// Clients use transactions instead of the usual workload.
@@ -337,6 +342,7 @@ impl Plan {
                 plan.faults.push((plan.load_ms, Fault::KeepOnlyMajority));
             }
             Scenario::StrongMode => plan.strong_mode(seed, &mut rng),
+            Scenario::StrongReads => plan.strong_reads(seed, &mut rng),
             Scenario::Pauses => plan.pauses(seed, &mut rng),
             Scenario::Objects => plan.objects(&mut rng),
             Scenario::Transactions => plan.transactions(seed, &mut rng),
@@ -395,6 +401,7 @@ impl Plan {
             has_collections: false,
             is_strong: false,
             strong_mode: None,
+            has_fast_reads: false,
             has_objects: false,
             has_transactions: false,
             has_pauses: false,

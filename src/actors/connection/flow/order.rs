@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::actors::connection::ConnectionState;
+use crate::actors::connection::{ConnectionState, Service};
 use crate::actors::router::ClientOptions;
 use crate::commands::ErrorText;
 use crate::config::PipelineOrder;
@@ -11,7 +11,9 @@ use crate::protocol::resp::value::Value;
 /// The options for the connection's next batch.
 #[inline]
 pub(in crate::actors::connection) fn options(entry: &ConnectionState, names_level: bool) -> ClientOptions {
-    ClientOptions { names_level, is_strict: entry.order.get() == PipelineOrder::Strict, holder: None }
+    let (is_strict, is_on_replica_port) =
+        (entry.order.get() == PipelineOrder::Strict, entry.service == Service::Replica);
+    ClientOptions { names_level, is_strict, is_on_replica_port, holder: None }
 }
 
 /// `TRELLIS ORDER [RELAXED|STRICT]`

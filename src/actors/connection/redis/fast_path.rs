@@ -15,6 +15,7 @@ use crate::base::user::User;
 use crate::commands::database::scope;
 use crate::commands::generic::{self, ArgRefs};
 use crate::commands::request::Request;
+use crate::commands::scripting::may_write;
 use crate::commands::session::control::Replies;
 use crate::commands::session::slowlog::CapturedArgs;
 use crate::commands::{self, Command, Context, Parsed, access};
@@ -26,6 +27,7 @@ struct Parser<'a> {
     parse_context: Context,
     user: Option<&'a User>,
     database: u8,
+    is_read_only: bool,
 }
 
 /// Returns the requests of the eligible leading commands, or `None` if the connection cannot use the fast path.
@@ -45,7 +47,8 @@ pub(super) fn leading_requests(
     }
     let (begun, now) = handles.clock.both();
     let parse_context = Context { now, value_bytes_max: handles.settings.value_bytes_max };
-    let parser = Parser { context, parse_context, user, database: session.database() };
+    let parser =
+        Parser { context, parse_context, user, database: session.database(), is_read_only: session.is_read_only };
     let (mut run, has_slowlog) =
         (PendingBatch::new(commands.len(), entry, begun), handles.live.slower_than().is_some());
     for raw in commands.iter() {
@@ -73,12 +76,19 @@ impl Parser<'_> {
         let Some((command, act)) = commands::get_or_set(raw.arg(0), raw.arg(1), raw.len()) else {
             return self.parse_any(raw, run);
         };
-        let value = if raw.len() > 2 { raw.shared(2) } else { Bytes::new() };
+        let value = match raw.len() {
+            2 => Bytes::new(),
+            _ if self.is_read_only => return None,
+            _ => raw.shared(2),
+        };
         self.admit(Request::One(Op { key: raw.shared(1), act, value })).map(|request| (command, request))
     }
 
     fn parse_any(&self, raw: RawCommand<'_>, run: &mut PendingBatch) -> Option<(&'static Command, Request)> {
         let command = commands::lookup(raw.arg(0)).filter(|command| !command.may_block)?;
+        if self.is_read_only && may_write(command) {
+            return None;
+        }
         let mut args = ArgRefs::new();
         if command.is_generic() || command.keys.is_none() {
             raw.args().for_each(|arg| args.push(arg));

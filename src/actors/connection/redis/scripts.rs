@@ -141,8 +141,14 @@ async fn eval(
     let mut call = invocation(command, &script, (keys, values), session.login().user().map(Arc::as_ref))?;
     let (handles, is_untouched) = (&context.handles, session.is_untouched);
     let monitor = if handles.services().monitors.any() { handles.identity.node.as_str().as_bytes() } else { b"" };
-    if (is_untouched || !monitor.is_empty()) && handles.view.load().supports(Feature::ExtendedCommands) {
-        call.client = Client { is_untouched, monitor };
+    let is_read_only = session.is_read_only && call.writes;
+    call.writes &= !is_read_only;
+    if is_read_only && script.declares_writes == Some(true) {
+        return Err("READONLY Can not run script with write flag on readonly replica".into());
+    }
+    if (is_untouched || is_read_only || !monitor.is_empty()) && handles.view.load().supports(Feature::ExtendedCommands)
+    {
+        call.client = Client { is_untouched, is_read_only, monitor };
     }
     route(context, call, database, |request| {
         let permitted = login::permitted(context, entry, Ok((command, Parsed::Request(request.clone()))));

@@ -7,12 +7,15 @@ use crate::actors::connection::sentinel::{SentinelPort, confirm_master};
 use crate::actors::connection::{ConnectionContext, ConnectionState, failover, login};
 use crate::base::counters::Counter;
 use crate::base::user::Right;
+use crate::cluster::sentinel::cannot_reach_leader;
 use crate::commands::access::NOAUTH;
 use crate::commands::properties::{Flag, Special};
+use crate::commands::sentinel::topology::{Instance, Topology};
 use crate::commands::session::login::{Login, Unauthorized};
 use crate::commands::session::role::Role;
 use crate::commands::session::{self, Outcome, SessionCommand};
 use crate::commands::{Command, Context, Parsed, sentinel};
+use crate::protocol::keyspace::Mode;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
@@ -161,6 +164,7 @@ async fn execute_session(
 }
 
 /// The role that a connection sees. The main port reports a master, because clients may refuse to write to a replica.
+/// Without a leader in strong mode it reports a replica whose link is down, so that load balancers drop the node.
 ///
 /// Without a replica port, ioredis sees in `INFO` the role that Sentinel reports, as in release 0.3.0. With
 /// `role: "slave"` it rejects a server that calls itself a master, and without Sentinel it ignores the role.
@@ -170,8 +174,19 @@ pub(super) fn role(context: &ConnectionContext, entry: &ConnectionState, is_info
     let follows_sentinel =
         is_info && state.replica_address.get().is_none() && session.lib_name().starts_with(b"ioredis");
     let is_listed = follows_sentinel && state.topology.load().as_ref().is_some_and(|it| it.master.id != it.my_id);
+    let lacks_leader = handles.groups().is_some_and(|groups| groups.lacks_leader());
+    let is_overdue = handles.clock.uptime() >= handles.live.failure_timeout;
     handles.update_sentinel(|statuses, view| {
-        let topology = (session.is_replica || is_listed).then(|| statuses.topology(view, handles.settings.consistency));
-        topology.flatten().map_or_else(|| statuses.master_role(view), |it| Role::Replica { master: it.master })
+        let expects_leader = is_overdue && view.expected_mode(handles.live.mode) == Mode::Strong;
+        let lacks_leader =
+            lacks_leader || view.roles().map_or(expects_leader, |roles| cannot_reach_leader(view, roles));
+        let is_replica = session.is_replica || is_listed || lacks_leader;
+        match is_replica.then(|| statuses.topology(view, handles.settings.consistency)).flatten() {
+            Some(Topology { master, .. }) => {
+                let master = Instance { is_up: master.is_up && !lacks_leader, ..master };
+                Role::Replica { master, is_read_only: session.is_read_only }
+            }
+            None => statuses.master_role(view),
+        }
     })
 }

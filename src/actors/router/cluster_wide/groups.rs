@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::query::{Cluster, UNREACHABLE};
+use crate::actors::router::ops::RequestOptions;
 use crate::actors::runtime::task::join_all;
 use crate::base::error::RequestError;
 use crate::protocol::key_query::KeyQuery;
@@ -53,7 +54,12 @@ impl<'a> Selection<'a> {
                 Some((main, database)) if main == *group => Task::KeysIn(database, task.clone()),
                 _ => Task::Keys(task.clone()),
             };
-            let reply = client.call(*group, task, self.cluster.options.deadline).await;
+            let RequestOptions { is_on_replica_port, deadline, .. } = self.cluster.options;
+            let reply = if is_on_replica_port && let Some(reply) = client.read_here(*group, &task, deadline).await {
+                reply
+            } else {
+                client.call(*group, task, deadline).await
+            };
             reply.ok().and_then(|reply| decode_payload(&reply.bytes).ok()).ok_or(UNREACHABLE)
         });
         try_join_all(calls).await

@@ -103,7 +103,14 @@ pub(super) async fn call_group(router: &RouterContext, group: GroupId, ops: Ops,
     let (count, wire) = (ops.ops.len(), options.wire);
     let Some(client) = router.groups.get() else { return Outcome::Replies(errors(wire, count, STOPPING)) };
     let task = Task::Ops { ops: ops.ops, is_transaction: ops.atomic, wire };
-    Outcome::Replies(match client.try_call(group, task, options.deadline).await.map(|replies| replies.decode(wire)) {
+    let result = if options.is_on_replica_port
+        && let Some(result) = Box::pin(client.read_here(group, &task, options.deadline)).await
+    {
+        result.map_err(CallError::Failed)
+    } else {
+        client.try_call(group, task, options.deadline).await
+    };
+    Outcome::Replies(match result.map(|replies| replies.decode(wire)) {
         Ok(Some(replies)) if replies.replies() == count => replies,
         Ok(_) => errors(wire, count, UNREADABLE),
         Err(CallError::Moved) => return Outcome::NotApplied,

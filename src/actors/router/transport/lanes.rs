@@ -91,6 +91,7 @@ struct Lane {
 impl Lane {
     fn accepts(&self, to: Destination, class: Option<Class>, options: &RequestOptions) -> bool {
         (self.to, self.class, self.options.wire, self.options.level) == (to, class, options.wire, options.level)
+            && self.options.is_on_replica_port == options.is_on_replica_port
             && !self.is_full()
             && self.deadlines.contains(&options.deadline)
     }

@@ -38,6 +38,18 @@ pub(super) fn mode(redis: &mut Directives, has_sentinel: bool, plan: &mut Plan) 
     let is_strong = has_sentinel || is_replica || replicas > 0 && !is_sharded;
     if is_strong {
         plan.set("mode", "strong".into());
+        let is_writable = redis.choice("slave-read-only", &["yes", "no"])? == "no";
+        plan.set(
+            "replica-read-only",
+            (redis.choice("replica-read-only", &["yes", "no"])? == "yes" && !is_writable).into(),
+        );
+        if has_sentinel {
+            plan.report(
+                Notice,
+                "replica-port",
+                "set one, so that the replicas that Sentinel lists serve reads themselves",
+            );
+        }
         plan.report(Notice, "replication", &format!("the mode is strong, and every node accepts writes. {JOIN}"));
     } else if is_sharded {
         plan.report(Notice, "cluster-enabled", &format!("the mode is lww, which spreads keys over all nodes. {JOIN}"));

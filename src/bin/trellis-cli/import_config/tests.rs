@@ -70,6 +70,8 @@ fn snapshots_and_the_log_both_mean_persistence() {
     expect_local("save \"\"\nappendonly yes\nappendfsync always", false, &["data-dir =", "fsync = \"always\""]);
     expect_local("appendonly YES\nappendfsync no", false, &["fsync = \"os\""]);
     expect_local("save \"\"\nreplicaof 10.0.0.1 6379", false, &["data-dir =", "\nmode = \"strong\"", "!10.0.0.1"]);
+    expect_local("replicaof 10.0.0.1 6379", false, &["replica-read-only = true"]);
+    expect_local("replicaof 10.0.0.1 6379\nslave-read-only no", false, &["replica-read-only = false"]);
     expect_local("slaveof 10.0.0.1 6379\nreplicaof NO ONE", false, &["!\nmode ="]);
 }
 

@@ -27,7 +27,7 @@ impl Store {
         let mut buffer = std::mem::take(&mut self.scripts.buffer);
         let bytes_max = self.scripts.memory_bytes_max.map(|max| max.max(self.memory_bytes()));
         let (live_bytes, savepoint) = (self.usage().live_bytes, self.savepoint());
-        self.reads.is_untouched = call.client.is_untouched;
+        self.reads.is_untouched |= call.client.is_untouched;
         let mut host = ScriptHost::new(self, target, op, &call);
         let mut result = script::execute(&call, Some(&mut host), sink.encoding(), &mut buffer);
         if host.store.scripts.needs_quorum
@@ -40,7 +40,7 @@ impl Store {
         let rerun = host.rerun().or_else(|| needs_source.then(|| RERUN.into()));
         let monitored = host.calls.monitor_message();
         let ScriptHost { writes, messages, needs_time, .. } = host;
-        self.reads.is_untouched = false;
+        self.reads.is_untouched = self.reads.is_on_follower;
         self.scripts.needs_thread = needs_time && self.scripts.may_change_thread;
         let runs_again = rerun.is_some();
         if let Some(rerun) = rerun {

@@ -11,6 +11,7 @@ use trellis::protocol::resp::value::Value;
 use super::PREFIX;
 use super::checker::{ACCOUNTS, Action, Record};
 use crate::world::client::{Connection, Workload, error_response, now_us};
+use crate::world::cluster::REPLICA_PORT;
 use crate::world::history::Response;
 use crate::world::rng::SimRng;
 
@@ -215,7 +216,10 @@ impl<'a> Client<'a> {
         let (key, first) = (name(object), 1 + 2 * object.saturating_sub(PAIRS.start));
         if self.connection.is_none() {
             let (targets, refused) = (self.load.targets.borrow().clone(), || Response::Refused("no connection".into()));
-            let to = (!targets.is_empty()).then(|| self.rng.pick(&targets)).ok_or_else(refused)?;
+            let mut to = (!targets.is_empty()).then(|| self.rng.pick(&targets)).ok_or_else(refused)?;
+            if self.load.strong.uses_replica_ports.get() && self.rng.chance(50) {
+                to.set_port(REPLICA_PORT);
+            }
             self.connection = Some(Connection::open(to, Level::One).await.map_err(|_| refused())?);
         }
         let command = match action {

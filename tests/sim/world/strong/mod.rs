@@ -36,6 +36,7 @@ pub(crate) struct StrongHistory {
     unknown: RefCell<BTreeMap<usize, usize>>,
     converted: RefCell<conversion::Expected>,
     is_converting_mode: Cell<bool>,
+    uses_replica_ports: Cell<bool>,
     /// The acknowledged keys that may be evicted.
     cached: RefCell<Vec<String>>,
     pub(super) failures: RefCell<Vec<String>>,

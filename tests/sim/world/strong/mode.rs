@@ -43,10 +43,20 @@ impl Plan {
         }
         self.faults.push((self.load_ms, Fault::KeepOnlyMajority));
     }
+
+    /// Each restart of a leader is a handover, and so is the return of the leadership to its node.
+    pub(crate) fn strong_reads(&mut self, seed: u64, rng: &mut SimRng) {
+        self.strong_mode(seed, rng);
+        self.has_fast_reads = true;
+        for n in rng.permutation(self.nodes).into_iter().take(2) {
+            self.faults.push((rng.range(500..self.load_ms - 3_000), Fault::Restart(n)));
+        }
+    }
 }
 
 impl Run {
     pub(super) fn begin_strong_mode(&mut self, origin: Origin) {
+        self.load.strong.uses_replica_ports.set(self.plan.has_fast_reads);
         if origin == Origin::Converted {
             return self.spawn(counted(self.load.clone(), conversion::work(self.load.clone())));
         }

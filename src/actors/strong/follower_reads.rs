@@ -1,0 +1,134 @@
+//! Answers reads on a follower. It asks the leader for one read index for all waiting reads, and runs them once it has
+//! applied that far. A read that it refuses goes to the leader.
+
+use std::sync::Arc;
+
+use super::batch::{BATCH_MS_TARGET, as_call};
+use super::state::{FollowerReads, Group, HeldEvents, Queued};
+use crate::base::feature::Feature;
+use crate::base::limits::REQUEST_TIMEOUT;
+use crate::protocol::strong::call::{GroupRequest, GroupResponse, ReadIndex};
+use crate::script::timer::Kind;
+use crate::storage::strong::StateMachine;
+
+/// A follower that makes no progress towards a read index for this long refuses its reads.
+const STALLED_TICKS_MAX: u32 = 20;
+const STOPPED: &str = "BUSY the script was stopped, because the cluster needs this node for writes, nothing was done";
+
+impl FollowerReads {
+    fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.confirmed.is_empty()
+    }
+}
+
+fn refuse(reads: impl IntoIterator<Item = Queued>) {
+    reads.into_iter().for_each(|Queued(_, respond)| drop(respond.send(GroupResponse::Refused(None))));
+}
+
+impl Group {
+    pub(super) fn enqueue_read(&mut self, read: Queued) {
+        self.replica.wake();
+        if self.replica.is_leader() { self.calls.queue.push_back(read) } else { self.reads.waiting.push(read) }
+    }
+
+    pub(super) fn has_runnable_read(&self) -> bool {
+        self.reads
+            .confirmed
+            .front()
+            .is_some_and(|(at, _)| !self.machine.is_lent() && self.replica.has_reached(at.index))
+    }
+
+    /// Call this before the replica advances.
+    pub(super) fn commit_for_reads(&mut self) {
+        let ends = [self.reads.confirmed.front(), self.reads.confirmed.back()];
+        ends.into_iter().flatten().for_each(|(at, _)| self.replica.commit_to(*at));
+    }
+
+    pub(super) fn serve_reads(&mut self) {
+        if self.reads.is_empty() {
+            return;
+        }
+        let is_supported = self.groups.view.load().supports(Feature::StrongReads) && !self.is_stopped;
+        let Some(leader) = self.replica.leader_for_reads().filter(|_| is_supported).cloned() else {
+            return self.refuse_reads();
+        };
+        if !self.reads.is_asking && !self.reads.waiting.is_empty() {
+            let (groups, id, reads) = (self.groups.clone(), self.id, std::mem::take(&mut self.reads.waiting));
+            let ask = async move {
+                let (request, deadline) =
+                    (Arc::new(GroupRequest::ReadIndex), groups.clock.monotonic() + REQUEST_TIMEOUT);
+                groups.clock.timeout_at(deadline, groups.ask(&leader, id, &request)).await
+            };
+            self.reads.is_asking = true;
+            self.spawn(ask, |group, response| {
+                group.reads.is_asking = false;
+                match response {
+                    Ok(GroupResponse::ReadIndex(at)) if at.term == group.replica.term() => {
+                        group.reads.confirmed.extend(reads.into_iter().map(|read| (at, read)));
+                    }
+                    _ => refuse(reads),
+                }
+                Ok(())
+            });
+        }
+        if self.has_runnable_read() {
+            self.execute_reads();
+        }
+    }
+
+    fn execute_reads(&mut self) {
+        let (clock, now) = (self.groups.clock, self.groups.clock.unix_ms());
+        self.apply_limits();
+        self.machine.store.wall = clock.wall_offset();
+        self.machine.store.set_event_classes(self.listeners.load().classes);
+        self.machine.reset_simulated_time();
+        self.reads.stalled_ticks = 0;
+        while self.has_runnable_read()
+            && clock.unix_ms() < now + BATCH_MS_TARGET
+            && let Some((ReadIndex { now: at, .. }, Queued(request, respond))) = self.reads.confirmed.pop_front()
+        {
+            let (Some(call), false) = (as_call(&request), respond.is_closed()) else { continue };
+            if let Some(response) = self.machine.read(call, at, now, false) {
+                let _ = respond.send(response);
+                continue;
+            }
+            let work = move |machine: &mut StateMachine| machine.read(as_call(&request)?, at, now, true);
+            self.reads.slow = Some(respond);
+            return self.lend(work, |group, response| {
+                if let Some((respond, response)) = group.reads.slow.take().zip(response) {
+                    let _ = respond.send(response);
+                }
+                // Their time is out of date.
+                group.reads.waiting.extend(group.reads.confirmed.drain(..).map(|(_, read)| read));
+                group.release_read_events();
+                Ok(())
+            });
+        }
+        self.release_read_events();
+    }
+
+    fn release_read_events(&mut self) {
+        let events = self.machine.take_read_events();
+        self.hold_events(events).into_iter().for_each(HeldEvents::release);
+    }
+
+    /// Call this once a tick.
+    pub(super) fn tick_reads(&mut self) {
+        if self.reads.slow.is_some() && self.replica.holds_up_writes() {
+            let scripts = &self.groups.settings.scripts;
+            let is_killed = scripts.kill(Kind::Script) || scripts.kill(Kind::Function);
+            if let Some(respond) = self.reads.slow.take_if(|_| is_killed) {
+                let _ = respond.send(GroupResponse::Failed(STOPPED.into()));
+            }
+        }
+        let is_stalled = !self.reads.confirmed.is_empty() && !self.machine.is_lent();
+        self.reads.stalled_ticks = if is_stalled { self.reads.stalled_ticks + 1 } else { 0 };
+        if self.reads.stalled_ticks >= STALLED_TICKS_MAX {
+            self.refuse_reads();
+        }
+    }
+
+    fn refuse_reads(&mut self) {
+        refuse(self.reads.waiting.drain(..).chain(self.reads.confirmed.drain(..).map(|(_, read)| read)));
+    }
+}

@@ -1,0 +1,115 @@
+//! Decides when a replica may read without a round trip of its own: the leader under a lease, and a follower once it
+//! has reached a read index. See ADR 0051.
+//!
+//! A follower grants a lease by promising not to vote. The leader counts from before its request, on its lease clock.
+//! The follower counts ticks, which can only come late.
+
+use raft::StateRole;
+
+use super::Replica;
+use crate::base::id::NodeId;
+use crate::base::vec_map::VecMap;
+use crate::protocol::keyspace::ReplicaId;
+use crate::protocol::strong::call::ReadIndex;
+use crate::protocol::strong::message::{Body, LeaseId};
+
+const LEASE_US: u64 = 200_000;
+const RENEW_AFTER_US: u64 = LEASE_US / 4;
+/// At least 300 ms, because the first tick may come at once. It ends before any election timeout does.
+const PROMISE_TICKS: u64 = 7;
+
+#[derive(Default)]
+pub(super) struct Leases {
+    /// This replica's latest request, and the latest one that it has released.
+    asked: LeaseId,
+    released: LeaseId,
+    /// The latest request that each follower has granted.
+    grants: VecMap<ReplicaId, LeaseId>,
+    /// The latest request that this replica has granted, and the tick at which that promise ends.
+    granted: LeaseId,
+    promised_until: u64,
+}
+
+impl Replica {
+    /// Returns true if no other replica can have become the leader by `now_us`. Renews the lease when that is due.
+    pub(crate) fn use_lease(&mut self, now_us: u64) -> bool {
+        if !self.is_serving() || !self.members().outgoing.is_empty() {
+            return false;
+        }
+        let (term, asked) = (self.term(), self.leases.asked);
+        if asked.term != term || now_us >= asked.asked_us + RENEW_AFTER_US {
+            self.leases.asked = LeaseId { term, asked_us: now_us };
+            self.broadcast(&Body::LeaseRequest(self.leases.asked));
+        }
+        let lease_us = if injected_bug!(ExtraBug::LongLease) { 50 * LEASE_US } else { LEASE_US };
+        let is_valid = |id: &LeaseId| id.term == term && *id > self.leases.released && now_us < id.asked_us + lease_us;
+        let voters = &self.members().voters;
+        voters.iter().filter(|voter| self.leases.grants.get(voter).is_some_and(is_valid)).count() >= voters.len() / 2
+    }
+
+    /// Starts a handover. The followers may vote at once, because the lease ends first.
+    pub(super) fn transfer_leadership(&mut self, successor: ReplicaId) {
+        if self.leases.asked.term == self.term() {
+            self.leases.released = self.leases.asked;
+            self.broadcast(&Body::LeaseRelease(self.leases.released));
+        }
+        self.node.transfer_leader(successor);
+    }
+
+    pub(super) fn grant_lease(&mut self, node: NodeId, from: ReplicaId, id: LeaseId) {
+        let raft = &self.node.raft;
+        if (raft.state, raft.term, raft.leader_id) == (StateRole::Follower, id.term, from) && !self.must_copy() {
+            (self.leases.granted, self.leases.promised_until) =
+                (self.leases.granted.max(id), self.ticks + PROMISE_TICKS);
+            self.send(node, Body::LeaseGrant(id));
+        }
+    }
+
+    pub(super) fn receive_grant(&mut self, from: ReplicaId, id: LeaseId) {
+        if id <= self.leases.asked {
+            self.leases.grants.retain(|_, earlier| earlier.term >= id.term);
+            let latest = self.leases.grants.entry(from).or_insert_with(|| id);
+            *latest = id.max(*latest);
+        }
+    }
+
+    pub(super) fn end_promise(&mut self, released: LeaseId) {
+        if self.leases.granted <= released {
+            self.leases.promised_until = 0;
+        }
+    }
+
+    /// Returns true while the replica must neither vote nor start an election. It may have promised before it was loaded.
+    pub(super) fn has_promised(&self) -> bool {
+        self.ticks < self.leases.promised_until.max(PROMISE_TICKS)
+    }
+
+    /// The leader to ask for a read index, if this replica is a follower whose data may answer reads.
+    pub(crate) fn leader_for_reads(&self) -> Option<&NodeId> {
+        let is_voter = self.node.raft.state == StateRole::Follower && self.members().is_voter(self.id());
+        self.leader().filter(|_| is_voter && !self.must_copy())
+    }
+
+    /// Returns true if the group's writes wait until this replica has its data back from a slow read.
+    pub(crate) fn holds_up_writes(&self) -> bool {
+        let is_down = |id| self.members().nodes.get(id).is_some_and(|node| !self.placement.is_alive(node));
+        let voters = &self.members().voters;
+        let others_up = voters.len().saturating_sub(1 + voters.iter().filter(|id| is_down(*id)).count());
+        self.is_leader() || self.is_backlogged() && 2 * others_up <= voters.len()
+    }
+
+    /// Commits up to a read index, if the log has that entry. The leader would say so only with its next message.
+    pub(crate) fn commit_to(&mut self, ReadIndex { term, index, .. }: ReadIndex) {
+        if term == self.term() && self.leader_for_reads().is_some() {
+            self.node.raft.raft_log.maybe_commit(index, term);
+        }
+    }
+
+    /// Returns true if the data, once it has taken its updates, has this entry and none that is uncommitted.
+    pub(crate) fn has_reached(&self, index: u64) -> bool {
+        let applied = self.applied().index;
+        (applied >= index || injected_bug!(ExtraBug::EarlyRead))
+            && self.executed() == applied
+            && self.updates.is_empty()
+    }
+}
