@@ -40,6 +40,7 @@ pub mod resp;
 pub(crate) mod retention;
 #[cfg(feature = "server")]
 pub(crate) mod shared;
+#[cfg(feature = "server")]
 pub(crate) mod strong;
 pub(crate) mod waiters;
 pub(crate) mod watch;

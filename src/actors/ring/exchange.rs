@@ -20,7 +20,7 @@ use crate::protocol::native::{Answer, Ask, decode_extended, decode_prefix, encod
 const REFUSALS_EVERY: Duration = Duration::from_secs(60);
 /// Timeout for the whole exchange.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The addresses that [`TakeRefusals`] returns at most.
+/// The addresses that [`RingActor::take_refusals`] returns at most.
 const REFUSING_MAX: usize = 8;
 
 impl RingActor {
