@@ -246,7 +246,11 @@ async fn replicas_of(handles: &Handles, user: Option<&User>, key: &[u8]) -> Valu
     let replicas: Vec<_> = if let Some((id, groups)) = view.keyspaces.group_of(key).zip(handles.groups()) {
         let survey = groups.survey(id).await;
         let mut members: Vec<_> = survey.status().iter().flat_map(|status| &status.members).collect();
-        members.sort_by_key(|member| survey.leader().is_none_or(|leader| leader.replica != member.replica));
+        if let Some(at) = survey.leader().and_then(|it| members.iter().position(|member| member.replica == it.replica))
+        {
+            let leader = members.remove(at);
+            members.insert(0, leader);
+        }
         page["group"] = groups::describe(id, &survey);
         members.iter().filter_map(|member| Some((view.find(&member.node)?.0, member.is_voter))).collect()
     } else {

@@ -267,8 +267,9 @@ impl GroupClient {
     /// it chooses soon learn the leader, so one other node per round is enough.
     fn candidates(&self, group: GroupId) -> Vec<NodeId> {
         let view = self.groups.view.load();
-        let mut nodes = wanted_nodes(&view, group);
-        nodes.sort_by_key(|node| !view.find(node).is_some_and(|(peer, _)| view.is_alive(peer)));
+        let is_alive = |node: &NodeId| view.find(node).is_some_and(|(peer, _)| view.is_alive(peer));
+        let (mut nodes, mut down): (Vec<_>, Vec<_>) = wanted_nodes(&view, group).into_iter().partition(is_alive);
+        nodes.append(&mut down);
         let others: Vec<_> =
             view.peers().filter(|(ix, peer)| view.may_answer(*ix) && !nodes.contains(&peer.member.id)).collect();
         let turn = self.sequence.replace(self.sequence.get() + 1) as usize % others.len().max(1);

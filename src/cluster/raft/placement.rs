@@ -31,7 +31,10 @@ impl Placement {
         let mut wanted = wanted_nodes(view, group);
         if view.keyspaces.is_main_shard(group) && view.is_public(view.me) {
             // Every voter prefers itself, so a leader stays. Moving it would move every client.
-            wanted.sort_by_key(|node| view.find(node).is_none_or(|(ix, _)| ix != view.me));
+            if let Some(own) = wanted.iter().position(|node| view.find(node).is_some_and(|(ix, _)| ix == view.me)) {
+                let own = wanted.remove(own);
+                wanted.insert(0, own);
+            }
         }
         let members = view.peers().map(|(_, peer)| &peer.member.id);
         let unchecked =
