@@ -38,6 +38,7 @@ fn a_value_above_the_limit_gets_an_error_and_the_connection_stays_open() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow")]
 fn a_huge_value_is_renamed_and_copied_across_partitions_on_every_replica() {
     let nodes = Node::cluster_with(3, &["--threads", "1"]);
     let mut client = Client::at(&nodes[0].main, "all");
