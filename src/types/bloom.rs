@@ -13,7 +13,7 @@ use std::f64::consts::LN_2;
 
 use smallvec::SmallVec;
 
-use super::collection::bits::{BLOCK_BYTES, address, is_set, to_block};
+use super::collection::bits::{BLOCK_BYTES, address, is_set, keep_clear, to_block};
 use super::collection::pair::prefix;
 use super::collection::{CollectionRef, Editor, SECTIONS_MAX};
 use super::murmur::murmur_hash_64a;
@@ -276,6 +276,8 @@ impl Chain {
                 numbers.extend(last.bits(start, hash).map(|bit| bit << INDEX_BITS | index));
             }
         }
+        let count = keep_clear(editor.section(BLOCKS), &mut numbers, INDEX_BITS);
+        numbers.truncate(count);
         numbers.sort_unstable();
         let mut are_new = SmallVec::<[bool; 16]>::from_elem(false, items.len());
         editor

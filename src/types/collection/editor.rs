@@ -69,7 +69,7 @@ fn take_patched(old: &[u8], input: &mut &[u8]) -> Option<SmallVec<[u8; 64]>> {
 
 /// Write access to a collection. Indices past the end of a section are clamped.
 pub(crate) struct Editor<'a> {
-    collection: &'a mut Collection,
+    pub(super) collection: &'a mut Collection,
     pub(super) log: Option<&'a mut Vec<u8>>,
     pub(crate) changed: bool,
     /// Whether the log may have edits of format 7, and whether such edits were logged or applied.

@@ -37,6 +37,12 @@ impl Leaf {
         &self.buffer[..self.len]
     }
 
+    /// Copies the bytes first if they are shared.
+    #[inline]
+    pub(super) fn pairs_mut(&mut self) -> &mut [u8] {
+        &mut Arc::make_mut(&mut self.buffer)[..self.len]
+    }
+
     pub(super) fn is_shared(&self) -> bool {
         Arc::strong_count(&self.buffer) > 1
     }

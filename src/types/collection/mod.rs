@@ -8,6 +8,7 @@
 //! apart.
 
 pub(crate) mod bits;
+mod blocks;
 pub(crate) mod dict;
 mod editor;
 mod leaf;

@@ -78,6 +78,14 @@ fn prefetch_pairs(pairs: &[u8]) {
 }
 
 impl Tree {
+    /// The pairs before child `at`, of children that have `total` pairs.
+    #[inline]
+    pub(super) fn len_before(children: &[Self], at: usize, total: usize) -> usize {
+        let len = |children: &[Self]| children.iter().map(|child| child.len).sum::<usize>();
+        let (before, rest) = children.split_at(at);
+        if before.len() < rest.len() { len(before) } else { total - len(rest) }
+    }
+
     /// The leaf in which `key` belongs and, with `COUNTS`, the index of its first pair.
     #[inline]
     pub(super) fn leaf_for<const COUNTS: bool>(&self, key: &[u8]) -> (&[u8], usize) {
@@ -96,9 +104,7 @@ impl Tree {
                     .partition_point(|next| next.prefix == search.prefix && first_key(next.leaf_at(0).0) <= key);
             }
             if COUNTS {
-                let len = |children: &[Self]| children.iter().map(|child| child.len).sum::<usize>();
-                let (before, rest) = children.split_at(at);
-                start += if before.len() < rest.len() { len(before) } else { search.tree.len - len(rest) };
+                start += Self::len_before(children, at, search.tree.len);
             }
             search.enter(children, at);
         }
