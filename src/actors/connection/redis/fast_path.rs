@@ -53,11 +53,12 @@ pub(super) fn leading_requests(
         (PendingBatch::new(commands.len(), entry, begun), handles.live.slower_than().is_some());
     for raw in commands.iter() {
         let bytes @ ..HUGE_VALUE_BYTES = raw.bytes() else { break };
-        let Some((command, request)) = parser.parse(raw, &mut run) else { break };
+        let Some(command) = parser.parse(raw, &mut run) else { break };
         if has_slowlog && run.needs_summary(raw.arg(0), raw.len(), |last| std::ptr::eq(last, command)) {
             run.summaries.push(CapturedArgs::of_raw(raw));
         }
-        run.push(request, command, bytes, None);
+        run.commands.push(command);
+        run.bytes += bytes;
     }
     drop(session);
     if let Some(last) = run.commands.last() {
@@ -68,23 +69,25 @@ pub(super) fn leading_requests(
 }
 
 impl Parser<'_> {
+    /// Appends the command's request to `run`. It is built in place, because each move of it stalls the processor.
     #[inline(always)]
-    fn parse(&self, raw: RawCommand<'_>, run: &mut PendingBatch) -> Option<(&'static Command, Request)> {
+    fn parse(&self, raw: RawCommand<'_>, run: &mut PendingBatch) -> Option<&'static Command> {
         if raw.len() < 2 {
             return None;
         }
         let Some((command, act)) = commands::get_or_set(raw.arg(0), raw.arg(1), raw.len()) else {
             return self.parse_any(raw, run);
         };
-        let value = match raw.len() {
-            2 => Bytes::new(),
+        match raw.len() {
+            2 => run.requests.push(Request::One(Op { key: raw.shared(1), act, value: Bytes::new() })),
             _ if self.is_read_only => return None,
-            _ => raw.shared(2),
-        };
-        self.admit(Request::One(Op { key: raw.shared(1), act, value })).map(|request| (command, request))
+            _ => run.requests.push(Request::One(Op { key: raw.shared(1), act, value: raw.shared(2) })),
+        }
+        self.admit_last(&mut run.requests).then_some(command)
     }
 
-    fn parse_any(&self, raw: RawCommand<'_>, run: &mut PendingBatch) -> Option<(&'static Command, Request)> {
+    #[inline(never)]
+    fn parse_any(&self, raw: RawCommand<'_>, run: &mut PendingBatch) -> Option<&'static Command> {
         let command = commands::lookup(raw.arg(0)).filter(|command| !command.may_block)?;
         if self.is_read_only && may_write(command) {
             return None;
@@ -94,24 +97,28 @@ impl Parser<'_> {
             raw.args().for_each(|arg| args.push(arg));
         }
         if command.keys.is_none() {
-            return scripts::cached_call(self.context, command, &args, self.user, self.database, run)
-                .map(|request| (command, request));
+            let request = scripts::cached_call(self.context, command, &args, self.user, self.database, run)?;
+            run.requests.push(request);
+            return Some(command);
         }
-        let request = match generic::encode_single_key(command, &args, &mut self.context.arena.borrow_mut()) {
-            Some(op) => Request::One(op),
+        match generic::encode_single_key(command, &args, &mut self.context.arena.borrow_mut()) {
+            Some(op) => run.requests.push(Request::One(op)),
             None => match commands::parse(&mut raw.to_args(), &self.parse_context) {
-                Ok((_, Parsed::Request(request))) => request,
+                Ok((_, Parsed::Request(request))) => run.requests.push(request),
                 _ => return None,
             },
-        };
-        self.admit(request).map(|request| (command, request))
+        }
+        self.admit_last(&mut run.requests).then_some(command)
     }
 
-    /// Checks the user's rights, and applies the database.
+    /// Checks the user's rights to the last request, and applies the database. Removes the request if it is refused.
     #[inline(always)]
-    fn admit(&self, mut request: Request) -> Option<Request> {
-        let is_permitted = self.user.is_none_or(|user| access::request(user, &request).is_ok());
-        (is_permitted && scope(&mut request, self.database).is_ok()).then_some(request)
+    fn admit_last(&self, requests: &mut Vec<Request>) -> bool {
+        let is_refused = |request: &mut Request| {
+            self.user.is_some_and(|user| access::request(user, request).is_err())
+                || scope(request, self.database).is_err()
+        };
+        requests.pop_if(is_refused).is_none()
     }
 }
 
