@@ -2,7 +2,8 @@
 
 `commands` runs every command that can grow on a large value, as listed in `memory_commands.py`. `operations` restarts,
 replaces, backs up and restores nodes under writes. `pause` compares how long a large write delays another client with
-Redis and two replicas. The peak is the kernel's high-water mark of each process, so a brief one counts too.
+Redis and two replicas. `slow_link` sends a value that takes longer than every timeout, and needs root.
+The peak is the kernel's high-water mark of each process, so a brief one counts too.
 """
 
 import contextlib
@@ -245,7 +246,26 @@ def pause(_):
         stage.say("elections", elections, 0, not elections)
 
 
-parts = {run.__name__: run for run in (commands, operations, pause)}
+def slow_link(_):
+    import netns
+    from sites import Site, distant
+
+    network, value = netns.inside(3), os.urandom(100 * MIB)
+    with distant(network, 1, 200), Site(network, "--mode", "strong") as site:
+        for n in range(3):
+            site.start(n)
+        site.await_complete()
+        leader = int(site.status(0)["leader"][1:])
+        client, began = site.client((leader + 1) % 3), time.monotonic()
+        client.connection.update_current_socket_timeout(120)
+        is_stored = client.set("large", value) and client.get("large") == value
+        got = f"{time.monotonic() - began:.0f} s"
+        stage.say("SET and GET of 100 MiB through a follower at 200 Mbit/s", got, "no error", is_stored)
+        losses = sum((site.folder / f"n{n}.log").read_text().count("group has no leader") for n in range(3))
+        stage.say("nodes that lost their leader", losses, 0, not losses)
+
+
+parts = {run.__name__: run for run in (commands, operations, pause, slow_link)}
 parser = stage.arguments(__doc__)
 parser.add_argument("part", choices=parts)
 parser.add_argument("--mode", choices=["strong", "lww"], default="strong", help="the cluster's mode")

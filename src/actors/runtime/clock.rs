@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tokio::time::error::Elapsed;
 
 use crate::base::hlc::UnixMs;
-use crate::base::limits::{BLOCKED_MAX, REQUEST_TIMEOUT, SCRIPT_TIME_MAX};
+use crate::base::limits::{BLOCKED_MAX, LINK_SILENCE_MAX, REQUEST_TIMEOUT, SCRIPT_TIME_MAX};
 use crate::base::mutex::lock;
 use crate::base::round_trip::RoundTrip;
 use crate::base::wall::WallOffset;
@@ -259,5 +259,11 @@ impl Clock {
     pub(crate) fn note_progress(&self, started: Instant) {
         let now = self.monotonic();
         self.busy.note_progress(now.saturating_duration_since(started), self.uptime_at(now));
+    }
+
+    /// Like [`Self::note_progress`], for a large frame from a peer. The heartbeats behind it cannot be answered yet.
+    pub(crate) fn note_transfer(&self, started: Instant) {
+        self.note_progress(started);
+        self.busy.report_blocked_until(self.uptime() + LINK_SILENCE_MAX);
     }
 }

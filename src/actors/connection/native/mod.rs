@@ -33,7 +33,9 @@ use super::{ConnectionContext, ConnectionState, Role, WaitState};
 use crate::actors::runtime::wait::wait_until;
 use crate::base::counters::Counter;
 use crate::base::id::ClusterName;
-use crate::base::limits::{CLIENT_INFLIGHT_FRAMES_MAX, FRAME_BYTES_MAX, HELLO_MAX, LOGIN_MAX, PASSWORD_BYTES_MAX};
+use crate::base::limits::{
+    CLIENT_INFLIGHT_FRAMES_MAX, FRAME_BYTES_MAX, HELLO_MAX, HUGE_VALUE_BYTES, LOGIN_MAX, PASSWORD_BYTES_MAX,
+};
 use crate::cluster::features::UPGRADE_PATH;
 use crate::net::Stream;
 use crate::net::write::write_chunks_noting;
@@ -302,6 +304,7 @@ async fn read(
             && now() > since.max(answered_at) + PROGRESS_EVERY
         {
             answered_at = now();
+            context.handles.clock.note_transfer(since);
             answers.send(frame::to_bytes(&Message::Answer { id: 0, answer: Answer::Pong }));
         }
         context.bytes_in.set(context.bytes_in.get() + read as u64);
@@ -327,8 +330,13 @@ async fn write(
 ) -> Result<(), CloseReason> {
     let mut chunks = Vec::new();
     while answers.take(&mut chunks).await {
-        entry.stalled.set(Some(context.handles.clock.monotonic()));
+        let (began, is_huge) =
+            (context.handles.clock.monotonic(), chunks.iter().any(|it| it.len() >= HUGE_VALUE_BYTES));
+        entry.stalled.set(Some(began));
         let wrote = |bytes: usize| {
+            if is_huge && entry.is_peer() {
+                context.handles.clock.note_progress(began);
+            }
             answers.wrote(bytes);
             context.bytes_out.set(context.bytes_out.get() + bytes as u64);
             entry.stalled.set(Some(context.handles.clock.monotonic()));
