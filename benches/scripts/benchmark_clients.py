@@ -56,15 +56,17 @@ class OneConnection(ValkeyBenchmark):
     def __init__(self, stack, node, keys):
         super().__init__(stack, node, keys)
         self.program += ["-c", 1]
-        self.waits = b"trellis" not in ask(node, "INFO", "server")
+        self.waits = b"trellis_version" not in ask(node, "INFO", "server")
 
     def preload(self, _commands):
         output_of(*self.program, "-P", 100, "-n", self.keys, "--sequential", "-t", "set")
 
-    def arguments(self, command):
-        if command == "SET" and self.waits:
-            return ["--", "SET", "key:__rand_int__", "__data__", ";", "WAIT", 1, 0]
-        return super().arguments(command)
+    def run(self, command, pipeline, requests):
+        if command != "SET" or not self.waits:
+            return super().run(command, pipeline, requests)
+        # valkey-benchmark counts each command of the pair as a request.
+        result = super().run("-- SET key:__rand_int__ __data__ ; WAIT 1 0", pipeline, 2 * requests)
+        return {**result, "rate": result["rate"] / 2}
 
 
 class TrellisBench:
