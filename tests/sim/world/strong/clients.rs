@@ -1,5 +1,6 @@
 //! Clients that use the strong keyspace through any node and record the results.
 
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -75,6 +76,17 @@ pub(super) async fn transfer_slowly(load: Rc<Workload>) {
 
 pub(super) async fn try_slow_transfer(load: Rc<Workload>) {
     Client::new(&load).transfer_slowly(1_200).await;
+}
+
+/// Reads the first register through one node.
+pub(super) async fn read_through(load: Rc<Workload>, node: SocketAddr) {
+    Client::connected_to(&load, node).await.execute(current(&load, 0), Action::Get, TIMEOUTS_MS[0]).await;
+}
+
+/// Sets the first register through one node, and waits for an election if necessary.
+pub(super) async fn write_through(load: Rc<Workload>, node: SocketAddr) {
+    let action = Action::Set(load.history.next_id() as i64);
+    Client::connected_to(&load, node).await.execute(current(&load, 0), action, TIMEOUTS_MS[3]).await;
 }
 
 /// Sends one write to every object that is in use.
@@ -166,6 +178,10 @@ impl<'a> Client<'a> {
     fn new(load: &'a Workload) -> Self {
         let rng = SimRng::new(load.seed, &format!("client {}", load.history.next_id()));
         Self { load, rng, connection: None, is_sent: false, script_ms: 0 }
+    }
+
+    async fn connected_to(load: &'a Workload, node: SocketAddr) -> Self {
+        Self { connection: Connection::open(node, Level::One).await.ok(), ..Self::new(load) }
     }
 
     async fn transfer_slowly(&mut self, script_ms: u64) -> Option<Response> {

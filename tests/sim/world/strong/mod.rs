@@ -3,6 +3,7 @@
 pub(crate) mod checker;
 mod clients;
 mod conversion;
+mod lease;
 mod majority;
 mod mode;
 
@@ -185,6 +186,10 @@ impl Run {
         let after = terms(self.await_groups(is_idle));
         if before != after {
             self.failures.push(format!("an election on a healthy cluster: the terms were {before} and are {after}"));
+        }
+        if self.plan.has_fast_reads {
+            self.replace_leader_with_lease();
+            self.await_groups(is_idle);
         }
         self.run_client(conversion::check(self.load.clone()));
         self.run_client(mode::check_cache(self.load.clone()));
