@@ -261,6 +261,10 @@ impl Default for Counters {
 }
 
 impl Counters {
+    pub(crate) fn set(&mut self, counter: Counter, count: u64) {
+        self.0[counter as usize] = count;
+    }
+
     /// Adds `n`.
     pub fn add(&mut self, counter: Counter, n: u64) {
         self.0[counter as usize] += n;

@@ -290,7 +290,8 @@ impl Store {
     /// Removes an expired value, leaving a tombstone if another replica may still need it.
     #[inline(never)]
     pub(super) fn expire(&mut self, table: usize, key: Key<'_>) {
-        if self.reads.is_on_follower {
+        if self.reads.keeps_expired {
+            self.reads.has_kept_expired = true;
             return;
         }
         self.counters.inc(Counter::Expired);

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use actix::prelude::*;
+use bytes::Buf;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
@@ -31,6 +32,10 @@ use crate::commands::request::Request;
 use crate::commands::{ErrorText, generic, plan};
 use crate::protocol::native::Misdirected;
 use crate::protocol::resp::encode::ReplyBuf;
+
+/// After more reads on its own task, a connection lets the others run. It may have further input waiting.
+const TURN_OPS_MAX: usize = 32;
+const TURN_REPLY_BYTES_MAX: usize = 64 << 10;
 
 /// The destination of each request of a batch.
 type Destinations = SmallVec<[Destination; 16]>;
@@ -86,8 +91,18 @@ impl RouterHandle {
             }
             None if has_scripts || batch.together || is_ordered() => Box::pin(self.send(batch, client)).await,
             _ => {
-                let options = RequestOptions::new(&batch, client);
-                Ok(self.lanes.send(into_ops(batch.requests), &destinations, options).await)
+                let (options, ops) = (RequestOptions::new(&batch, client), into_ops(batch.requests));
+                if let [first @ Destination::Group(group), rest @ ..] = &destinations[..]
+                    && rest.iter().all(|to| to == first)
+                    && let Some(client) = self.context.groups.get()
+                    && let Some(replies) = client.groups.read_leased(*group, &ops, options.wire)
+                {
+                    if ops.len() > TURN_OPS_MAX || replies.remaining() > TURN_REPLY_BYTES_MAX {
+                        tokio::task::yield_now().await;
+                    }
+                    return Ok(replies);
+                }
+                Ok(self.lanes.send(ops, &destinations, options).await)
             }
         }
     }

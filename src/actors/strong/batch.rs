@@ -8,11 +8,9 @@ use futures_util::future::LocalBoxFuture;
 use tokio::task::yield_now;
 
 use super::state::{Calls, Exit, Group, Groups, HeldEvents, Proposed, Queued, Respond};
-use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{ENTRY_BYTES_MAX, LINK_BYTES_PER_SEC_MIN};
 use crate::cluster::raft::Reset;
-use crate::config::StrongReads;
 use crate::protocol::strong::call::{Call, GroupRequest, GroupResponse, ReadIndex};
 use crate::storage::strong::StateMachine;
 use crate::storage::strong::events::BatchEvents;
@@ -84,7 +82,7 @@ impl Group {
             self.expire_at = if next <= now + 1 && self.machine.batch_bytes() > 0 { 0 } else { next };
         }
         while let Some(Queued(request, respond)) = self.calls.queue.pop_front() {
-            if let GroupRequest::ReadIndex = *request {
+            if let GroupRequest::ReadIndex(_) = *request {
                 let response = GroupResponse::ReadIndex(ReadIndex { term, index: 0, now });
                 self.calls.executing.push((Queued(request, respond), response));
                 continue;
@@ -156,11 +154,11 @@ impl Group {
             let transfer = Duration::from_secs_f64(sent_bytes as f64 / LINK_BYTES_PER_SEC_MIN as f64);
             self.groups.clock.busy.report_blocked_until(self.groups.clock.uptime() + transfer);
         }
-        let is_leased = effects.is_none() && self.is_covered_by_lease();
+        let is_confirmed = effects.is_none() && self.is_confirmed();
         let mut responses: Vec<_> =
             self.calls.executing.drain(..).map(|(Queued(_, respond), response)| (respond, response)).collect();
         if effects.is_some() || !responses.is_empty() {
-            let (events, barrier) = (self.hold_events(events), self.replica.propose(effects, is_leased)?);
+            let (events, barrier) = (self.hold_events(events), self.replica.propose(effects, is_confirmed)?);
             for (_, response) in &mut responses {
                 if let GroupResponse::ReadIndex(at) = response {
                     at.index = self.replica.executed();
@@ -172,14 +170,15 @@ impl Group {
         Ok(())
     }
 
-    /// Call this after the batch has read its data. A write never relies on a lease, even if it has changed nothing.
-    fn is_covered_by_lease(&mut self) -> bool {
-        let mut calls = self.calls.executing.iter().filter_map(|(Queued(request, _), _)| as_call(request));
-        self.groups.settings.strong_reads == StrongReads::Lease
-            && !self.calls.executing.is_empty()
-            && !calls.any(|call| call.task.writes())
-            && self.groups.view.load().supports(Feature::StrongReads)
-            && self.replica.use_lease(self.groups.clock.lease_us())
+    /// Returns true if the batch needs no round trip to confirm the leadership. Call this after it has read its data.
+    fn is_confirmed(&mut self) -> bool {
+        let requests = || self.calls.executing.iter().map(|(Queued(request, _), _)| &**request);
+        let confirms = |request: &GroupRequest| match *request {
+            GroupRequest::ReadIndex(follower) => self.replica.is_majority_with(follower),
+            _ => false,
+        };
+        // A write never relies on a lease, even if it has changed nothing.
+        requests().all(confirms) || !requests().filter_map(as_call).any(|call| call.task.writes()) && self.use_lease()
     }
 
     /// Undoes the batch and queues its calls again.

@@ -2,8 +2,8 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix::Addr;
@@ -16,6 +16,7 @@ use crate::actors::runtime::wait::Backoff;
 use crate::base::error::{Applied, FROZEN, Kind, OwnedError, Reason, RequestError};
 use crate::base::feature::Feature;
 use crate::base::id::{NodeId, RequestId};
+use crate::base::mutex::lock;
 use crate::base::vec_map::VecMap;
 use crate::cluster::raft::TICK;
 use crate::cluster::raft::placement::wanted_nodes;
@@ -164,7 +165,7 @@ impl GroupClient {
             return None;
         }
         let (id, _unfinished) = self.begin_call(group);
-        let request = Arc::new(GroupRequest::Call(Call { id, finished_below: 0, is_retry: false, task: task.clone() }));
+        let request = Arc::new(GroupRequest::Call(Call::new(id, task.clone())));
         match self.groups.clock.timeout_at(deadline, self.groups.post_request(group, request, Input::Read)).await {
             Ok(GroupResponse::Replies(replies)) => Some(Ok(replies)),
             Ok(GroupResponse::Failed(line)) => Some(Err(OwnedError::decode(line.into()))),
@@ -195,7 +196,9 @@ impl GroupClient {
         let ((id, _unfinished), writes, mut applied) = (self.begin_call(group), task.writes(), Applied::No);
         let finished_below =
             self.unfinished.borrow().range((group, 0)..).next().map_or(id.sequence, |(_, first)| *first);
-        let mut request = Arc::new(GroupRequest::Call(Call { id, finished_below, is_retry: false, task }));
+        let kept = (writes && matches!(task, Task::Ops { .. })).then(Arc::<Mutex<EncodedReplies>>::default);
+        let call = Call { finished_below, kept_replies: kept.clone(), ..Call::new(id, task) };
+        let mut request = Arc::new(GroupRequest::Call(call));
         let (mut next, mut untried) = (self.leaders.borrow().get(&group).cloned(), Vec::new());
         let mut omits_sources = true;
         let mut backoff = Backoff::until_deadline(|retries| RETRY_DELAY_MAX.min(RETRY_STEP * retries));
@@ -225,7 +228,7 @@ impl GroupClient {
             match self.groups.clock.timeout_at(deadline, response).await {
                 Ok(GroupResponse::Replies(replies)) => {
                     self.leaders.borrow_mut().insert(group, node);
-                    return Ok(replies);
+                    return Ok(kept.filter(|_| replies.is_empty()).map_or(replies, |kept| lock(&kept).clone()));
                 }
                 Ok(GroupResponse::Failed(line)) => return Err(CallError::Failed(OwnedError::decode(line.into()))),
                 Ok(GroupResponse::Refused(leader)) => next = leader.filter(|leader| *leader != node),
@@ -260,7 +263,7 @@ impl GroupClient {
         }
         let ops = without_sources(ops)?;
         let task = Task::Ops { ops, is_transaction: *is_transaction, wire: *wire };
-        Some(Arc::new(GroupRequest::Call(Call { task, ..*call })))
+        Some(Arc::new(GroupRequest::Call(Call { task, kept_replies: None, ..*call })))
     }
 
     /// The nodes to ask, most likely last. The group may still be on nodes that the ring no longer chooses; those that

@@ -54,15 +54,16 @@ impl Group {
         };
         if !self.reads.is_asking && !self.reads.waiting.is_empty() {
             let (groups, id, reads) = (self.groups.clone(), self.id, std::mem::take(&mut self.reads.waiting));
+            let request = Arc::new(GroupRequest::ReadIndex(self.replica.id()));
             let ask = async move {
-                let (request, deadline) =
-                    (Arc::new(GroupRequest::ReadIndex), groups.clock.monotonic() + REQUEST_TIMEOUT);
+                let deadline = groups.clock.monotonic() + REQUEST_TIMEOUT;
                 groups.clock.timeout_at(deadline, groups.ask(&leader, id, &request)).await
             };
             self.reads.is_asking = true;
             self.spawn(ask, |group, response| {
                 group.reads.is_asking = false;
                 match response {
+                    // The leader may have counted this replica as a confirmation of its term.
                     Ok(GroupResponse::ReadIndex(at)) if at.term == group.replica.term() => {
                         group.reads.confirmed.extend(reads.into_iter().map(|read| (at, read)));
                     }
@@ -79,9 +80,7 @@ impl Group {
     fn execute_reads(&mut self) {
         let (clock, now) = (self.groups.clock, self.groups.clock.unix_ms());
         self.apply_limits();
-        self.machine.store.wall = clock.wall_offset();
-        self.machine.store.set_event_classes(self.listeners.load().classes);
-        self.machine.reset_simulated_time();
+        self.prepare_reads();
         self.reads.stalled_ticks = 0;
         while self.has_runnable_read()
             && clock.unix_ms() < now + BATCH_MS_TARGET
@@ -107,7 +106,14 @@ impl Group {
         self.release_read_events();
     }
 
-    fn release_read_events(&mut self) {
+    /// Call this before reads outside a batch, and [`Self::release_read_events`] after them.
+    pub(super) fn prepare_reads(&mut self) {
+        self.machine.store.wall = self.groups.clock.wall_offset();
+        self.machine.store.set_event_classes(self.listeners.load().classes);
+        self.machine.reset_simulated_time();
+    }
+
+    pub(super) fn release_read_events(&mut self) {
         let events = self.machine.take_read_events();
         self.hold_events(events).into_iter().for_each(HeldEvents::release);
     }

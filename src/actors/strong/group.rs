@@ -1,16 +1,22 @@
 //! The event loop of a running replica.
 
+use std::cell::RefCell;
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::mpsc;
-use tokio::time::sleep_until;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::task::yield_now;
+use tokio::time::{Instant, Sleep, sleep_until};
 
+use super::leased_reads;
 use super::state::{Calls, Exit, FollowerReads, Group, Groups, Input, Machine, Queued, Sending, Snapshots, Writing};
 use crate::actors::store::Defrag;
 use crate::base::formats::Formats;
@@ -66,39 +72,63 @@ impl Group {
         }
     }
 
-    pub(super) async fn run(&mut self, inbox: &mut mpsc::UnboundedReceiver<Input>) -> Result<Infallible, Exit> {
-        self.listeners = self.groups.listeners(self.id).await.map_err(|_| Exit::Closed)?;
-        self.handle(Input::ViewChanged)?;
-        let (mut timer, mut inputs) = (std::pin::pin!(sleep_until(self.ticked_at)), Vec::new());
+    /// The replica is borrowed only while it is polled, so that the connections of this thread can read in between.
+    pub(super) async fn run(
+        shared: &Rc<RefCell<Self>>,
+        inbox: &mut UnboundedReceiver<Input>,
+    ) -> Result<Infallible, Exit> {
+        let (groups, id) = (shared.borrow().groups.clone(), shared.borrow().id);
+        let listeners = groups.listeners(id).await.map_err(|_| Exit::Closed)?;
+        shared.borrow_mut().listeners = listeners;
+        shared.borrow_mut().handle(Input::ViewChanged)?;
+        leased_reads::register(shared);
+        let (mut timer, mut inputs) = (pin!(sleep_until(groups.clock.monotonic())), Vec::new());
         loop {
-            self.step()?;
-            let is_idle = self.replica.is_idle()
-                && !self.defrag.is_running()
-                && self.expire_at > self.groups.clock.unix_ms() + SWEEP_EVERY.as_millis() as u64;
-            let tick_at = self.ticked_at + if is_idle { SWEEP_EVERY } else { self.groups.clock.round_trip.tick(TICK) };
-            let wake_at = self.sending.due.map_or(tick_at, |due| due.min(tick_at));
-            if timer.deadline() != wake_at {
-                timer.as_mut().reset(wake_at);
-            }
-            let (has_work, is_lent) = (self.has_work() || self.has_runnable_read(), self.machine.is_lent());
-            tokio::select! {
-                biased;
-                Some(files) = OptionFuture::from(self.writing.write.as_mut()) => self.finish_write(files)?,
-                Some(result) = OptionFuture::from(self.writing.sync.as_mut()) => self.finish_sync(result)?,
-                () = &mut timer => {
-                    self.send_delayed();
-                    if wake_at == tick_at {
-                        self.tick()?;
-                    }
-                }
-                then = self.machine.returned(), if is_lent => self.take_back(then)?,
-                Some(then) = self.background.next(), if !is_lent => then(self)?,
-                count = inbox.recv_many(&mut inputs, INPUTS_PER_STEP) => {
+            shared.borrow_mut().step()?;
+            let tick_at = shared.borrow().set_timer(timer.as_mut());
+            let mut turn = pin!(yield_now());
+            poll_fn(|cx| {
+                let group = &mut *shared.borrow_mut();
+                if let Poll::Ready(result) = group.poll_disk(cx) {
+                    Poll::Ready(result.map_err(Exit::Disk))
+                } else if timer.as_mut().poll(cx).is_ready() {
+                    group.send_delayed();
+                    Poll::Ready(if timer.deadline() == tick_at { group.tick() } else { Ok(()) })
+                } else if let Poll::Ready(result) = group.poll_background(cx) {
+                    Poll::Ready(result)
+                } else if let Poll::Ready(count) = inbox.poll_recv_many(cx, &mut inputs, INPUTS_PER_STEP) {
                     inputs.extend((count == 0).then_some(Input::Close));
-                    inputs.drain(..).try_for_each(|input| self.handle(input))?;
+                    Poll::Ready(inputs.drain(..).try_for_each(|input| group.handle(input)))
+                } else if group.has_work() || group.has_runnable_read() {
+                    turn.as_mut().poll(cx).map(Ok)
+                } else {
+                    Poll::Pending
                 }
-                () = tokio::task::yield_now(), if has_work => {}
-            }
+            })
+            .await?;
+        }
+    }
+
+    /// Returns the time of the next tick. The timer may expire earlier, for delayed messages.
+    fn set_timer(&self, timer: Pin<&mut Sleep>) -> Instant {
+        let is_idle = self.replica.is_idle()
+            && !self.defrag.is_running()
+            && self.expire_at > self.groups.clock.unix_ms() + SWEEP_EVERY.as_millis() as u64;
+        let tick_at = self.ticked_at + if is_idle { SWEEP_EVERY } else { self.groups.clock.round_trip.tick(TICK) };
+        let wake_at = self.sending.due.map_or(tick_at, |due| due.min(tick_at));
+        if timer.deadline() != wake_at {
+            timer.reset(wake_at);
+        }
+        tick_at
+    }
+
+    fn poll_background(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Exit>> {
+        if let Some(loan) = &mut self.machine.loan {
+            return loan.work.as_mut().poll(cx).map(|then| self.take_back(then));
+        }
+        match self.background.poll_next_unpin(cx) {
+            Poll::Ready(Some(then)) => Poll::Ready(then(self)),
+            _ => Poll::Pending,
         }
     }
 
@@ -123,7 +153,7 @@ impl Group {
                     self.replica.wake();
                     self.calls.enqueue(request, respond);
                 }
-                GroupRequest::ReadIndex => {
+                GroupRequest::ReadIndex(_) => {
                     if !std::mem::replace(&mut self.sending.has_readers, true) {
                         self.send_delayed();
                     }
@@ -177,6 +207,7 @@ impl Group {
             .tick(|node| view.find(node).is_some_and(|(peer, _)| clock.busy.blocked_at(peer, uptime).is_some()))?;
         self.log_leader_change();
         self.note_if_leaderless(uptime);
+        self.note_large_write();
         self.tick_reads();
         self.sending.checked_links.clear();
         self.sending.has_readers = false;

@@ -1,6 +1,8 @@
 //! Loads a replica from disk, runs it, and loads it again whenever its state in memory cannot be used.
 
+use std::cell::RefCell;
 use std::io;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -127,8 +129,9 @@ impl Lifecycle {
         let mut replica = Replica::new(groups.node.clone(), log, placement, start).map_err(io::Error::other)?;
         self.installed.take().map(|offer| replica.accept_snapshot(offer)).transpose()?;
         self.disk_error = None;
-        let mut group = Group::new(groups, id, replica, machine, files);
-        let Err(exit) = group.run(&mut self.inbox).await;
+        let shared = Rc::new(RefCell::new(Group::new(groups, id, replica, machine, files)));
+        let Err(exit) = Group::run(&shared, &mut self.inbox).await;
+        let mut group = Rc::into_inner(shared).expect("readers keep no reference").into_inner();
         self.was_active |= group.was_active;
         self.refuse_during(group.finish()).await??;
         self.clean_up(group, exit).await

@@ -73,14 +73,6 @@ impl Machine {
             loan.deferred.push(visit);
         }
     }
-
-    /// Waits for the work on the other thread. Pass the result to [`Group::take_back`]. Safe to cancel.
-    pub(super) async fn returned(&mut self) -> Continuation {
-        match &mut self.loan {
-            Some(loan) => (&mut loan.work).await,
-            None => std::future::pending().await,
-        }
-    }
 }
 
 impl Group {

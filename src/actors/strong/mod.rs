@@ -9,8 +9,11 @@ mod events;
 mod follower_reads;
 mod group;
 mod health;
+mod leased_reads;
 mod lifecycle;
 pub(crate) mod loading;
+#[cfg(target_os = "linux")]
+mod log_thread;
 mod machine;
 mod memory;
 mod report;

@@ -18,15 +18,23 @@ fn is_append(envelope: &Envelope) -> bool {
     matches!(&envelope.body, Body::Raft(message) if message.is_append())
 }
 
+fn merge(earlier: &mut Envelope, next: &mut Envelope) -> bool {
+    let (Body::Raft(earlier), Body::Raft(next)) = (&mut earlier.body, &mut next.body) else { return false };
+    earlier.absorb(next)
+}
+
 impl Group {
     pub(super) fn send_messages(&mut self) {
-        for (node, envelope) in std::mem::take(&mut self.replica.outbox) {
+        for (node, mut envelope) in std::mem::take(&mut self.replica.outbox) {
             let is_confirmation = confirms_reads(&envelope);
             if (is_confirmation || is_append(&envelope) && !self.sending.has_readers) && self.replica.is_spare(&node) {
                 let Sending { delayed, due, .. } = &mut self.sending;
                 // A confirmation covers all earlier reads.
                 delayed.retain(|(to, earlier)| !(is_confirmation && *to == node && confirms_reads(earlier)));
-                delayed.push((node, envelope));
+                let earlier = delayed.iter_mut().rfind(|(to, earlier)| *to == node && is_append(earlier));
+                if !earlier.is_some_and(|(_, earlier)| merge(earlier, &mut envelope)) {
+                    delayed.push((node, envelope));
+                }
                 due.get_or_insert_with(|| self.groups.clock.monotonic() + DELAY);
             } else {
                 if self.sending.delayed.iter().any(|(to, _)| *to == node) {

@@ -11,6 +11,9 @@ use crate::storage::SnapshotCursor;
 
 /// The least time between two compactions for lack of disk space.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// A compaction waits for a moment at which starting a new log file writes fewer bytes, but only for a while.
+const SWITCH_BYTES_MAX: u64 = 8 << 20;
+const POSTPONE_MAX: Duration = Duration::from_secs(2);
 
 impl Group {
     pub(super) fn begin_snapshot_if_due(&mut self) {
@@ -25,6 +28,7 @@ impl Group {
             && (self.replica.wants_snapshot() || self.needs_compaction(has_shrunk))
         {
             (self.snapshots.stage, self.snapshots.is_invalid) = (SnapshotStage::Writing, false);
+            self.snapshots.postponed_at = None;
             self.snapshots.peak_bytes = Some(0);
             self.snapshots.begun_at = Some(self.groups.clock.monotonic());
             self.snapshots.written = self.groups.space.as_ref().map(|space| space.begin_snapshot());
@@ -49,10 +53,22 @@ impl Group {
         (*peak).min(snapshot + logs) > 2 * live + self.groups.compaction_bytes / 2
     }
 
-    fn needs_compaction(&self, has_shrunk: bool) -> bool {
+    /// Writes wait while the old log is synced and its unapplied entries are copied to the new one. Returns true, and
+    /// syncs in the background, if that would take long now.
+    fn postpone(&mut self) -> bool {
+        let (unsynced, now) = (self.files.unsynced_bytes(), self.groups.clock.monotonic());
+        let is_postponed = unsynced + self.replica.unapplied_bytes() > SWITCH_BYTES_MAX
+            && now < *self.snapshots.postponed_at.get_or_insert(now) + POSTPONE_MAX;
+        if is_postponed {
+            self.start_sync(unsynced > SWITCH_BYTES_MAX / 2);
+        }
+        is_postponed
+    }
+
+    fn needs_compaction(&mut self, has_shrunk: bool) -> bool {
         // Different thresholds keep the replicas of a group from compacting at the same time.
         let threshold = self.groups.compaction_bytes + self.replica.id() % self.groups.compaction_bytes / 2;
-        let is_due = has_shrunk || self.files.needs_compaction(threshold);
+        let is_due = (has_shrunk || self.files.needs_compaction(threshold)) && !self.postpone();
         let Some(space) = &self.groups.space else { return is_due };
         let ((snapshot, logs), live) = (self.files.sizes(), self.machine.store.live_bytes() as u64);
         let has_paused = || self.snapshots.begun_at.is_none_or(|at| self.groups.clock.monotonic() >= at + PAUSE_MIN);

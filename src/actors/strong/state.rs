@@ -343,6 +343,7 @@ pub(super) struct Writing {
     /// The log write in flight. Only it changes the group's files.
     pub(super) write: Option<LocalBoxFuture<'static, io::Result<ReplicaFiles>>>,
     pub(super) write_began: Option<Instant>,
+    pub(super) write_bytes: u64,
     pub(super) finished_writes: u64,
     /// The background sync in flight, and the requests that it answers.
     pub(super) sync: Option<LocalBoxFuture<'static, io::Result<()>>>,
@@ -357,6 +358,8 @@ pub(super) struct Writing {
 pub(super) struct Snapshots {
     pub(super) stage: SnapshotStage,
     pub(super) begun_at: Option<Instant>,
+    /// Since when a snapshot has been due, but has waited for the log.
+    pub(super) postponed_at: Option<Instant>,
     pub(super) written: Option<Counted>,
     /// The snapshot that is being written may hold changes that were undone.
     pub(super) is_invalid: bool,

@@ -2,8 +2,10 @@
 
 use std::io;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use tokio::time::Instant;
 
 use super::state::{Group, Respond, Writing};
@@ -13,6 +15,11 @@ use crate::disk::{HUNG_AFTER, SYNC_LAG_MS_MAX};
 use crate::protocol::strong::call::GroupResponse;
 
 const SYNC_LAG_MAX: Duration = Duration::from_millis(SYNC_LAG_MS_MAX);
+const DISK_BYTES_PER_SEC_MIN: u64 = 20 << 20;
+/// A longer write is worth another processor.
+const SHORT_WRITE_BYTES: u64 = 64 << 10;
+
+pub(super) type Write = Box<dyn FnOnce() -> io::Result<ReplicaFiles> + Send>;
 
 impl Group {
     pub(super) fn start_write(&mut self) {
@@ -25,11 +32,13 @@ impl Group {
         let (space, bytes) =
             (self.groups.space.clone(), write.block.entries.iter().map(|entry| entry.data.len() as u64).sum());
         let now = *self.writing.write_began.insert(self.groups.clock.monotonic());
+        self.writing.write_bytes = bytes;
         let awaits_sync = self.sync_lag(now) > SYNC_LAG_MAX;
         if sync {
             self.groups.running.syncs.fetch_add(1, Ordering::Relaxed);
         }
-        self.writing.write = Some(self.groups.blocking(move || {
+        let is_short = !(sync || awaits_sync || write.starts_file) && snapshot.is_none() && bytes < SHORT_WRITE_BYTES;
+        let work = move || {
             if awaits_sync {
                 files.await_sync()?;
             }
@@ -37,10 +46,38 @@ impl Group {
             if write.starts_file { files.start_log(&write.block) } else { files.append(&write.block, sync) }?;
             snapshot.map_or(Ok(()), |snapshot| files.install_snapshot(&snapshot))?;
             Ok(files)
-        }));
+        };
+        self.writing.write = Some(if is_short { self.write_short(Box::new(work)) } else { self.groups.blocking(work) });
     }
 
-    pub(super) fn finish_write(&mut self, files: io::Result<ReplicaFiles>) -> io::Result<()> {
+    fn write_short(&self, write: Write) -> LocalBoxFuture<'static, io::Result<ReplicaFiles>> {
+        #[cfg(target_os = "linux")]
+        if !self.groups.arbiters.is_empty() {
+            let is_leader = self.replica.is_leader();
+            return Box::pin(async move {
+                if is_leader {
+                    // The entries leave for the followers first.
+                    tokio::task::yield_now().await;
+                }
+                match super::log_thread::start(write) {
+                    Ok(result) => result.await.map_err(io::Error::other)?,
+                    Err(write) => crate::actors::runtime::task::spawn_blocking(write).await?,
+                }
+            });
+        }
+        self.groups.blocking(write)
+    }
+
+    /// Handles a write or a sync that has finished.
+    pub(super) fn poll_disk(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some(Poll::Ready(files)) = self.writing.write.as_mut().map(|write| write.as_mut().poll(cx)) {
+            return Poll::Ready(self.finish_write(files));
+        }
+        let synced = self.writing.sync.as_mut().map_or(Poll::Pending, |sync| sync.as_mut().poll(cx));
+        synced.map(|result| self.finish_sync(result))
+    }
+
+    fn finish_write(&mut self, files: io::Result<ReplicaFiles>) -> io::Result<()> {
         let began = self.writing.write_began.take();
         self.writing.write = None;
         self.files = files?;
@@ -65,6 +102,14 @@ impl Group {
             || self.sync_lag(now) >= SYNC_LAG_MAX + HUNG_AFTER
     }
 
+    /// Keeps requests from timing out behind a write that is slow because of its size. Call this once a tick.
+    pub(super) fn note_large_write(&self) {
+        let allowed = Duration::from_secs(self.writing.write_bytes / DISK_BYTES_PER_SEC_MIN);
+        if let Some(began) = self.writing.write_began.filter(|began| self.ticked_at < *began + allowed) {
+            self.groups.clock.note_progress(began);
+        }
+    }
+
     /// Responds once every entry that the replica has now is on disk.
     pub(super) fn sync_for(&mut self, respond: Respond) {
         self.replica.store_commit();
@@ -79,7 +124,7 @@ impl Group {
         self.replica.store_commit();
     }
 
-    fn start_sync(&mut self, is_due: bool) {
+    pub(super) fn start_sync(&mut self, is_due: bool) {
         let Writing { sync, sync_began, syncing, requested, finished_writes, .. } = &mut self.writing;
         if sync.is_some() {
             return;
@@ -93,7 +138,7 @@ impl Group {
         }
     }
 
-    pub(super) fn finish_sync(&mut self, result: io::Result<()>) -> io::Result<()> {
+    fn finish_sync(&mut self, result: io::Result<()>) -> io::Result<()> {
         let began = self.writing.sync_began.take();
         self.writing.sync = None;
         result?;

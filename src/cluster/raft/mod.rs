@@ -294,14 +294,14 @@ impl Replica {
     }
 
     /// Proposes the effects of an executed batch. For a batch without effects, confirms leadership instead, unless
-    /// a lease covers it.
-    pub(crate) fn propose(&mut self, effects: Option<Vec<u8>>, is_leased: bool) -> Result<Barrier, Reset> {
+    /// that `is_confirmed`.
+    pub(crate) fn propose(&mut self, effects: Option<Vec<u8>>, is_confirmed: bool) -> Result<Barrier, Reset> {
         self.wake();
         let mut read = 0;
         if let Some(effects) = effects {
             self.node.propose(Vec::new(), effects).map_err(|_| Reset::Reload)?;
             self.executed = (self.node.raft.raft_log.last_index(), self.term());
-        } else if !is_leased {
+        } else if !is_confirmed {
             self.reads_started += 1;
             read = self.reads_started;
             self.node.read_index(read.to_le_bytes().into());

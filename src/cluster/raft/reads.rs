@@ -11,6 +11,7 @@ use crate::base::id::NodeId;
 use crate::base::vec_map::VecMap;
 use crate::protocol::keyspace::ReplicaId;
 use crate::protocol::strong::call::ReadIndex;
+use crate::protocol::strong::log::Members;
 use crate::protocol::strong::message::{Body, LeaseId};
 
 const LEASE_US: u64 = 200_000;
@@ -45,6 +46,18 @@ impl Replica {
         let is_valid = |id: &LeaseId| id.term == term && *id > self.leases.released && now_us < id.asked_us + lease_us;
         let voters = &self.members().voters;
         voters.iter().filter(|voter| self.leases.grants.get(voter).is_some_and(is_valid)).count() >= voters.len() / 2
+    }
+
+    /// Returns true if this replica serves, and its data has no uncommitted change.
+    pub(crate) fn has_only_committed(&self) -> bool {
+        self.is_serving() && self.executed() == self.applied().index && self.updates.is_empty() && !self.is_rewound()
+    }
+
+    /// Returns true if this replica and one follower are a majority. They then confirm that follower's reads by being in
+    /// the same term after the reads have arrived.
+    pub(crate) fn is_majority_with(&self, follower: ReplicaId) -> bool {
+        let Members { voters, outgoing, .. } = self.members();
+        outgoing.is_empty() && voters.len() <= 3 && voters.contains(&follower) && voters.contains(&self.id())
     }
 
     /// Starts a handover. The followers may vote at once, because the lease ends first.

@@ -191,6 +191,10 @@ impl Replica {
         self.node.store().wants_snapshot.set(!self.is_empty());
     }
 
+    pub(crate) fn unapplied_bytes(&self) -> u64 {
+        self.node.store().after(self.applied().index).map(|entry| entry.data.len() as u64).sum()
+    }
+
     /// Returns the position of a new snapshot, and starts a log file with the entries after it.
     pub(crate) fn begin_snapshot(&mut self) -> (Checkpoint, Lineage) {
         let (log, write) = (self.node.store(), self.writes.next.get_or_insert_default());

@@ -1,5 +1,7 @@
 //! Requests to a Raft group, sent as `Ask::Group`, and their responses.
 
+use std::sync::{Arc, Mutex};
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -33,8 +35,8 @@ pub(crate) enum GroupRequest {
     /// Syncs the replica's log. Answered with its status.
     Sync,
     Statistics,
-    /// Asks the leader what a follower must have applied to answer its waiting reads. Needs `Feature::StrongReads`.
-    ReadIndex,
+    /// Asks the leader what this follower must have applied to answer its waiting reads. Needs `Feature::StrongReads`.
+    ReadIndex(ReplicaId),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,6 +47,15 @@ pub(crate) struct Call {
     /// An earlier attempt may have arrived, or may still arrive.
     pub(crate) is_retry: bool,
     pub(crate) task: Task,
+    /// A leader in the caller's process leaves the replies here instead of in its log. A retry then gets empty ones.
+    #[serde(skip)]
+    pub(crate) kept_replies: Option<Arc<Mutex<EncodedReplies>>>,
+}
+
+impl Call {
+    pub(crate) fn new(id: RequestId, task: Task) -> Self {
+        Self { id, finished_below: 0, is_retry: false, task, kept_replies: None }
+    }
 }
 
 /// Linearizable work on a group's data. Its effects commit together.
@@ -83,6 +94,12 @@ pub(crate) enum HookTask {
     RemoveJobs(Vec<Bytes>),
 }
 
+/// Returns true for a read, except one for `WATCH`: only the leader sees a key come and go.
+#[inline]
+pub(crate) fn is_plain_read(op: &Op) -> bool {
+    !op.act.writes() && !matches!(op.act, OpKind::Look | OpKind::Unchanged { .. } | OpKind::Absent { .. })
+}
+
 impl Task {
     pub(crate) fn writes(&self) -> bool {
         match self {
@@ -95,11 +112,9 @@ impl Task {
         }
     }
 
-    /// Returns true for a client's read, except one for `WATCH`: only the leader sees a key come and go.
     pub(crate) fn may_run_on_follower(&self) -> bool {
-        let is_watch = |op: &Op| matches!(op.act, OpKind::Look | OpKind::Unchanged { .. } | OpKind::Absent { .. });
         match self {
-            Self::Ops { ops, .. } => !ops.iter().any(|op| op.act.writes() || is_watch(op)),
+            Self::Ops { ops, .. } => ops.iter().all(is_plain_read),
             Self::Keys(_) | Self::KeysIn(..) => !self.writes(),
             _ => false,
         }
@@ -207,6 +222,10 @@ impl EncodedReplies {
             }
         };
         Self { marks: (0..replies.replies()).map(mark).collect(), bytes: bytes.into() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.marks.is_empty()
     }
 
     pub(crate) fn decode(&self, wire: Wire) -> Option<ReplyBuf> {

@@ -12,6 +12,10 @@ use crate::protocol::keyspace::{Epoch, GroupId, ReplicaId};
 use crate::protocol::native::frame::Call;
 use crate::protocol::native::{decode_payload, encode_payload};
 
+/// These keep a merged append at about a megabyte.
+const ABSORBED_ENTRIES_MAX: usize = 64;
+const ABSORBED_BYTES_MAX: usize = 16 << 10;
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Envelope {
     pub(crate) node: NodeId,
@@ -164,6 +168,20 @@ impl RaftMessage {
         matches!(MessageType::from_i32(self.kind), Some(MessageType::MsgAppend | MessageType::MsgAppendResponse))
     }
 
+    /// Takes over the entries of the append that follows this one, if they are small. Returns false otherwise.
+    pub(crate) fn absorb(&mut self, next: &mut Self) -> bool {
+        let end = self.entries.last().map_or((self.index, self.log_term), |last| (last.index, last.term));
+        let follows = [self.kind, next.kind] == [MessageType::MsgAppend.value(); 2]
+            && (self.to, self.term, end) == (next.to, next.term, (next.index, next.log_term))
+            && self.entries.len() < ABSORBED_ENTRIES_MAX
+            && next.entries.iter().map(|entry| entry.data.len()).sum::<usize>() <= ABSORBED_BYTES_MAX;
+        if follows {
+            self.entries.append(&mut next.entries);
+            (self.commit, self.replicated) = (next.commit, next.replicated);
+        }
+        follows
+    }
+
     /// Returns true for a heartbeat that confirms leadership for reads, and for its response.
     pub(crate) fn confirms_reads(&self) -> bool {
         let kind = MessageType::from_i32(self.kind);
@@ -199,6 +217,20 @@ mod tests {
     use super::*;
     use crate::base::limits::LARGE_VALUE_BYTES;
     use crate::protocol::native::Ask;
+
+    #[test]
+    fn only_consecutive_appends_of_one_term_are_merged() {
+        let append = |term, index, log_term| {
+            let entries = vec![Entry { term, index: index + 1, ..Entry::default() }].into();
+            let (msg_type, commit) = (MessageType::MsgAppend, index);
+            RaftMessage::new(Message { msg_type, term, index, log_term, commit, entries, ..Message::default() }, 0)
+        };
+        let mut first = append(2, 5, 1);
+        assert!([(2, 7, 2), (2, 5, 1), (3, 6, 2)].iter().all(|it| !first.absorb(&mut append(it.0, it.1, it.2))));
+        assert!(first.absorb(&mut append(2, 6, 2)) && first.absorb(&mut append(2, 7, 2)));
+        assert_eq!(Vec::from_iter(first.entries.iter().map(|entry| entry.index)), [6, 7, 8]);
+        assert_eq!((first.index, first.log_term, first.commit), (5, 1, 7));
+    }
 
     proptest! {
         #[test]

@@ -10,8 +10,11 @@ pub(crate) struct ReadLog {
     pub(in crate::storage) is_open: bool,
     /// The running operation is that of a client with `CLIENT NO-TOUCH`.
     pub(in crate::storage) is_untouched: bool,
-    /// The running operation is a read on a Raft follower, which must change nothing.
+    /// The running operation is a read on a Raft follower, which does not count for eviction.
     pub(in crate::storage) is_on_follower: bool,
+    /// The running operation hides expired keys without removing them, and whether it has found one.
+    pub(in crate::storage) keeps_expired: bool,
+    pub(in crate::storage) has_kept_expired: bool,
     bytes: Vec<u8>,
     pub(in crate::storage) ends: Vec<usize>,
     /// The use clock when the first key was logged.
@@ -21,6 +24,10 @@ pub(crate) struct ReadLog {
 }
 
 impl ReadLog {
+    pub(in crate::storage) fn set_on_follower(&mut self, is_on_follower: bool) {
+        [self.is_on_follower, self.is_untouched, self.keeps_expired] = [is_on_follower; 3];
+    }
+
     /// Empties the log.
     pub(crate) fn take(&mut self) -> Vec<Bytes> {
         let (bytes, mut start) = (Bytes::from(std::mem::take(&mut self.bytes)), 0);

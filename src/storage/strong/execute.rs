@@ -1,4 +1,4 @@
-//! Executes calls on the leader's state machine, and reads on that of a follower.
+//! Executes calls on the leader's state machine.
 
 use bytes::Buf;
 
@@ -6,6 +6,7 @@ use super::StateMachine;
 use crate::base::error::Kind;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{BATCH_REPLY_BYTES_MAX, ENTRY_BYTES_MAX, SCRIPT_TIME_MAX};
+use crate::base::mutex::lock;
 use crate::base::op::Op;
 use crate::base::reply::{REPLIES_TOO_LARGE, ReplyRef, ReplySink};
 use crate::commands::database_op;
@@ -26,7 +27,7 @@ use crate::storage::values::field_expiry::Cursor;
 /// The replies to one call that are logged for a retry.
 const LOGGED_REPLY_BYTES_MAX: usize = 16 << 20;
 /// How long a call may block the data thread before it continues on another.
-const BLOCKING_MS_MAX: u64 = 25;
+pub(super) const BLOCKING_MS_MAX: u64 = 25;
 /// The sources of scripts are forgotten above this size.
 const SOURCES_BYTES_MAX: usize = 16 << 20;
 const ENTRY_TOO_LARGE: &str =
@@ -67,27 +68,14 @@ impl StateMachine {
         self.finish_at(call, now, now)
     }
 
-    fn finish_at(&mut self, call: &Call, began: UnixMs, now: UnixMs) -> GroupResponse {
+    pub(super) fn finish_at(&mut self, call: &Call, began: UnixMs, now: UnixMs) -> GroupResponse {
         let limit_ms =
             if injected_bug!(ExtraBug::PartialTransaction) { 500 } else { SCRIPT_TIME_MAX.as_millis() as u64 };
         self.limit_time(false, now + limit_ms);
         self.continue_call(call, began).expect("the call may not change its thread again")
     }
 
-    /// Answers a read on a follower, as of the leader's time `at`. Expired keys are hidden, and stay. Returns `None` if
-    /// the call is slow: it must then be repeated on a thread that `may_block`.
-    pub(crate) fn read(&mut self, call: &Call, at: UnixMs, now: UnixMs, may_block: bool) -> Option<GroupResponse> {
-        (self.store.reads.is_on_follower, self.store.reads.is_untouched) = (true, true);
-        let mut response = if may_block { Some(self.finish_at(call, at, now)) } else { self.resume(call, at, now) };
-        if self.has_aborted(call) {
-            response = self.continue_call(call, at);
-        }
-        (self.store.reads.is_on_follower, self.store.reads.is_untouched) = (false, false);
-        debug_assert!(self.changes.is_empty(), "a read on a follower has changed its data");
-        response
-    }
-
-    fn limit_time(&mut self, may_change_thread: bool, deadline: UnixMs) {
+    pub(super) fn limit_time(&mut self, may_change_thread: bool, deadline: UnixMs) {
         let scripts = &mut self.store.scripts;
         (scripts.may_change_thread, scripts.deadline) = (may_change_thread, Some(deadline));
     }
@@ -107,7 +95,7 @@ impl StateMachine {
         self.aborted.take_if(|(id, _)| *id == call.id).map(|(_, error)| error)
     }
 
-    fn continue_call(&mut self, call: &Call, now: UnixMs) -> Option<GroupResponse> {
+    pub(super) fn continue_call(&mut self, call: &Call, now: UnixMs) -> Option<GroupResponse> {
         if let Some(response) = self.sessions.recall(call.id) {
             return Some(response);
         }
@@ -166,7 +154,7 @@ impl StateMachine {
             }
         };
         let (is_logged, has_collected) = (call.task.writes(), std::mem::take(&mut self.has_collected));
-        let shortened = (is_logged && replies.remaining() > LOGGED_REPLY_BYTES_MAX)
+        let shortened = (is_logged && call.kept_replies.is_none() && replies.remaining() > LOGGED_REPLY_BYTES_MAX)
             .then(|| EncodedReplies::new(&replies, LOGGED_REPLY_BYTES_MAX));
         let encoded = match replies.remaining() {
             ..=ENTRY_BYTES_MAX => EncodedReplies::from(replies),
@@ -174,7 +162,10 @@ impl StateMachine {
         };
         // A retry is logged even without changes, because the first attempt may still arrive and make some.
         if (self.collect_changes() || has_collected || call.is_retry) && is_logged {
-            let replies = shortened.unwrap_or_else(|| encoded.clone());
+            let mut replies = shortened.unwrap_or_else(|| encoded.clone());
+            if let Some(kept) = &call.kept_replies {
+                *lock(kept) = std::mem::take(&mut replies);
+            }
             let finished = FinishedCall { id: call.id, finished_below: call.finished_below, replies };
             self.sessions.record(finished.clone());
             self.calls.push(finished);

@@ -65,7 +65,7 @@ impl StateMachine {
         if self.has_room(bytes) { Ok(()) } else { Err(OUT_OF_MEMORY) }
     }
 
-    fn records_history(&self, op: &Op) -> bool {
+    pub(super) fn records_history(&self, op: &Op) -> bool {
         self.store.policy.keyspaces().of(&op.key).is_some_and(|rule| rule.history > 0)
     }
 

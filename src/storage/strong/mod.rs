@@ -13,6 +13,7 @@ mod image_keys;
 mod image_parts;
 mod listing;
 mod memory;
+mod reads;
 mod sessions;
 #[cfg(test)]
 mod tests;

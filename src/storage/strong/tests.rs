@@ -1,11 +1,13 @@
 //! Tests reads on a follower, and that operations in the log survive a snapshot that is written meanwhile.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
+use crate::base::counters::Counter;
 use crate::base::entry::Entry;
 use crate::base::formats::Formats;
 use crate::base::limits::HUGE_VALUE_BYTES;
@@ -14,7 +16,7 @@ use crate::base::slot::Partition;
 use crate::commands::request::Request;
 use crate::commands::{Context, Parsed, database, database_op, parse, steps};
 use crate::protocol::keyspace::{Keyspace, Keyspaces};
-use crate::protocol::strong::call::{Call, GroupResponse, Task};
+use crate::protocol::strong::call::{Call, EncodedReplies, GroupResponse, Task};
 
 pub(super) fn machine() -> StateMachine {
     let mut machine = StateMachine::new(GroupId { keyspace: 0, shard: 0 }, 1 << 20, 1, 1);
@@ -48,7 +50,7 @@ fn call(machine: &StateMachine, lines: &[(u8, String)], now: UnixMs) -> Call {
         }
     }
     let task = Task::Ops { is_transaction: ops.len() > 1, ops, wire: Wire::Resp2 };
-    Call { id: RequestId { router: 1, sequence: now }, finished_below: now, is_retry: false, task }
+    Call { finished_below: now, ..Call::new(RequestId { router: 1, sequence: now }, task) }
 }
 
 /// Returns the log entry.
@@ -172,4 +174,40 @@ fn a_read_on_a_follower_hides_an_expired_key_and_keeps_it() {
         };
         assert_eq!((replies.bytes, follower.digest(), follower.take_effects()), (expected.into(), digest, None));
     }
+}
+
+#[test]
+fn a_leased_read_of_an_expired_key_is_left_to_a_batch() {
+    let mut leader = machine();
+    commit(&mut leader, &[(0, "SET a 1".into()), (0, "SET b 2 PX 10".into())], 1);
+    let read = |leader: &mut StateMachine, now| {
+        let Task::Ops { ops, .. } = call(leader, &[(0, "GET a".into()), (0, "GET b".into())], now).task else {
+            panic!()
+        };
+        assert!(leader.may_read_committed(&ops));
+        let replies = leader.read_committed(&ops, Wire::Resp2, now).map(|replies| EncodedReplies::from(replies).bytes);
+        let counters = leader.take_counters();
+        (replies, [Counter::Hits, Counter::Misses].map(|counter| counters.count(counter)), leader.store.len())
+    };
+    assert_eq!(read(&mut leader, 5), (Some("$1\r\n1\r\n$1\r\n2\r\n".into()), [2, 0], 2));
+    assert_eq!(read(&mut leader, 20), (None, [0, 0], 2));
+    commit(&mut leader, &[(0, "GET b".into())], 20);
+    leader.take_counters();
+    assert_eq!(read(&mut leader, 21), (Some("$1\r\n1\r\n$-1\r\n".into()), [1, 1], 1));
+}
+
+#[test]
+fn a_caller_on_the_leader_keeps_its_replies_and_a_retry_changes_nothing() {
+    let [mut leader, mut successor] = [(); 2].map(|()| machine());
+    let kept = Arc::<Mutex<EncodedReplies>>::default();
+    let call = Call { kept_replies: Some(kept.clone()), ..call(&leader, &[(0, "APPEND a xyz".into())], 1) };
+    leader.begin_batch();
+    assert!(matches!(leader.finish(&call, 1), GroupResponse::Replies(replies) if replies.bytes == ":3\r\n"));
+    successor.apply(&leader.take_effects().unwrap().into()).unwrap();
+    let retry = Call { is_retry: true, kept_replies: None, ..call };
+    assert!(matches!(successor.finish(&retry, 2), GroupResponse::Replies(replies) if replies.is_empty()));
+    assert_eq!(
+        (kept.lock().unwrap().bytes.clone(), contents(&successor.store)),
+        (":3\r\n".into(), contents(&leader.store))
+    );
 }

@@ -26,7 +26,7 @@ fn execute(machine: &mut StateMachine, call: &Call, now: UnixMs) -> Bytes {
 
 fn call_of(ops: Vec<Op>, sequence: u64) -> Call {
     let task = Task::Ops { ops, is_transaction: false, wire: Wire::Resp2 };
-    Call { id: RequestId { router: 1, sequence }, finished_below: 0, is_retry: true, task }
+    Call { is_retry: true, ..Call::new(RequestId { router: 1, sequence }, task) }
 }
 
 fn random_call(rng: &mut SmallRng, sequence: u64, now: UnixMs) -> Call {
