@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::observers::Cause;
 use super::state::{
-    AGE_MAX, Background, Cold, EvictionGuard, Evictor, Execution, Frequencies, Memory, ReadLog, Recovery, Scripts,
-    StorePolicy, SystemChanges,
+    AGE_MAX, Background, Cold, EvictionGuard, Evictor, Execution, ExpiredKeys, Frequencies, Memory, ReadLog, Recovery,
+    Scripts, StorePolicy, SystemChanges,
 };
 use super::table::{AccessClock, At, ContentBody, GcState, Key, KeyHash, KeyLocation, PackedRef, Table, Usage, Value};
 use super::write::{Data, Savepoint, Write};
@@ -290,8 +290,8 @@ impl Store {
     /// Removes an expired value, leaving a tombstone if another replica may still need it.
     #[inline(never)]
     pub(super) fn expire(&mut self, table: usize, key: Key<'_>) {
-        if self.reads.keeps_expired {
-            self.reads.has_kept_expired = true;
+        if self.reads.expired != ExpiredKeys::Remove {
+            self.reads.expired = ExpiredKeys::Kept;
             return;
         }
         self.counters.inc(Counter::Expired);

@@ -33,7 +33,7 @@ use crate::commands::{ErrorText, generic, plan};
 use crate::protocol::native::Misdirected;
 use crate::protocol::resp::encode::ReplyBuf;
 
-/// After more reads on its own task, a connection lets the others run. It may have further input waiting.
+/// A connection yields after leased reads that exceed these limits, because it may have further input waiting.
 const TURN_OPS_MAX: usize = 32;
 const TURN_REPLY_BYTES_MAX: usize = 64 << 10;
 

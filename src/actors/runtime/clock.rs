@@ -261,7 +261,7 @@ impl Clock {
         self.busy.note_progress(now.saturating_duration_since(started), self.uptime_at(now));
     }
 
-    /// Like [`Self::note_progress`], for a large frame from a peer. The heartbeats behind it cannot be answered yet.
+    /// Like [`Self::note_progress`], for a huge frame from a peer. The heartbeats behind it cannot be answered yet.
     pub(crate) fn note_transfer(&self, started: Instant) {
         self.note_progress(started);
         self.busy.report_blocked_until(self.uptime() + LINK_SILENCE_MAX);

@@ -178,7 +178,8 @@ impl Group {
             _ => false,
         };
         // A write never relies on a lease, even if it has changed nothing.
-        requests().all(confirms) || !requests().filter_map(as_call).any(|call| call.task.writes()) && self.use_lease()
+        let only_reads = || !requests().filter_map(as_call).any(|call| call.task.writes());
+        requests().all(confirms) || (only_reads() && self.use_lease())
     }
 
     /// Undoes the batch and queues its calls again.

@@ -33,7 +33,7 @@ pub(super) fn register(shared: &Rc<RefCell<Group>>) {
 }
 
 impl Groups {
-    /// Returns `None`, and has no effect, unless the operations are reads that can be answered at once.
+    /// Returns `None` unless the operations are reads that can be answered at once. Their keys may count as used.
     pub(crate) fn read_leased(&self, id: GroupId, ops: &[Op], wire: Wire) -> Option<ReplyBuf> {
         if self.settings.strong_reads != StrongReads::Lease {
             return None;
@@ -46,7 +46,7 @@ impl Groups {
 
 impl Group {
     fn read_leased(&mut self, ops: &[Op], wire: Wire) -> Option<ReplyBuf> {
-        // An idle replica needs its event loop to wake up.
+        // An idle replica must be woken through its inbox.
         if self.machine.is_lent() || self.is_stopped || self.replica.is_idle() || !self.replica.has_only_committed() {
             return None;
         }

@@ -42,7 +42,7 @@ impl LogThread {
             loop {
                 match queue.try_recv() {
                     Ok(job) => job(),
-                    // A channel wakes its receiver under a lock, on which that would then spin.
+                    // A blocking `recv` would spin on the channel's lock while the sender is preempted.
                     Err(TryRecvError::Empty) => thread::park(),
                     Err(TryRecvError::Disconnected) => return,
                 }

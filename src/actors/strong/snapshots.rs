@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::state::{Group, SnapshotStage};
+use crate::disk::Room;
 use crate::disk::raft::BlockWriter;
 use crate::protocol::native::encode_payload;
 use crate::protocol::strong::log::{Checkpoint, Lineage, Trailer};
@@ -11,7 +12,7 @@ use crate::storage::SnapshotCursor;
 
 /// The least time between two compactions for lack of disk space.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// A compaction waits for a moment at which starting a new log file writes fewer bytes, but only for a while.
+/// A compaction waits up to `POSTPONE_MAX` while starting a new log file would write more than this.
 const SWITCH_BYTES_MAX: u64 = 8 << 20;
 const POSTPONE_MAX: Duration = Duration::from_secs(2);
 
@@ -24,11 +25,14 @@ impl Group {
             (self.snapshots.stage, self.snapshots.written) = (SnapshotStage::None, None);
         }
         let has_shrunk = self.has_shrunk();
-        if matches!(self.snapshots.stage, SnapshotStage::None)
-            && (self.replica.wants_snapshot() || self.needs_compaction(has_shrunk))
-        {
+        let is_due = matches!(self.snapshots.stage, SnapshotStage::None)
+            && (self.replica.wants_snapshot() || self.needs_compaction(has_shrunk));
+        if is_due && self.postpone() {
+            return;
+        }
+        self.snapshots.postponed_at = None;
+        if is_due {
             (self.snapshots.stage, self.snapshots.is_invalid) = (SnapshotStage::Writing, false);
-            self.snapshots.postponed_at = None;
             self.snapshots.peak_bytes = Some(0);
             self.snapshots.begun_at = Some(self.groups.clock.monotonic());
             self.snapshots.written = self.groups.space.as_ref().map(|space| space.begin_snapshot());
@@ -57,7 +61,10 @@ impl Group {
     /// syncs in the background, if that would take long now.
     fn postpone(&mut self) -> bool {
         let (unsynced, now) = (self.files.unsynced_bytes(), self.groups.clock.monotonic());
-        let is_postponed = unsynced + self.replica.unapplied_bytes() > SWITCH_BYTES_MAX
+        let is_urgent =
+            self.replica.wants_snapshot() || self.groups.space.as_ref().is_some_and(|it| it.room() >= Room::NoUploads);
+        let is_postponed = !is_urgent
+            && unsynced + self.replica.unapplied_bytes() > SWITCH_BYTES_MAX
             && now < *self.snapshots.postponed_at.get_or_insert(now) + POSTPONE_MAX;
         if is_postponed {
             self.start_sync(unsynced > SWITCH_BYTES_MAX / 2);
@@ -65,10 +72,10 @@ impl Group {
         is_postponed
     }
 
-    fn needs_compaction(&mut self, has_shrunk: bool) -> bool {
+    fn needs_compaction(&self, has_shrunk: bool) -> bool {
         // Different thresholds keep the replicas of a group from compacting at the same time.
         let threshold = self.groups.compaction_bytes + self.replica.id() % self.groups.compaction_bytes / 2;
-        let is_due = (has_shrunk || self.files.needs_compaction(threshold)) && !self.postpone();
+        let is_due = has_shrunk || self.files.needs_compaction(threshold);
         let Some(space) = &self.groups.space else { return is_due };
         let ((snapshot, logs), live) = (self.files.sizes(), self.machine.store.live_bytes() as u64);
         let has_paused = || self.snapshots.begun_at.is_none_or(|at| self.groups.clock.monotonic() >= at + PAUSE_MIN);

@@ -16,7 +16,7 @@ use crate::protocol::strong::call::GroupResponse;
 
 const SYNC_LAG_MAX: Duration = Duration::from_millis(SYNC_LAG_MS_MAX);
 const DISK_BYTES_PER_SEC_MIN: u64 = 20 << 20;
-/// A longer write is worth another processor.
+/// Larger writes use the blocking pool.
 const SHORT_WRITE_BYTES: u64 = 64 << 10;
 
 pub(super) type Write = Box<dyn FnOnce() -> io::Result<ReplicaFiles> + Send>;

@@ -294,7 +294,7 @@ impl Replica {
     }
 
     /// Proposes the effects of an executed batch. For a batch without effects, confirms leadership instead, unless
-    /// that `is_confirmed`.
+    /// `is_confirmed` is set.
     pub(crate) fn propose(&mut self, effects: Option<Vec<u8>>, is_confirmed: bool) -> Result<Barrier, Reset> {
         self.wake();
         let mut read = 0;

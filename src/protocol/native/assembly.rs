@@ -63,6 +63,11 @@ impl Assembly {
         }
     }
 
+    #[cfg(feature = "server")]
+    pub(crate) fn awaits_huge_frame(&self) -> bool {
+        self.large.as_ref().is_some_and(|large| large.whole >= crate::base::limits::HUGE_VALUE_BYTES)
+    }
+
     /// Bytes held of frames not yet cut.
     pub fn held_bytes(&self) -> usize {
         self.buf.len() + self.large.as_ref().map_or(0, |large| LENGTH_BYTES + large.bytes.len())

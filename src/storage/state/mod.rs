@@ -15,5 +15,5 @@ pub(super) use self::frequencies::Frequencies;
 pub(super) use self::memory::Memory;
 pub(super) use self::policy::StorePolicy;
 pub(super) use self::progress::{Background, Cold, Recovery, SystemChanges};
-pub(super) use self::reads::ReadLog;
+pub(super) use self::reads::{ExpiredKeys, ReadLog};
 pub(super) use self::scripts::Scripts;

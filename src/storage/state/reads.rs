@@ -12,9 +12,7 @@ pub(crate) struct ReadLog {
     pub(in crate::storage) is_untouched: bool,
     /// The running operation is a read on a Raft follower, which does not count for eviction.
     pub(in crate::storage) is_on_follower: bool,
-    /// The running operation hides expired keys without removing them, and whether it has found one.
-    pub(in crate::storage) keeps_expired: bool,
-    pub(in crate::storage) has_kept_expired: bool,
+    pub(in crate::storage) expired: ExpiredKeys,
     bytes: Vec<u8>,
     pub(in crate::storage) ends: Vec<usize>,
     /// The use clock when the first key was logged.
@@ -23,9 +21,20 @@ pub(crate) struct ReadLog {
     pub(in crate::storage) bytes_left: usize,
 }
 
+/// What the running operation does with the expired keys that it finds. It never returns them.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(in crate::storage) enum ExpiredKeys {
+    #[default]
+    Remove,
+    Keep,
+    /// Like `Keep`, once it has found one.
+    Kept,
+}
+
 impl ReadLog {
     pub(in crate::storage) fn set_on_follower(&mut self, is_on_follower: bool) {
-        [self.is_on_follower, self.is_untouched, self.keeps_expired] = [is_on_follower; 3];
+        (self.is_on_follower, self.is_untouched) = (is_on_follower, is_on_follower);
+        self.expired = if is_on_follower { ExpiredKeys::Keep } else { ExpiredKeys::Remove };
     }
 
     /// Empties the log.

@@ -13,6 +13,7 @@ use crate::commands::database_op;
 use crate::commands::eval::is_script;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::{Call, GroupResponse, is_plain_read};
+use crate::storage::state::ExpiredKeys;
 use crate::storage::store::Target;
 use crate::storage::table::{KeyLocation, PREFETCH_BATCH};
 
@@ -47,9 +48,9 @@ impl StateMachine {
     pub(crate) fn read_committed(&mut self, ops: &[Op], wire: Wire, now: UnixMs) -> Option<ReplyBuf> {
         let counts = [Counter::Hits, Counter::Misses].map(|counter| (counter, self.store.counters.count(counter)));
         self.limit_time(true, now + BLOCKING_MS_MAX);
-        (self.store.reads.keeps_expired, self.store.reads.has_kept_expired) = (true, false);
+        self.store.reads.expired = ExpiredKeys::Keep;
         let replies = self.execute_reads(ops, wire, now);
-        self.store.reads.keeps_expired = false;
+        self.store.reads.expired = ExpiredKeys::Remove;
         if replies.is_none() {
             counts.into_iter().for_each(|(counter, count)| self.store.counters.set(counter, count));
             self.store.take_events();
@@ -71,8 +72,11 @@ impl StateMachine {
                     return None;
                 }
                 self.store.execute_nested_on(Target::at(*location, &op.key, now), op, &mut replies, &mut |_, _| {});
+                if self.store.reads.expired == ExpiredKeys::Kept {
+                    return None;
+                }
             }
         }
-        (!self.store.reads.has_kept_expired).then_some(replies)
+        Some(replies)
     }
 }

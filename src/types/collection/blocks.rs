@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::bits::{BLOCK_BITS, BLOCK_BYTES};
 use super::pair;
-use super::tree::{CHILDREN_MAX, Node, Tree};
+use super::tree::{Node, Tree};
 use super::{Collection, Content};
 use crate::base::prefetch::prefetch;
 
@@ -14,14 +14,10 @@ const KEY: std::ops::Range<usize> = 1..9;
 const BLOCK_START: usize = KEY.end + 1;
 const PAIR_BYTES: usize = BLOCK_START + BLOCK_BYTES;
 
-/// The child in which a bit belongs. This binary search has no branch that could be mispredicted.
+/// The child in which a bit belongs.
 #[inline]
 fn child_for(children: &[Tree], bit: u64) -> usize {
-    let Some(last) = children.len().checked_sub(1) else { return 0 };
-    (0..CHILDREN_MAX.ilog2()).rev().fold(0, |at, step| {
-        let next = last.min(at + (1 << step));
-        std::hint::select_unpredictable(children[next].prefix <= bit, next, at)
-    })
+    children.partition_point(|child| child.prefix <= bit).saturating_sub(1)
 }
 
 /// Moves each tree towards the leaf of the bit `number >> shift`, a level at a time, so that the cache misses overlap.

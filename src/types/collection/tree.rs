@@ -9,7 +9,7 @@ use super::editor::Edit;
 use super::leaf::Leaf;
 use super::pair::{self, Pair};
 
-pub(super) const CHILDREN_MAX: usize = 32;
+const CHILDREN_MAX: usize = 32;
 /// A leaf splits above this size, because a lookup scans it.
 pub(super) const LEAF_BYTES: usize = 512;
 /// Long pairs raise that size, so that up to this many share the overhead of a node.

@@ -34,7 +34,8 @@ use crate::actors::runtime::wait::wait_until;
 use crate::base::counters::Counter;
 use crate::base::id::ClusterName;
 use crate::base::limits::{
-    CLIENT_INFLIGHT_FRAMES_MAX, FRAME_BYTES_MAX, HELLO_MAX, HUGE_VALUE_BYTES, LOGIN_MAX, PASSWORD_BYTES_MAX,
+    BLOCKED_MAX, CLIENT_INFLIGHT_FRAMES_MAX, FRAME_BYTES_MAX, HELLO_MAX, HUGE_VALUE_BYTES, LOGIN_MAX,
+    PASSWORD_BYTES_MAX,
 };
 use crate::cluster::features::UPGRADE_PATH;
 use crate::net::Stream;
@@ -304,7 +305,9 @@ async fn read(
             && now() > since.max(answered_at) + PROGRESS_EVERY
         {
             answered_at = now();
-            context.handles.clock.note_transfer(since);
+            if frames.awaits_huge_frame() && answered_at < since + BLOCKED_MAX {
+                context.handles.clock.note_transfer(since);
+            }
             answers.send(frame::to_bytes(&Message::Answer { id: 0, answer: Answer::Pong }));
         }
         context.bytes_in.set(context.bytes_in.get() + read as u64);

@@ -69,7 +69,7 @@ pub(super) fn leading_requests(
 }
 
 impl Parser<'_> {
-    /// Appends the command's request to `run`. It is built in place, because each move of it stalls the processor.
+    /// Appends the command's request to `run`. It is built in place to avoid copies.
     #[inline(always)]
     fn parse(&self, raw: RawCommand<'_>, run: &mut PendingBatch) -> Option<&'static Command> {
         if raw.len() < 2 {
