@@ -1,8 +1,7 @@
 """Follows the Operations guide from the release archive: installs three hosts, changes the password and the certificates
 under load, loses every data directory, and restores a scheduled backup. Needs root, iproute2 and redis-py.
 
-Each host is a network namespace with its own /etc, /usr/local/bin and /var/lib. This script stands in for `ssh`, `scp`
-and `systemctl`: it runs the unit's command as the unit's user, under its system call filter.
+The hosts are those of hosts.py. Their nodes run under the unit's system call filter.
 """
 
 import json
@@ -19,6 +18,7 @@ import time
 from pathlib import Path
 
 import netns
+from hosts import Hosts
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 from redis.sentinel import Sentinel
@@ -31,55 +31,18 @@ from checked import passed, same
 from cluster import eventually
 
 COMMANDS_MAX = 10
-TOOLS = {
-    "ssh": """host=${1#root@}; shift
-exec nsenter -t "$(cat "$LAB/$host.pid")" -m -n sh -c "cd $LAB/home-$host && $*"
-""",
-    "scp": """for target; do :; done
-host=${target%%:*}; path=${target#*:}
-for file; do
-    case $file in -r | "$target") ;; *) ssh "$host" "cp -r $(realpath "$file") ${path:-.}" || exit ;; esac
-done
-""",
-    "systemctl": f"""unit=/etc/systemd/system/trellis.service
-case $1 in enable | start)
-    for dir in $(sed -n 's/^StateDirectory=//p' $unit); do install -d -m 700 -o trellis "/var/lib/$dir"; done
-    cd /
-    TRELLIS_BACKUP_EVERY=5s {sys.executable} {ROOT}/tests/clients/confined.py setpriv --reuid trellis --regid trellis \\
-        --clear-groups $(sed -n 's/^ExecStart=//p' $unit) >>/var/lib/node.log 2>&1 </dev/null &
-    echo $! >/var/lib/node.pid
-esac
-""",
-}
-HOST = """mount --bind {lab}/etc-{host} /etc && mount -t tmpfs -o mode=755 none /usr/local/bin &&
-mount -t tmpfs -o mode=755 none /var/lib && echo $$ >{lab}/{host}.pid && exec sleep infinity"""
+LAUNCHER = f"env TRELLIS_BACKUP_EVERY=5s {sys.executable} {ROOT}/tests/clients/confined.py"
 
 
-class Lab:
+class Lab(Hosts):
     def __init__(self, network, folder):
-        self.folder, self.hosts, self.holders = folder, [network.address(n) for n in range(3)], []
         subprocess.run([ROOT / ".ci" / "release", folder], check=True)
-        (folder / "tools").mkdir()
-        for name, text in TOOLS.items():
-            (folder / "tools" / name).write_text(f"#!/bin/sh\n{text}")
-            (folder / "tools" / name).chmod(0o755)
-        self.environment = {"PATH": f"{folder}/tools:/usr/local/bin:/usr/sbin:/usr/bin:/bin", "LAB": str(folder)}
-        for n, host in enumerate(self.hosts):
-            subprocess.run(["cp", "-a", "/etc", folder / f"etc-{host}"], check=True)
-            (folder / f"home-{host}").mkdir()
-            mounts = ["unshare", "--mount", "sh", "-c", HOST.format(lab=folder, host=host)]
-            self.holders.append(subprocess.Popen(network.command(n, mounts)))
-            eventually((folder / f"{host}.pid").exists, f"{host} is up")
-
-    def shell(self, script, check=True):
-        options = {"cwd": self.folder, "env": self.environment, "text": True, "stdout": subprocess.PIPE}
-        return subprocess.run(["bash", "-ec", script], check=check, **options).stdout
+        super().__init__(network, folder, LAUNCHER)
 
     def guide(self, heading):
         """The commands under a heading, for these hosts."""
         text = (ROOT / "docs/guides/OPERATIONS.md").read_text().split(f"# {heading}\n")[1].split("\n##")[0]
-        text = re.sub(r"10\.0\.0\.([123])", lambda match: self.hosts[int(match[1]) - 1], text)
-        return re.findall(r"```bash\n(.*?)```", text, re.DOTALL)
+        return re.findall(r"```bash\n(.*?)```", self.with_addresses(text), re.DOTALL)
 
     def status(self, host):
         login = "--tls-ca cluster/ca.pem --password-file cluster/password"
@@ -150,7 +113,7 @@ def rotate(lab):
     load, old = Load(lab.client()), lab.client()
     begin, end = lab.guide("A new password")
     lab.shell(begin)
-    eventually(lambda: all(map(lab.status, lab.hosts)), "the new password works", 10, 0.5)
+    same(all(map(lab.status, lab.hosts)), True, "the new password works")
     same(old.ping(), True, "the old password during the rotation")
     load.client, done = lab.client(), load.done
     eventually(lambda: load.done > done + 40, "the clients use the new password")
@@ -188,7 +151,7 @@ def main():
         install(lab)
         lose_and_restore(lab, rotate(lab))
     except BaseException:
-        print(*(lab.shell(f"ssh root@{host} tail -20 /var/lib/node.log", False) for host in lab.hosts))
+        print(lab.logs())
         raise
     finally:
         lab.close()

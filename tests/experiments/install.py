@@ -7,6 +7,10 @@ cluster on ports 5000 to 5002 and an empty Redis on 6379. They can use the insta
 redis-cli, redis-server, curl, openssl and python3. A page may start nodes on ports 5003 to 5099 and Sentinels on 26379
 to 26389. Its processes are killed when it ends. This needs Linux.
 
+The `bash` blocks of a guide are for separate hosts, and need root and iproute2. They run as a second script, with a
+release archive and the hosts 10.0.0.1 to 10.0.0.4 of hosts.py. Unless the page has its own `trellis init`, the blocks
+of "A first cluster" in OPERATIONS.md run first. kubernetes_chart.py runs the blocks of KUBERNETES.md.
+
 A comment after a command and at least two spaces is expected output: the command must print these words, in which `...`
 stands for any text. Put other comments on their own lines.
 """
@@ -26,6 +30,9 @@ import tarfile
 import tempfile
 from pathlib import Path
 
+import netns
+from hosts import Hosts
+
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tests" / "clients"))
 
@@ -35,6 +42,13 @@ WAYS = ("archive", "git", "package")
 TOOLS = ("redis-cli", "redis-server", "curl", "openssl", "python3")
 PORTS = (*range(5000, 5100), *range(15000, 15100), *range(26379, 26390), 6379, 8080)
 PAGE_SECONDS_MAX = 300
+HOSTS = 4
+# A block that names a scheduled backup is preceded by a command that writes it.
+SCHEDULED_BACKUP = re.compile(r"/var/lib/trellis-backups/trellis-\w+")
+TAKE_BACKUP = (
+    "ssh root@10.0.0.1 trellis-cli 10.0.0.1:5000 --tls-ca /etc/trellis/ca.pem --password-file /etc/trellis/password "
+    "backup {}\n"
+)
 PR_SET_CHILD_SUBREAPER = 36
 # Matches a here-document, so that its lines are left alone, or a command of one or more lines with expected output.
 EXPECTATION = re.compile(
@@ -81,16 +95,31 @@ def install(way, folder, cargo_options):
     return folder / "bin", top
 
 
-def blocks(page, language):
-    found = re.findall(rf"^( *)```{language}\n(.*?)^\1```", page.read_text(), re.DOTALL | re.MULTILINE)
+def blocks(text, language):
+    found = re.findall(rf"^( *)```{language}\n(.*?)^\1```", text, re.DOTALL | re.MULTILINE)
     return [re.sub(rf"(?m)^{indent}", "", block) for indent, block in found]
 
 
-def script_of(page):
-    """Returns the script and its expectations. The script marks where each checked command's output starts and ends."""
-    examples, expectations = blocks(page, "sh"), []
+def local_examples(page):
+    examples = blocks(page.read_text(), "sh")
     if page.name == "README.md":
         examples = [example for example in examples if not example.startswith("cargo ")]
+    return "".join(examples)
+
+
+def host_examples(page):
+    script = ""
+    for example in blocks(page.read_text(), "bash"):
+        script += "".join(map(TAKE_BACKUP.format, SCHEDULED_BACKUP.findall(example))) + example
+    if "trellis init" in script:
+        return script
+    section = page.with_name("OPERATIONS.md").read_text().split("## A first cluster\n")[1].split("\n## ")[0]
+    return "".join(blocks(section, "bash")) + script
+
+
+def marked(examples):
+    """Returns the script and its expectations. The script marks where each checked command's output starts and ends."""
+    expectations = []
 
     def mark(match):
         if match["end"]:
@@ -99,7 +128,7 @@ def script_of(page):
         number = len(expectations) - 1
         return f"echo '<output {number}>'\n{match['command']}\necho '</output {number}>'"
 
-    return EXPECTATION.sub(mark, "".join(examples)), expectations
+    return EXPECTATION.sub(mark, examples), expectations
 
 
 def check_output(output, expectations):
@@ -145,41 +174,78 @@ def start_servers(folder, options):
 
 def check_installation(readme, folder, options):
     """The README's configuration is valid, and the programs include the dashboard."""
-    (folder / "trellis.toml").write_text(blocks(readme, "toml")[0])
+    (folder / "trellis.toml").write_text(blocks(readme.read_text(), "toml")[0])
     script = "trellis --config trellis.toml --check-config; curl -fsS localhost:15000/"
     result = subprocess.run(["bash", "-ec", script], cwd=folder, capture_output=True, check=False, **options)
     if b"<!doctype html>" not in result.stdout:
         raise ExampleError(f"{script}\n{result.stderr.decode()}")
 
 
-def run_page(page, programs, folder):
+def run_script(examples, folder, options, shell=("bash",)):
+    """Returns the number of outputs that were checked."""
+    script, expectations = marked(examples)
+    (folder / "page.sh").write_text(f"""trap 'echo "failed: $BASH_COMMAND"' ERR\n{script}""")
+    log = folder / "output.log"
+    with log.open("a") as file:
+        command = [*shell, "-e", folder / "page.sh"]
+        process = subprocess.Popen(command, cwd=folder / "work", stdout=file, stderr=file, **options)
+    try:
+        if code := process.wait(PAGE_SECONDS_MAX):
+            raise ExampleError(f"exit status {code}")
+    except subprocess.TimeoutExpired:
+        raise ExampleError(f"not finished after {PAGE_SECONDS_MAX} s") from None
+    check_output(log.read_text(errors="replace"), expectations)
+    return len(expectations)
+
+
+def run_locally(page, programs, folder, options):
+    # The examples must not reach a server that someone else has started.
+    for port in PORTS:
+        try:
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError as error:
+            sys.exit(f"the examples need port {port}: {error.strerror}")
+    start_servers(folder, options)
+    if page.name == "README.md":
+        check_installation(page, folder, options)
+    return run_script(local_examples(page), folder, options)
+
+
+def run_on_hosts(page, programs, folder, options):
+    """The script runs in the namespace that routes between the hosts, and can reach nothing else."""
+    with tarfile.open(folder / "work" / "trellis-release.tar.gz", "w:gz", compresslevel=0, dereference=True) as archive:
+        for name in ("trellis", "trellis-cli"):
+            archive.add(programs / name, f"trellis-release/bin/{name}")
+    network = netns.Network(f"trellis-{os.getpid()}", HOSTS)
+    try:
+        network.make()
+        hosts = Hosts(network, folder)
+        options = options | {"env": options["env"] | hosts.environment}
+        examples = hosts.with_addresses(host_examples(page))
+        try:
+            return run_script(examples, folder, options, network.command(None, ["bash"]))
+        except ExampleError:
+            print(hosts.logs())
+            raise
+    finally:
+        network.unmake()
+
+
+def run_page(page, language, programs, folder):
     """Returns whether the examples worked, and shows their output if not."""
-    script, expectations = script_of(page)
     for name in ("tools", "home", "tmp", "work"):
         (folder / name).mkdir()
     options = {"env": user_environment(programs, folder), "stdin": subprocess.DEVNULL, "start_new_session": True}
     log = folder / "output.log"
+    log.touch()
     try:
-        with log.open("a") as file:
-            start_servers(folder, options)
-            if page.name == "README.md":
-                check_installation(page, folder, options)
-            (folder / "page.sh").write_text(f"""trap 'echo "failed: $BASH_COMMAND"' ERR\n{script}""")
-            shell = subprocess.Popen(
-                ["bash", "-e", folder / "page.sh"], cwd=folder / "work", stdout=file, stderr=file, **options
-            )
-        try:
-            if code := shell.wait(PAGE_SECONDS_MAX):
-                raise ExampleError(f"exit status {code}")
-        except subprocess.TimeoutExpired:
-            raise ExampleError(f"not finished after {PAGE_SECONDS_MAX} s") from None
-        check_output(log.read_text(errors="replace"), expectations)
+        count = (run_locally if language == "sh" else run_on_hosts)(page, programs, folder, options)
     except ExampleError as error:
-        print(log.read_text(errors="replace"), f"FAILED {page.name}: {error}", sep="\n", flush=True)
+        print(log.read_text(errors="replace"), f"FAILED {page.name} ({language}): {error}", sep="\n", flush=True)
         return False
     finally:
         kill_descendants()
-    print(f"ok {page.name}: {len(expectations)} outputs checked", flush=True)
+    print(f"ok {page.name} ({language}): {count} outputs checked", flush=True)
     return True
 
 
@@ -188,20 +254,18 @@ def run_pages(programs, top, selection):
     guides = sorted((top / "docs" / "guides").glob("*.md"))
     if not guides:
         sys.exit(f"{top} has no docs/guides")
-    pages = [page for page in [top / "README.md", *guides] if page.name != "KUBERNETES.md" and blocks(page, "sh")]
+    pages = [page for page in [top / "README.md", *guides] if page.name != "KUBERNETES.md"]
     pages = [page for page in pages if selection.search(page.name)]
-    if not pages:
+    scripts = [(page, language) for page in pages for language in ("sh", "bash") if blocks(page.read_text(), language)]
+    if not scripts:
         sys.exit(f"no page with examples matches {selection.pattern!r}")
     failed = []
-    for page in pages:
-        # The examples must not reach a server that someone else has started.
-        for port in PORTS:
-            try:
-                socket.create_server(("127.0.0.1", port)).close()
-            except OSError as error:
-                sys.exit(f"the examples need port {port}: {error.strerror}")
+    for page, language in scripts:
+        if language == "bash" and not (os.geteuid() == 0 and shutil.which("ip")):
+            print(f"SKIPPED {page.name} (bash): needs root and iproute2", flush=True)
+            continue
         with tempfile.TemporaryDirectory(prefix="trellis-") as folder:
-            if not run_page(page, programs, Path(folder)):
+            if not run_page(page, language, programs, Path(folder)):
                 failed.append(page.name)
     return failed
 
