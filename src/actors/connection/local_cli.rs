@@ -41,6 +41,12 @@ impl LocalCli {
         let ((listener, file), path, folder) = socket.map_err(|error| context("cannot create a socket", &error))?;
         let mut command = Command::new(cli_program());
         command.arg(path).args(["--json", "--cluster-name", handles.identity.cluster.as_str()]).args(args).env_clear();
+        // A backup to S3 finds its endpoint, credentials and CA certificates through these.
+        for (name, value) in std::env::vars_os() {
+            if name.to_str().is_some_and(|it| it == "HOME" || it.starts_with("AWS_") || it.starts_with("SSL_CERT_")) {
+                command.env(name, value);
+            }
+        }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let child = command.spawn().map_err(|error| context("cannot run trellis-cli", &error))?;
         if let Some(pid) = child.id() {

@@ -9,12 +9,16 @@
 //! `entries` and `manifest` use the data directory's format, `protocol::journal`. Keys are never used as file names.
 //! The value of a collection is its Trellis payload. A large one is in parts instead, with one entry in each block.
 
+use std::fmt::Display;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use ring::digest::{Context, SHA256};
+use scopeguard::ScopeGuard;
 
 use trellis::base::database::split;
 use trellis::base::entry::{BodyRef, EntryRef};
@@ -29,37 +33,89 @@ use trellis::protocol::journal::{
 use trellis::protocol::{dump, export};
 
 pub(crate) const BLOBS: &str = "blobs";
-const ENTRIES: &str = "entries";
-const MANIFEST: &str = "manifest";
+pub(crate) const ENTRIES: &str = "entries";
+pub(crate) const MANIFEST: &str = "manifest";
 const UNFINISHED: &str = "manifest.new";
 /// Maximum size of an entry, excluding its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
+const HASH_BUFFER_BYTES: usize = 64 << 10;
 
 /// Prefixes an error with a path.
-fn path_error(path: &Path, reason: impl std::fmt::Display) -> io::Error {
+pub(crate) fn path_error(path: &Path, reason: impl Display) -> io::Error {
     io::Error::other(format!("{}: {reason}", path.display()))
 }
 
-/// Creates a new file with mode 0600.
-fn create(path: &Path) -> io::Result<File> {
-    let open = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-    open.map_err(|error| path_error(path, error))
+/// The place of one backup: a directory, or a prefix in a bucket. All methods block.
+pub(crate) trait Folder: Send + Sync {
+    /// The path or URL, for messages.
+    fn path(&self) -> &Path;
+
+    fn is_remote(&self) -> bool;
+
+    /// Creates `entries` if the folder is new or empty. An error includes the path.
+    fn begin(&self) -> io::Result<Box<dyn NewFile>>;
+
+    fn create(&self, name: &str) -> io::Result<Box<dyn NewFile>>;
+
+    /// Returns a file and its size.
+    fn open(&self, name: &str) -> io::Result<(Box<dyn Content>, u64)>;
+
+    fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// Writes the manifest atomically and durably. An error includes the path.
+    fn commit(&self, manifest: &[u8]) -> io::Result<()>;
+
+    /// Empties the folder for a retry, unless it has a manifest. If this fails, a restore still rejects the backup.
+    fn discard(&self);
+
+    /// Prefixes an error with the path of a file.
+    fn error(&self, name: &str, reason: &dyn Display) -> io::Error {
+        path_error(&self.path().join(name), reason)
+    }
 }
 
-/// Writes a backup. Dropping it unfinished leaves an empty directory. Errors include the path.
-pub(crate) struct Writer {
-    dir: PathBuf,
-    entries: File,
-    /// The manifest so far: `before` counts bytes and `follows` counts entries.
-    summary: FileHead,
-    /// Older releases would misread an entry.
-    uses_format_4: bool,
-    uses_format_6: bool,
+/// A file that is being written.
+pub(crate) trait NewFile: Write + Send {
+    /// Prepares for [`Self::truncate`] to the current length.
+    fn mark(&mut self) {}
+
+    /// Returns to the last mark, at which the file had this length.
+    fn truncate(&mut self, length: u64) -> io::Result<()>;
+
+    /// Makes the content durable.
+    fn finish(self: Box<Self>) -> io::Result<()>;
 }
 
-impl Writer {
-    /// Starts a backup in a new or empty directory.
-    pub(crate) fn create(dir: &Path) -> io::Result<Self> {
+/// A file that is being read.
+pub(crate) trait Content: Read + Seek + Send {}
+
+impl<T: Read + Seek + Send> Content for T {}
+
+impl NewFile for File {
+    fn truncate(&mut self, length: u64) -> io::Result<()> {
+        self.set_len(length)?;
+        self.seek(SeekFrom::Start(length)).map(drop)
+    }
+
+    fn finish(self: Box<Self>) -> io::Result<()> {
+        self.sync_all()
+    }
+}
+
+/// A local directory that only its owner can read.
+pub(crate) struct Directory(pub(crate) PathBuf);
+
+impl Folder for Directory {
+    fn path(&self) -> &Path {
+        &self.0
+    }
+
+    fn is_remote(&self) -> bool {
+        false
+    }
+
+    fn begin(&self) -> io::Result<Box<dyn NewFile>> {
+        let dir = self.path();
         let named = |error: io::Error| path_error(dir, error);
         match DirBuilder::new().mode(0o700).create(dir) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -70,10 +126,79 @@ impl Writer {
             }
             made => made.map_err(named)?,
         }
+        self.create(ENTRIES).map_err(|error| self.error(ENTRIES, &error))
+    }
+
+    fn create(&self, name: &str) -> io::Result<Box<dyn NewFile>> {
+        if name.starts_with(BLOBS) {
+            fs::create_dir_all(self.0.join(BLOBS))?;
+        }
+        Ok(Box::new(OpenOptions::new().write(true).create_new(true).mode(0o600).open(self.0.join(name))?))
+    }
+
+    fn open(&self, name: &str) -> io::Result<(Box<dyn Content>, u64)> {
+        let file = File::open(self.0.join(name))?;
+        let bytes = file.metadata()?.len();
+        Ok((Box::new(file), bytes))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.0.join(name))
+    }
+
+    fn commit(&self, manifest: &[u8]) -> io::Result<()> {
+        let blobs = self.0.join(BLOBS);
+        if blobs.exists() {
+            File::open(&blobs).and_then(|dir| dir.sync_all()).map_err(|error| path_error(&blobs, error))?;
+        }
+        let written = self.create(UNFINISHED).and_then(|mut file| {
+            file.write_all(manifest)?;
+            file.finish()?;
+            fs::rename(self.0.join(UNFINISHED), self.0.join(MANIFEST))
+        });
+        written.map_err(|error| self.error(MANIFEST, &error))?;
+        File::open(&self.0).and_then(|dir| dir.sync_all()).map_err(|error| path_error(&self.0, error))?;
+        // The directory may be new. Its parent may be writable without being readable.
+        File::open(self.0.join("..")).map_or(Ok(()), |dir| dir.sync_all()).map_err(|error| self.error("..", &error))
+    }
+
+    fn discard(&self) {
+        if !self.0.join(MANIFEST).exists() {
+            let _ = self.remove(UNFINISHED);
+            let _ = self.remove(ENTRIES);
+            let _ = fs::remove_dir_all(self.0.join(BLOBS));
+        }
+    }
+}
+
+/// The name of a blob's file within a backup.
+pub(crate) fn blob_name(hash: BlobHash) -> String {
+    format!("{BLOBS}/{hash}")
+}
+
+/// Discards a backup when it is dropped.
+type Unfinished = ScopeGuard<Arc<dyn Folder>, fn(Arc<dyn Folder>)>;
+
+/// Writes a backup. Dropping it unfinished leaves an empty folder. Errors include the path.
+pub(crate) struct Writer {
+    /// Declared first, so that its upload is aborted before the backup is discarded.
+    entries: Box<dyn NewFile>,
+    folder: Unfinished,
+    /// The manifest so far: `before` counts bytes and `follows` counts entries.
+    summary: FileHead,
+    /// Older releases would misread an entry.
+    uses_format_4: bool,
+    uses_format_6: bool,
+}
+
+impl Writer {
+    /// Starts a backup in a new or empty folder.
+    pub(crate) fn create(folder: Arc<dyn Folder>) -> io::Result<Self> {
         let nonce = rand::random();
+        let discard: fn(Arc<dyn Folder>) = |folder| folder.discard();
         let mut writer = Self {
-            entries: create(&dir.join(ENTRIES))?,
-            dir: dir.to_owned(),
+            entries: folder.begin()?,
+            folder: scopeguard::guard(folder, discard),
             summary: FileHead::of(Kind::Finished, nonce),
             uses_format_4: false,
             uses_format_6: false,
@@ -82,21 +207,25 @@ impl Writer {
         Ok(writer)
     }
 
-    /// The position for [`Self::rewind`].
-    pub(crate) fn position(&self) -> FileHead {
+    pub(crate) fn folder(&self) -> Arc<dyn Folder> {
+        Arc::clone(&self.folder)
+    }
+
+    /// The position for [`Self::rewind`]. It replaces any earlier one.
+    pub(crate) fn mark(&mut self) -> FileHead {
+        self.entries.mark();
         self.summary
     }
 
-    /// Removes the blocks after a position. An error discards the backup.
+    /// Removes the blocks after the last mark. An error discards the backup.
     pub(crate) fn rewind(mut self, to: FileHead) -> io::Result<Self> {
         self.summary = to;
-        let rewound = self.entries.set_len(to.before).and_then(|()| self.entries.seek(SeekFrom::Start(to.before)));
-        rewound.map_err(|error| path_error(&self.dir.join(ENTRIES), error))?;
+        self.entries.truncate(to.before).map_err(|error| self.folder.error(ENTRIES, &error))?;
         Ok(self)
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.entries.write_all(bytes).map_err(|error| path_error(&self.dir.join(ENTRIES), error))?;
+        self.entries.write_all(bytes).map_err(|error| self.folder.error(ENTRIES, &error))?;
         self.summary.before += bytes.len() as u64;
         Ok(())
     }
@@ -159,13 +288,12 @@ impl Writer {
 
     /// Appends a blob that consists of these files. An error discards the backup.
     pub(crate) fn add_blob(self, hash: BlobHash, chunks: &[PathBuf]) -> io::Result<Self> {
-        let blobs = self.dir.join(BLOBS);
-        fs::create_dir_all(&blobs).map_err(|error| path_error(&blobs, error))?;
-        let path = blobs.join(hash.to_string());
-        let mut file = create(&path)?;
-        let copied = chunks.iter().try_for_each(|chunk| io::copy(&mut File::open(chunk)?, &mut file).map(drop));
-        let synced = copied.and_then(|()| file.sync_all()).and_then(|()| File::open(&blobs)?.sync_all());
-        synced.map_err(|error| path_error(&path, error))?;
+        let name = blob_name(hash);
+        let copied = self.folder.create(&name).and_then(|mut file| {
+            chunks.iter().try_for_each(|chunk| io::copy(&mut File::open(chunk)?, &mut file).map(drop))?;
+            file.finish()
+        });
+        copied.map_err(|error| self.folder.error(&name, &error))?;
         self.add_records(&[blob_record(hash)])
     }
 
@@ -186,33 +314,27 @@ impl Writer {
         Ok(self)
     }
 
-    /// Syncs the entries, then completes the backup by writing the manifest.
+    /// Stores the entries, then completes the backup by writing the manifest. A remote backup is verified first.
     pub(crate) fn finish(self) -> io::Result<()> {
-        let (unfinished, manifest) = (self.dir.join(UNFINISHED), self.dir.join(MANIFEST));
-        self.entries.sync_all().map_err(|error| path_error(&self.dir.join(ENTRIES), error))?;
-        let mut file = create(&unfinished)?;
-        let head = if self.uses_format_6 {
-            self.summary.encode_with_format_6()
-        } else {
-            self.summary.encode_with(self.uses_format_4)
-        };
-        let written = file.write_all(&head).and_then(|()| file.sync_all());
-        written.and_then(|()| fs::rename(&unfinished, &manifest)).map_err(|error| path_error(&manifest, error))?;
-        File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(|error| path_error(&self.dir, error))?;
-        // The directory may be new. Its parent may be writable without being readable.
-        let parent = self.dir.join("..");
-        File::open(&parent).map_or(Ok(()), |dir| dir.sync_all()).map_err(|error| path_error(&parent, error))
+        let verifies = self.folder.is_remote();
+        self.commit(verifies)
     }
-}
 
-impl Drop for Writer {
-    fn drop(&mut self) {
-        if !self.dir.join(MANIFEST).exists() {
-            // Empty the directory for a retry. If this fails, a restore still rejects the unfinished backup.
-            let _ = fs::remove_file(self.dir.join(UNFINISHED));
-            let _ = fs::remove_file(self.dir.join(ENTRIES));
-            let _ = fs::remove_dir_all(self.dir.join(BLOBS));
+    /// Like [`Self::finish`], but verifies a local backup too.
+    pub(crate) fn verify_and_finish(self) -> io::Result<()> {
+        self.commit(true)
+    }
+
+    fn commit(self, verifies: bool) -> io::Result<()> {
+        let Self { entries, folder, summary, uses_format_4, uses_format_6 } = self;
+        entries.finish().map_err(|error| folder.error(ENTRIES, &error))?;
+        if verifies {
+            Reader::verify(Arc::clone(&folder), summary)?.verify_blobs()?;
         }
+        let head = if uses_format_6 { summary.encode_with_format_6() } else { summary.encode_with(uses_format_4) };
+        folder.commit(&head)?;
+        ScopeGuard::into_inner(folder);
+        Ok(())
     }
 }
 
@@ -232,8 +354,8 @@ pub(crate) fn is_last_part(block: &[Entry]) -> Option<bool> {
 
 /// Reads a verified backup.
 pub(crate) struct Reader {
-    path: PathBuf,
-    entries: File,
+    folder: Arc<dyn Folder>,
+    entries: Box<dyn Content>,
     summary: FileHead,
     at: u64,
     keys: u64,
@@ -243,17 +365,17 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// Opens a backup and verifies all of it. An error names the missing or damaged file.
-    pub(crate) fn open(dir: &Path) -> io::Result<Self> {
-        let manifest = dir.join(MANIFEST);
-        if !manifest.exists() {
-            return Err(path_error(&manifest, "not found: this is not a backup, or it was never finished"));
-        }
-        let (summary, _, bytes) = read_header(&manifest, Kind::Finished)?;
+    /// Opens a backup and verifies its entries. An error names the missing or damaged file.
+    pub(crate) fn open(folder: Arc<dyn Folder>) -> io::Result<Self> {
+        let (summary, _, bytes) = read_header(&*folder, MANIFEST, Kind::Finished)?;
         if bytes != FILE_HEAD_BYTES as u64 {
-            return Err(path_error(&manifest, "is damaged"));
+            return Err(folder.error(MANIFEST, &"is damaged"));
         }
-        let mut reader = Self::open_entries(dir, summary)?;
+        Self::verify(folder, summary)
+    }
+
+    fn verify(folder: Arc<dyn Folder>, summary: FileHead) -> io::Result<Self> {
+        let mut reader = Self::open_entries(folder, summary)?;
         let mut found = 0;
         while let Some(block) = reader.next_block()? {
             let (at, entries) = (reader.at, reader.read(&block)?);
@@ -272,14 +394,39 @@ impl Reader {
         }
     }
 
+    /// Returns the blobs, after checking each file against its hash.
+    pub(crate) fn verify_blobs(&mut self) -> io::Result<Vec<BlobHash>> {
+        let (mut hashes, mut buffer) = (Vec::new(), vec![0; HASH_BUFFER_BYTES]);
+        for offset in self.blocks_of(Section::Blobs) {
+            for (_, value) in self.read_records(offset)? {
+                let hash: BlobHash = String::from_utf8_lossy(&value).parse().map_err(|_| self.damaged())?;
+                let (name, mut digest) = (blob_name(hash), Context::new(&SHA256));
+                let named = |error: io::Error| self.folder.error(&name, &error);
+                let (mut file, _) = self.folder.open(&name).map_err(named)?;
+                while let read @ 1.. = file.read(&mut buffer).map_err(named)? {
+                    digest.update(&buffer[..read]);
+                }
+                if digest.finish().as_ref() != hash.0 {
+                    return Err(self.folder.error(&name, &"is damaged"));
+                }
+                hashes.push(hash);
+            }
+        }
+        Ok(hashes)
+    }
+
+    pub(crate) fn folder(&self) -> Arc<dyn Folder> {
+        Arc::clone(&self.folder)
+    }
+
     fn seek(&mut self, offset: u64) -> io::Result<()> {
-        self.at = self.entries.seek(SeekFrom::Start(offset)).map_err(|error| path_error(&self.path, error))?;
+        self.at = self.entries.seek(SeekFrom::Start(offset)).map_err(|error| self.folder.error(ENTRIES, &error))?;
         Ok(())
     }
 
     /// Opens a second reader, without verifying the backup again.
-    pub(crate) fn reopen(&self, dir: &Path) -> io::Result<Self> {
-        Self::open_entries(dir, self.summary)
+    pub(crate) fn reopen(&self) -> io::Result<Self> {
+        Self::open_entries(self.folder(), self.summary)
     }
 
     /// The offsets of a section's blocks, for [`Self::read_records`].
@@ -299,16 +446,15 @@ impl Reader {
         Ok(self.read_records(offset)?.pop().map(|(_, catalog)| catalog))
     }
 
-    fn open_entries(dir: &Path, summary: FileHead) -> io::Result<Self> {
-        let path = dir.join(ENTRIES);
-        let (head, entries, bytes) = read_header(&path, Kind::Backup)?;
+    fn open_entries(folder: Arc<dyn Folder>, summary: FileHead) -> io::Result<Self> {
+        let (head, entries, bytes) = read_header(&*folder, ENTRIES, Kind::Backup)?;
         if head.nonce != summary.nonce || bytes != summary.before {
             let reason =
                 format!("is damaged: it is not the file of {} bytes that the manifest describes", summary.before);
-            return Err(path_error(&path, reason));
+            return Err(folder.error(ENTRIES, &reason));
         }
         Ok(Self {
-            path,
+            folder,
             entries,
             summary,
             at: FILE_HEAD_BYTES as u64,
@@ -324,7 +470,14 @@ impl Reader {
     }
 
     fn damaged(&self) -> io::Error {
-        path_error(&self.path, format!("is damaged at byte {}", self.at))
+        self.folder.error(ENTRIES, &format!("is damaged at byte {}", self.at))
+    }
+
+    fn fill(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        self.entries.read_exact(buffer).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => self.damaged(),
+            _ => self.folder.error(ENTRIES, &format!("cannot be read at byte {}: {error}", self.at)),
+        })
     }
 
     /// Returns the next block header, to be passed to [`read`](Self::read), or `None` at the end.
@@ -334,7 +487,7 @@ impl Reader {
             return Ok(None);
         }
         let mut bytes = [0; BLOCK_HEAD_BYTES];
-        self.entries.read_exact(&mut bytes).map_err(|_| self.damaged())?;
+        self.fill(&mut bytes)?;
         let block = BlockHead::decode(&bytes, self.summary.nonce);
         // Reject a length that extends past the end of the file.
         let block = block.filter(|block| block.length.saturating_add(BLOCK_HEAD_BYTES as u64) <= left);
@@ -344,7 +497,7 @@ impl Reader {
     /// Reads and verifies the entries of `block`.
     pub(crate) fn read(&mut self, block: &BlockHead) -> io::Result<Vec<Entry>> {
         let mut content = vec![0; usize::try_from(block.length).map_err(|_| self.damaged())?];
-        self.entries.read_exact(&mut content).map_err(|_| self.damaged())?;
+        self.fill(&mut content)?;
         let entries =
             Some(content).filter(|content| block.is_valid(content)).and_then(|content| entries(&content.into()));
         let entries = entries.ok_or_else(|| self.damaged())?;
@@ -354,17 +507,22 @@ impl Reader {
 }
 
 /// Opens a file of the given kind. Returns its header, the file positioned after the header, and its size.
-fn read_header(path: &Path, kind: Kind) -> io::Result<(FileHead, File, u64)> {
-    let named = |error: io::Error| path_error(path, error);
-    let mut file = File::open(path).map_err(named)?;
+fn read_header(folder: &dyn Folder, name: &str, kind: Kind) -> io::Result<(FileHead, Box<dyn Content>, u64)> {
+    let named = |error: io::Error| match error.kind() {
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory if name == MANIFEST => {
+            let reason = folder.error(name, &"not found: this is not a backup, or it was never finished");
+            io::Error::new(io::ErrorKind::NotFound, reason)
+        }
+        _ => folder.error(name, &error),
+    };
+    let (mut file, bytes) = folder.open(name).map_err(named)?;
     let mut head = Vec::new();
     Read::by_ref(&mut file).take(FILE_HEAD_BYTES as u64).read_to_end(&mut head).map_err(named)?;
-    let head = FileHead::decode(&head).map_err(|reason| path_error(path, reason))?;
-    let bytes = file.metadata().map_err(named)?.len();
+    let head = FileHead::decode(&head).map_err(|reason| folder.error(name, &reason))?;
     if head.kind == kind {
         Ok((head, file, bytes))
     } else {
-        Err(path_error(path, "is a Trellis file of the wrong type"))
+        Err(folder.error(name, &"is a Trellis file of the wrong type"))
     }
 }
 
@@ -389,8 +547,12 @@ mod tests {
 
     type TestEntry = (Vec<u8>, Vec<u8>, Option<u32>, (u32, bool, bool));
 
+    fn folder(dir: &Path) -> Arc<dyn Folder> {
+        Arc::new(Directory(dir.to_owned()))
+    }
+
     fn write(dir: &Path, blocks: &[Vec<TestEntry>]) -> Vec<Entry> {
-        let mut writer = Writer::create(dir).unwrap();
+        let mut writer = Writer::create(folder(dir)).unwrap();
         for block in blocks {
             let item = |&(ref key, ref value, ttl, (flags, is_stale, is_promised)): &TestEntry| {
                 let ttl = ttl.map(|ms| Duration::from_millis(ms.into()));
@@ -410,7 +572,7 @@ mod tests {
     }
 
     fn read(dir: &Path) -> io::Result<Vec<Entry>> {
-        let (mut reader, mut entries) = (Reader::open(dir)?, Vec::new());
+        let (mut reader, mut entries) = (Reader::open(folder(dir))?, Vec::new());
         while let Some(block) = reader.next_block()? {
             entries.extend(reader.read(&block)?);
         }
@@ -482,7 +644,7 @@ mod tests {
         write(&dir, &[]);
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!([mode(&dir), mode(&dir.join(ENTRIES)), mode(&dir.join(MANIFEST))], [0o700, 0o600, 0o600]);
-        let summary = Writer::create(&dir).err().unwrap().to_string();
+        let summary = Writer::create(folder(&dir)).err().unwrap().to_string();
         assert!(summary.contains("is not empty"), "{summary}");
         assert_eq!(read(&dir).unwrap(), []);
     }
@@ -490,9 +652,9 @@ mod tests {
     #[test]
     fn unfinished_backup_is_rejected_and_removed() {
         let temp_dir = tempfile::tempdir().unwrap();
-        let writer = Writer::create(temp_dir.path()).unwrap();
+        let writer = Writer::create(folder(temp_dir.path())).unwrap();
         assert!(read_error(temp_dir.path(), MANIFEST).contains("never finished"));
         drop(writer);
-        assert!(Writer::create(temp_dir.path()).is_ok());
+        assert!(Writer::create(folder(temp_dir.path())).is_ok());
     }
 }

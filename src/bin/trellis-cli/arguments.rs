@@ -222,13 +222,15 @@ pub(crate) enum Command {
         #[arg(required = true)]
         args: Vec<OsString>,
     },
-    /// Back up a running cluster to a new directory
+    /// Back up a running cluster to a new directory or to S3
     ///
     /// Includes every key that a quorum acknowledged before the backup, with its expiry time and flags. A key that
     /// changes during the backup is saved in one of its states. Reads at quorum unless --consistency is given.
     /// An admin's backup also includes jobs, hooks and routes with their secrets.
+    ///
+    /// The endpoint, region and credentials of S3 come from the AWS_* variables and the files in ~/.aws.
     Backup {
-        /// A new or empty directory
+        /// A new or empty directory, or s3://BUCKET/PREFIX
         dir: PathBuf,
         #[command(flatten)]
         series: super::backup::SeriesOptions,
@@ -238,7 +240,7 @@ pub(crate) enum Command {
     /// Writes nothing if the backup is damaged. Skips expired keys. An interrupted restore can be run again. Writes at
     /// quorum unless --consistency is given.
     Restore {
-        /// Directory written by `backup`
+        /// The directory or s3://BUCKET/PREFIX that `backup` wrote
         dir: PathBuf,
         /// Overwrite existing keys instead of skipping them
         #[arg(long)]

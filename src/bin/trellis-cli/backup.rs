@@ -5,6 +5,7 @@ mod catalog;
 mod keyspaces;
 mod parts;
 mod records;
+mod s3;
 mod series;
 mod siblings;
 
@@ -14,6 +15,7 @@ pub(crate) use self::siblings::CausalKeys;
 
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,8 +30,9 @@ use trellis::client::{Applied, Error, Level};
 use trellis::protocol::backup::{Section, is_catalog};
 use trellis::protocol::dump;
 
+use self::s3::Prefix;
 use self::series::Series;
-use super::archive::{Entry, Reader, Writer, is_last_part};
+use super::archive::{Directory, Entry, Folder, Reader, Writer, is_last_part};
 use super::blob::file_error;
 use super::cluster::Cluster;
 use super::items::{self, ATTEMPTS_MAX, Budget, GROUPS_AT_ONCE, RETRY_DELAY, is_transient};
@@ -55,7 +58,7 @@ pub(crate) fn at_quorum(cluster: &Cluster) -> (Cluster, Level) {
     (Cluster { level: Some(level), ..cluster.clone() }, level)
 }
 
-/// Reports an unusable backup directory as a usage error.
+/// Reports an unusable backup folder as a usage error.
 fn usage_error(error: io::Error) -> Failure {
     Failure::Usage(error.to_string())
 }
@@ -64,42 +67,51 @@ fn print_summary(cluster: &Cluster, summary: &str, json: &Json) -> Result<(), Fa
     if cluster.json { line(&json.to_string()) } else { Ok(writeln!(io::stderr(), "{summary}")?) }
 }
 
-/// Runs disk I/O on a blocking thread, so that it does not stall connections.
+/// Runs disk or S3 I/O on a blocking thread, so that it does not stall connections.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
+/// The folder that a path or `s3://` URL names.
+pub(crate) fn folder_at(path: &Path) -> io::Result<Arc<dyn Folder>> {
+    Ok(match Prefix::parse(path)? {
+        Some(prefix) => Arc::new(prefix),
+        None => Arc::new(Directory(path.to_owned())),
+    })
+}
+
 /// Writes a backup to `dir` or, with `--keep`, adds one to the series in `dir`.
 pub(crate) async fn save(cluster: &Cluster, dir: &Path, options: &SeriesOptions) -> Result<(), Failure> {
     let Some(keep) = options.keep else {
-        let (summary, json) = write(cluster, dir).await?;
+        let (writer, summary, json) = write(cluster, folder_at(dir).map_err(usage_error)?).await?;
+        blocking(move || writer.finish()).await?;
         return print_summary(cluster, &summary, &json);
     };
     let in_dir = |error| file_error(dir, error);
-    let name = show::text(&cluster.admin_ok(b"v1/status").await?["cluster"]);
-    let series = Series::begin(dir, &name, keep.into(), Clock::os().unix_ms()).map_err(in_dir)?;
-    let partial = series.partial();
-    let (summary, mut json) = tokio::select! {
+    let (name, path) = (show::text(&cluster.admin_ok(b"v1/status").await?["cluster"]), dir.to_owned());
+    let series = blocking(move || Series::begin(&path, &name, keep.into(), Clock::os().unix_ms()));
+    let series = series.await.map_err(usage_error)?;
+    let (writer, summary, mut json) = tokio::select! {
         biased;
         error = options.watch_space(dir) => return Err(in_dir(error)),
-        written = write(cluster, &partial) => written?,
+        written = write(cluster, series.folder()) => written?,
     };
     options.check_space(dir).map_err(in_dir)?;
     if json["records_omitted"] == true {
         return Err(Failure::Request("the backup would be incomplete, so it was not added".into()));
     }
-    blobs::verify(&partial, &mut Reader::open(&partial)?).await?;
-    let path = series.complete(json["saved"] != 0).map_err(in_dir)?;
+    let has_keys = json["saved"] != 0;
+    let path = blocking(move || series.add(writer, has_keys)).await?;
     json["path"] = path.to_string_lossy().into();
     print_summary(cluster, &format!("{summary}\n{}", path.display()), &json)
 }
 
-/// Copies all keyspaces, keys, jobs, routes, hooks, users and function libraries into a new directory.
-async fn write(cluster: &Cluster, dir: &Path) -> Result<(String, Json), Failure> {
+/// Copies all keyspaces, keys, jobs, routes, hooks, users, function libraries and blobs, but writes no manifest.
+async fn write(cluster: &Cluster, to: Arc<dyn Folder>) -> Result<(Writer, String, Json), Failure> {
     let (cluster, level) = at_quorum(cluster);
-    let writer = Writer::create(dir).map_err(usage_error)?;
+    let writer = blocking(move || Writer::create(to)).await.map_err(usage_error)?;
     let mut progress = Progress::of("saved", items::count(&cluster).await, false);
     let mut counts = records::Counts::default();
     let copied = copy(&cluster, level, writer, &mut progress, &mut counts).await;
@@ -107,9 +119,9 @@ async fn write(cluster: &Cluster, dir: &Path) -> Result<(String, Json), Failure>
     let writer = records::save(&cluster, copied?, &mut counts).await?;
     let writer = catalog::save(&cluster, writer, &mut counts).await?;
     // Blobs come last, so that they include those that the saved keys refer to.
-    blobs::save(&cluster, dir, writer, &mut counts).await?.finish()?;
+    let writer = blobs::save(&cluster, writer, &mut counts).await?;
     counts.describe(&mut summary, &mut json);
-    Ok((summary, json))
+    Ok((writer, summary, json))
 }
 
 async fn copy(
@@ -181,6 +193,29 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool, with_
     result
 }
 
+/// Opens a backup. If a prefix holds backups instead of being one, the error names them.
+fn open(dir: &Path) -> io::Result<Reader> {
+    let Some(prefix) = Prefix::parse(dir)? else { return Reader::open(folder_at(dir)?) };
+    Reader::open(Arc::new(prefix.clone())).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => series::choices(&prefix).unwrap_or(error),
+        _ => error,
+    })
+}
+
+/// Verifies the whole backup before anything is written.
+async fn verify_and_restore_blobs(
+    cluster: &Cluster,
+    dir: &Path,
+    counts: &mut records::Counts,
+) -> Result<Reader, Failure> {
+    let dir = dir.to_owned();
+    let verified = blocking(move || open(&dir).and_then(|mut reader| Ok((reader.verify_blobs()?, reader))));
+    let (hashes, reader) = verified.await.map_err(usage_error)?;
+    blobs::restore(cluster, reader.folder(), &hashes).await?;
+    counts.blobs = hashes.len();
+    Ok(reader)
+}
+
 async fn restore_all(
     cluster: &Cluster,
     dir: &Path,
@@ -189,11 +224,8 @@ async fn restore_all(
     has_begun: &Notify,
 ) -> Result<(), Failure> {
     let (cluster, _) = at_quorum(cluster);
-    let from = dir.to_owned();
-    // Verify the whole backup before writing any key.
-    let mut reader = blocking(move || Reader::open(&from)).await.map_err(usage_error)?;
     let mut counts = records::Counts::default();
-    counts.blobs = blobs::restore(&cluster, dir, &mut reader).await?;
+    let mut reader = verify_and_restore_blobs(&cluster, dir, &mut counts).await?;
     let created = keyspaces::create(&cluster, &mut reader, replaces).await?;
     // The cluster then keeps serving if the one that it replaces returns. This needs an admin and release 0.5.0.
     let _ = cluster.page(BEGIN_RESTORE).await;
@@ -205,8 +237,10 @@ async fn restore_all(
     let total = reader.blocks_of(Section::Shards).is_empty().then(|| reader.count());
     let mut progress = Progress::of("restored", total, false);
     let has_histories = keyspaces::restore_histories(&cluster, &mut reader, &created, &mut progress).await?;
-    let blocks = stream::try_unfold((reader.reopen(dir)?, Budget::new()), async |(mut reader, room)| {
-        let Some(block) = reader.next_block()? else { return Ok(None) };
+    let (keys, mut reader) = blocking(move || Ok((reader.reopen()?, reader))).await?;
+    let blocks = stream::try_unfold((keys, Budget::new()), async |(mut reader, room)| {
+        let (block, mut reader) = blocking(move || Ok((reader.next_block()?, reader))).await?;
+        let Some(block) = block else { return Ok(None) };
         let mut taken = room.take(usize::try_from(block.length).unwrap_or(usize::MAX)).await;
         let (entries, reader) = blocking(move || Ok((reader.read(&block)?, reader))).await?;
         if is_last_part(&entries).is_some() {

@@ -136,7 +136,7 @@ impl Cluster {
     }
 
     /// Downloads into a partial file, continuing any earlier attempt, and renames it to `target` once it is verified.
-    pub(crate) async fn download(&self, blob: Blob, target: &Path) -> Result<(), Failure> {
+    async fn download(&self, blob: Blob, target: &Path) -> Result<(), Failure> {
         let partial = target.with_file_name(format!("trellis-{}.partial", blob.hash));
         let file =
             File::options().read(true).append(true).create(true).mode(0o600).custom_flags(O_NOFOLLOW).open(&partial);
@@ -175,11 +175,11 @@ pub(crate) struct Checksum {
 }
 
 impl Checksum {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { digest: Context::new(&SHA256), size: 0 }
     }
 
-    pub(crate) async fn of_file(path: &Path) -> Result<Self, Failure> {
+    async fn of_file(path: &Path) -> Result<Self, Failure> {
         let mut file = File::open(path).map_err(|error| file_error(path, error))?;
         let hashed = tokio::task::spawn_blocking(move || {
             let (mut checksum, mut buffer) = (Self::new(), vec![0; HASH_BUFFER_BYTES]);
@@ -191,7 +191,7 @@ impl Checksum {
         hashed.await.map_err(io::Error::other)?.map_err(|error| file_error(path, error))
     }
 
-    fn update(&mut self, bytes: &[u8]) {
+    pub(crate) fn update(&mut self, bytes: &[u8]) {
         self.digest.update(bytes);
         self.size += bytes.len() as u64;
     }

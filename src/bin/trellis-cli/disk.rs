@@ -9,6 +9,7 @@ use trellis::actors::offline::{BackupPart, StoredData};
 
 use super::Failure;
 use super::archive::Writer;
+use super::backup::folder_at;
 use super::terminal::{confirm, escape, line, report, shell_word};
 
 #[derive(Debug, Subcommand)]
@@ -34,7 +35,7 @@ pub(crate) enum Disk {
     Backup {
         /// A data directory, or a folder in its set-aside/
         dir: PathBuf,
-        /// A new or empty directory
+        /// A new or empty directory, or s3://BUCKET/PREFIX
         out: PathBuf,
     },
 }
@@ -103,11 +104,14 @@ fn is_inside(out: &Path, dir: &Path) -> io::Result<bool> {
 
 fn back_up(dir: &Path, out: &Path) -> Result<(), Failure> {
     let failed = |error| failure(dir, error);
-    if is_inside(out, dir).map_err(failed)? {
+    let unusable = |error: io::Error| Failure::Usage(error.to_string());
+    let folder = folder_at(out).map_err(unusable)?;
+    if !folder.is_remote() && is_inside(out, dir).map_err(failed)? {
         return Err(Failure::Usage(format!("{}: the backup must be outside {}", out.display(), dir.display())));
     }
-    let mut writer = Some(Writer::create(out).map_err(|error| Failure::Usage(error.to_string()))?);
-    let mut data = StoredData::read(dir, out, false).map_err(failed)?;
+    let scratch = if folder.is_remote() { std::env::temp_dir() } else { out.to_owned() };
+    let mut writer = Some(Writer::create(folder).map_err(unusable)?);
+    let mut data = StoredData::read(dir, &scratch, false).map_err(failed)?;
     if !data.allows_backup() {
         let advice = "copy the directory, run `trellis-cli disk repair` on the copy, and back that up";
         return Err(failure(dir, format!("{}; {advice}", data.damage().join("; "))));

@@ -1,31 +1,28 @@
 //! Saves and restores blobs. Each is a file named after its hash, and has a record among the backup's entries.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::io::{self, Read, Write};
+use std::pin::pin;
+use std::sync::Arc;
 
-use futures_util::TryStreamExt;
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio_util::io::StreamReader;
 
-use super::super::archive::{BLOBS, Reader, Writer};
+use super::super::archive::{Folder, Writer, blob_name, path_error};
 use super::super::blob::{Checksum, file_error};
 use super::super::cluster::Cluster;
 use super::super::items::with_retries;
 use super::super::progress::Progress;
 use super::super::{Failure, terminal};
+use super::blocking;
 use super::records::Counts;
-use trellis::client::blob::{BlobHash, UNSUPPORTED};
+use trellis::client::blob::{Blob, BlobHash, TransferError, UNSUPPORTED};
 use trellis::client::{ErrorKind, Level};
-use trellis::protocol::backup::{Section, blob_record};
+use trellis::protocol::backup::blob_record;
 
-fn path_of(dir: &Path, hash: BlobHash) -> PathBuf {
-    dir.join(BLOBS).join(hash.to_string())
-}
+const READ_BYTES: usize = 64 << 10;
 
-pub(super) async fn save(
-    cluster: &Cluster,
-    dir: &Path,
-    mut to: Writer,
-    counts: &mut Counts,
-) -> Result<Writer, Failure> {
+pub(super) async fn save(cluster: &Cluster, mut to: Writer, counts: &mut Counts) -> Result<Writer, Failure> {
     let blobs = match with_retries(|| cluster.client.list_blobs().try_collect::<Vec<_>>()).await {
         Ok(blobs) => blobs,
         Err(error) if error.to_string() == UNSUPPORTED => return Ok(to),
@@ -37,48 +34,57 @@ pub(super) async fn save(
         Err(error) => return Err(cluster.failure(&error)),
     };
     for blob in blobs {
-        fs::create_dir_all(dir.join(BLOBS))?;
-        match cluster.download(blob, &path_of(dir, blob.hash)).await {
+        let folder = to.folder();
+        match copy(cluster, blob, to.folder()).await {
             // The blob was deleted after it was listed.
-            Err(_) if cluster.find_blob(blob.hash).await?.is_none() => continue,
+            Err(_) if cluster.find_blob(blob.hash).await?.is_none() => {
+                blocking(move || folder.remove(&blob_name(blob.hash))).await?;
+                continue;
+            }
             result => result?,
         }
-        to = to.add_records(&[blob_record(blob.hash)])?;
+        to = blocking(move || to.add_records(&[blob_record(blob.hash)])).await?;
         counts.blobs += 1;
-    }
-    if counts.blobs > 0 {
-        File::open(dir.join(BLOBS))?.sync_all()?;
     }
     Ok(to)
 }
 
-/// Returns the blobs of a backup, after checking each file against its hash.
-pub(super) async fn verify(dir: &Path, from: &mut Reader) -> Result<Vec<BlobHash>, Failure> {
-    let mut hashes = Vec::new();
-    for offset in from.blocks_of(Section::Blobs) {
-        for (_, value) in from.read_records(offset)? {
-            let hash = String::from_utf8_lossy(&value).parse().map_err(|error: String| file_error(dir, error))?;
-            let path = path_of(dir, hash);
-            if !Checksum::of_file(&path).await?.matches(hash) {
-                return Err(file_error(&path, "is damaged"));
-            }
-            hashes.push(hash);
-        }
+async fn copy(cluster: &Cluster, blob: Blob, to: Arc<dyn Folder>) -> Result<(), Failure> {
+    let path = to.path().join(blob_name(blob.hash));
+    let named = |error: io::Error| Failure::Output(path_error(&path, error));
+    let mut file = blocking(move || to.create(&blob_name(blob.hash))).await.map_err(named)?;
+    let (progress, mut checksum) = (Progress::of_bytes("saving a blob", Some(blob.size)), Checksum::new());
+    let mut parts = pin!(cluster.client.read_blob(blob.hash, 0..blob.size));
+    while let Some(part) = parts.try_next().await.map_err(|error| cluster.failure(&error))? {
+        checksum.update(&part);
+        progress.step(part.len() as u64);
+        file = blocking(move || file.write_all(&part).map(|()| file)).await.map_err(named)?;
     }
-    Ok(hashes)
+    progress.finish();
+    if !checksum.matches(blob.hash) {
+        return Err(Failure::Request(TransferError::Mismatch.to_string()));
+    }
+    blocking(move || file.finish()).await.map_err(named)
 }
 
-/// Uploads every blob and returns their number. Uploading an existing one replaces any chunks that it has lost.
-pub(super) async fn restore(cluster: &Cluster, dir: &Path, from: &mut Reader) -> Result<usize, Failure> {
-    let hashes = verify(dir, from).await?;
-    for path in hashes.iter().map(|hash| path_of(dir, *hash)) {
-        let file = tokio::fs::File::open(&path).await.map_err(|error| file_error(&path, error))?;
-        let size = Some(file.metadata().await?.len());
-        let upload = cluster.client.begin_upload(size).await.map_err(|error| cluster.failure(&error))?;
-        let progress = Progress::of_bytes("restoring a blob", size);
-        let sent = cluster.client.send_upload(&upload, file, |bytes| progress.step(bytes)).await;
+/// Uploads the blobs. Uploading an existing one replaces any chunks that it has lost.
+pub(super) async fn restore(cluster: &Cluster, from: Arc<dyn Folder>, hashes: &[BlobHash]) -> Result<(), Failure> {
+    for name in hashes.iter().copied().map(blob_name) {
+        let (path, from) = (from.path().join(&name), from.clone());
+        let (file, size) = blocking(move || from.open(&name)).await.map_err(|error| file_error(&path, error))?;
+        let parts = stream::try_unfold(file, |mut file| {
+            blocking(move || {
+                let mut part = Vec::with_capacity(READ_BYTES);
+                let read = Read::by_ref(&mut file).take(READ_BYTES as u64).read_to_end(&mut part)?;
+                Ok((read > 0).then(|| (Bytes::from(part), file)))
+            })
+        });
+        let upload = cluster.client.begin_upload(Some(size)).await.map_err(|error| cluster.failure(&error))?;
+        let progress = Progress::of_bytes("restoring a blob", Some(size));
+        let content = StreamReader::new(Box::pin(parts.fuse()));
+        let sent = cluster.client.send_upload(&upload, content, |bytes| progress.step(bytes)).await;
         progress.finish();
         sent.map_err(|error| cluster.transfer_failure(&path, error))?;
     }
-    Ok(hashes.len())
+    Ok(())
 }

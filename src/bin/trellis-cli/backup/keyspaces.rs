@@ -92,7 +92,7 @@ pub(super) async fn save_main_shard(
     mut to: Writer,
     progress: &mut Progress,
 ) -> Result<(Writer, Option<MainShard>), Failure> {
-    let (start, done, mut attempts) = (to.position(), progress.done, 1);
+    let (start, done, mut attempts) = (to.mark(), progress.done, 1);
     while let Some(mut shard) = MainShard::open(cluster, true).await? {
         let stop = loop {
             match shard.next(cluster).await {

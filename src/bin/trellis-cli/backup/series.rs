@@ -1,4 +1,4 @@
-//! A directory of dated backups, as `backup --keep` maintains it.
+//! A directory or S3 prefix of dated backups, as `backup --keep` maintains it.
 //!
 //! ```text
 //! CLUSTER-20300131T030000Z           a complete, verified backup
@@ -8,22 +8,32 @@
 //! ```
 //!
 //! Other entries are never touched.
+//!
+//! S3 cannot rename, so no name there has a suffix. A backup is complete once it has a manifest, and one of a cluster
+//! without keys also has the empty object `no-keys`.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
 use nix::sys::statvfs::statvfs;
 
+use super::super::archive::{Directory, Folder, Writer, path_error};
 use super::super::terminal;
+use super::s3::{Prefix, State};
 
 const NO_KEYS: &str = "-no-keys";
 const PARTIAL: &str = ".partial";
 const DELETED: &str = ".deleted";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+
+/// The backups that an error names, and the folders that are examined to find them.
+const CHOICES_MAX: usize = 10;
+const CANDIDATES_MAX: usize = 100;
 
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -67,36 +77,95 @@ impl SeriesOptions {
 /// A backup that is being added. Dropping it removes what it has written, unless it is complete.
 pub(super) struct Series {
     dir: PathBuf,
+    bucket: Option<Prefix>,
     cluster: String,
     keep: usize,
     /// The new backup's name, without a suffix.
     name: String,
+    /// The backups that existed at the start, oldest first.
+    earlier: Vec<String>,
 }
 
 impl Series {
-    /// Removes surplus backups and the remains of interrupted ones, so that they take no space from this one.
+    /// Chooses the new backup's name. An error includes the path.
     pub(super) fn begin(dir: &Path, cluster: &str, keep: usize, now_ms: u64) -> io::Result<Self> {
-        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        let mut series = Self { dir: std::path::absolute(dir)?, cluster: cluster.into(), keep, name: String::new() };
-        series.names(&[PARTIAL, DELETED])?.iter().for_each(|name| series.remove(name));
-        let taken = series.names(&["", NO_KEYS])?;
-        series.prune(&taken, keep, true);
+        let bucket = Prefix::parse(dir)?;
+        let named = |error| path_error(dir, error);
+        let dir = if bucket.is_some() { dir.to_owned() } else { std::path::absolute(dir).map_err(named)? };
+        let mut series = Self { dir, bucket, cluster: cluster.into(), keep, name: String::new(), earlier: Vec::new() };
+        series.earlier = series.prepare().map_err(named)?;
         for second in (now_ms / 1_000).cast_signed().. {
             let time = Timestamp::from_second(second).map_err(io::Error::other)?;
             series.name = format!("{cluster}-{}", time.strftime(TIME_FORMAT));
-            if !taken.iter().any(|name| name.starts_with(&series.name)) {
+            if !series.earlier.iter().any(|name| name.starts_with(&series.name)) {
                 break;
             }
         }
         Ok(series)
     }
 
-    pub(super) fn partial(&self) -> PathBuf {
+    /// Frees space for the new backup, and returns the names that remain taken.
+    fn prepare(&self) -> io::Result<Vec<String>> {
+        if let Some(bucket) = &self.bucket {
+            // Without a rename, removal cannot stop a concurrent backup from completing and then removing older ones.
+            // So objects are removed only once there is a new backup.
+            bucket.abort_uploads(&|key| key.split_once('/').is_some_and(|(name, _)| self.suffix(name) == Some("")));
+            let mut names = bucket.children()?;
+            names.retain(|name| self.suffix(name) == Some(""));
+            return Ok(names);
+        }
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        self.names(&[PARTIAL, DELETED])?.iter().for_each(|name| self.remove(name));
+        let taken = self.names(&["", NO_KEYS])?;
+        self.prune(&taken, self.keep, true);
+        Ok(taken)
+    }
+
+    fn partial(&self) -> PathBuf {
         self.dir.join(format!("{}{PARTIAL}", self.name))
     }
 
-    /// Gives the backup its name, and then removes the surplus.
-    pub(super) fn complete(&self, has_keys: bool) -> io::Result<PathBuf> {
+    /// Where to write the new backup.
+    pub(super) fn folder(&self) -> Arc<dyn Folder> {
+        match &self.bucket {
+            Some(bucket) => Arc::new(bucket.child(&self.name)),
+            None => Arc::new(Directory(self.partial())),
+        }
+    }
+
+    /// Verifies and completes the new backup, removes the surplus, and returns its path. An error includes a path.
+    pub(super) fn add(&self, writer: Writer, has_keys: bool) -> io::Result<PathBuf> {
+        let named = |error| path_error(&self.dir, error);
+        let Some(bucket) = &self.bucket else {
+            writer.verify_and_finish()?;
+            return self.complete(has_keys).map_err(named);
+        };
+        if !has_keys {
+            bucket.child(&self.name).mark_without_keys().map_err(named)?;
+        }
+        writer.verify_and_finish()?;
+        if let Err(error) = self.prune_bucket(bucket, has_keys) {
+            terminal::report(format!("warning: cannot remove older backups: {}", named(error)));
+        }
+        Ok(self.dir.join(&self.name))
+    }
+
+    /// Considers only backups that began before this one, so that two concurrent runs cannot remove each other's.
+    fn prune_bucket(&self, bucket: &Prefix, has_keys: bool) -> io::Result<()> {
+        let mut older = Vec::new();
+        for name in &self.earlier {
+            match bucket.child(name).state()? {
+                State::Unfinished => self.remove(name),
+                State::WithKeys => older.push(name.clone()),
+                State::WithoutKeys => older.push(format!("{name}{NO_KEYS}")),
+            }
+        }
+        self.prune(&older, self.keep.saturating_sub(1), !has_keys);
+        Ok(())
+    }
+
+    /// Gives a local backup its name, and then removes the surplus.
+    fn complete(&self, has_keys: bool) -> io::Result<PathBuf> {
         let name = format!("{}{}", self.name, if has_keys { "" } else { NO_KEYS });
         fs::rename(self.partial(), self.dir.join(&name))?;
         File::open(&self.dir)?.sync_all()?;
@@ -114,25 +183,31 @@ impl Series {
         names.iter().rev().skip(keep).filter(|name| Some(*name) != spared).for_each(|name| self.remove(name));
     }
 
-    /// This cluster's entries that have one of the suffixes, oldest first.
+    /// What follows the time in a name, if it is one of this cluster's.
+    fn suffix<'a>(&self, name: &'a str) -> Option<&'a str> {
+        let rest = name.strip_prefix(&self.cluster)?.strip_prefix('-')?;
+        let (time, suffix) = rest.split_at_checked("20300131T030000Z".len())?;
+        jiff::fmt::strtime::parse(TIME_FORMAT, time).is_ok().then_some(suffix)
+    }
+
+    /// This cluster's local entries that have one of the suffixes, oldest first.
     fn names(&self, suffixes: &[&str]) -> io::Result<Vec<String>> {
-        let is_ours = |name: &String| {
-            let rest = name.strip_prefix(&self.cluster).and_then(|rest| rest.strip_prefix('-'));
-            rest.and_then(|rest| rest.split_at_checked("20300131T030000Z".len())).is_some_and(|(time, suffix)| {
-                suffixes.contains(&suffix) && jiff::fmt::strtime::parse(TIME_FORMAT, time).is_ok()
-            })
-        };
+        let is_ours = |name: &String| self.suffix(name).is_some_and(|suffix| suffixes.contains(&suffix));
         let entries = fs::read_dir(&self.dir)?.collect::<io::Result<Vec<_>>>()?;
         let mut names = Vec::from_iter(entries.iter().flat_map(|it| it.file_name().into_string()).filter(is_ours));
         names.sort();
         Ok(names)
     }
 
-    /// Renames the entry first, so that neither a crash nor its writer leaves a part of it under a backup's name.
+    /// Renames a local entry first, so that neither a crash nor its writer leaves a part of it under a backup's name.
     fn remove(&self, name: &str) {
         let stem = [NO_KEYS, PARTIAL, DELETED].iter().fold(name, |name, suffix| name.trim_end_matches(suffix));
         let deleted = self.dir.join(format!("{stem}{DELETED}"));
-        if let Err(error) = fs::rename(self.dir.join(name), &deleted).and_then(|()| fs::remove_dir_all(deleted)) {
+        let removed = match &self.bucket {
+            Some(bucket) => bucket.child(stem).remove_backup(),
+            None => fs::rename(self.dir.join(name), &deleted).and_then(|()| fs::remove_dir_all(deleted)),
+        };
+        if let Err(error) = removed {
             terminal::report(format!("warning: cannot remove {}: {error}", self.dir.join(name).display()));
         }
     }
@@ -140,11 +215,27 @@ impl Series {
 
 impl Drop for Series {
     fn drop(&mut self) {
-        if !self.name.is_empty() {
+        if !self.name.is_empty() && self.bucket.is_none() {
             // The next backup removes whatever is left.
             let _ = fs::remove_dir_all(self.partial());
         }
     }
+}
+
+/// An error that names the newest complete backups under a prefix, if it holds any.
+pub(super) fn choices(prefix: &Prefix) -> Option<io::Error> {
+    let describe = |name: &String| {
+        let backup = prefix.child(name);
+        match backup.state().ok()? {
+            State::Unfinished => None,
+            State::WithKeys => Some(backup.path().display().to_string()),
+            State::WithoutKeys => Some(format!("{} (no keys)", backup.path().display())),
+        }
+    };
+    let names = prefix.children().ok()?;
+    let found = Vec::from_iter(names.iter().rev().take(CANDIDATES_MAX).filter_map(describe).take(CHOICES_MAX));
+    let reason = format!("is a series of backups; restore one of them, such as {}", found.join(", "));
+    (!found.is_empty()).then(|| path_error(prefix.path(), reason))
 }
 
 #[cfg(test)]
