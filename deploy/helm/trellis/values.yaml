@@ -71,6 +71,15 @@ persistence:
 backup:
   # An existing ReadWriteMany claim, which all nodes mount at /var/lib/trellis-backups.
   claimName: ""
+  # Or a bucket. For an IAM role in place of a secret, annotate the service account below.
+  s3:
+    bucket: ""
+    prefix: ""
+    region: ""
+    # The URL of a store other than AWS.
+    endpoint: ""
+    # An existing secret with the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Nodes read it when they start.
+    secretName: ""
   # A duration such as 24h, or a cron expression in UTC. Without one, no backups are scheduled.
   every: ""
   # The number of backups to keep.
@@ -84,7 +93,7 @@ networkPolicy:
     - podSelector: {}
   # Sources that may use port 15000, for metrics, the dashboard and HTTP.
   admin: []
-  # More egress rules, such as for the HTTP routes of jobs.
+  # More egress rules, such as for S3 and the HTTP routes of jobs.
   egress: []
 
 serviceAccount:

@@ -10,6 +10,7 @@
 {{- $term := eq .Values.spread.machines "required" | ternary $machines $preference }}
 {{- $_ := set $affinity "podAntiAffinity" (set $apart $kind (append (get $apart $kind | default list) $term)) }}
 {{- $backup := .Values.backup | default dict }}
+{{- $s3 := $backup.s3 | default dict }}
 {{- include "trellis.checkMemory" . }}
 {{- $checksum := dict "checksum/config" (include "trellis.config" . | sha256sum) -}}
 apiVersion: apps/v1
@@ -78,14 +79,28 @@ spec:
             {{- end }}
             {{- end }}
             {{- if $backup.every }}
-            {{- $_ := required "backup.every needs a volume: set backup.claimName" $backup.claimName }}
+            {{- if $s3.bucket }}
+            - name: TRELLIS_BACKUP_DIR
+              value: {{ printf "s3://%s/%s" $s3.bucket ($s3.prefix | default "" | trimAll "/") | quote }}
+            {{- else }}
+            {{- $_ := required "for backup.every, set backup.claimName or backup.s3.bucket" $backup.claimName }}
             - {name: TRELLIS_BACKUP_DIR, value: /var/lib/trellis-backups}
+            {{- end }}
             - {name: TRELLIS_BACKUP_EVERY, value: {{ quote $backup.every }}}
             - {name: TRELLIS_BACKUP_KEEP, value: {{ $backup.keep | default 7 | int | quote }}}
+            {{- end }}
+            {{- with $s3.region }}
+            - {name: AWS_REGION, value: {{ quote . }}}
+            {{- end }}
+            {{- with $s3.endpoint }}
+            - {name: AWS_ENDPOINT_URL_S3, value: {{ quote . }}}
             {{- end }}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
+          {{- with $s3.secretName }}
+          envFrom: [{secretRef: {name: {{ quote . }}}}]
+          {{- end }}
           ports:
             {{- range $name, $port := include "trellis.clientPorts" . | fromYaml }}
             - {name: {{ $name }}, containerPort: {{ $port }}}
