@@ -77,11 +77,17 @@ impl Replica {
         }
     }
 
-    /// Returns true if the member answers and has nearly the whole log.
+    /// Returns true if the member is less than an election timeout behind, so that it can vote. Under constant writes,
+    /// one that is further away than the others never has the latest entries.
     fn is_current(&self, id: ReplicaId) -> bool {
+        self.has_log_up_to(id, self.earlier_commits[0])
+    }
+
+    /// Returns true if the member answers and has the entry.
+    fn has_log_up_to(&self, id: ReplicaId, index: u64) -> bool {
         id == self.id()
             || self.contacts.values().any(|contact| contact.id == id && self.ticks < contact.last + ELECTION_TICKS)
-                && self.node.raft.prs().get(id).is_some_and(|progress| progress.matched >= self.commit_at_tick.max(1))
+                && self.node.raft.prs().get(id).is_some_and(|progress| progress.matched >= index.max(1))
     }
 
     fn next_changes(&self) -> Option<Vec<MemberChange>> {
@@ -120,7 +126,9 @@ impl Replica {
     /// The node's replica, if it could lead now.
     fn ready_voter(&self, node: &NodeId) -> Option<&Contact> {
         let contact = self.contacts.get(node).filter(|contact| contact.may_lead)?;
-        (self.members().voters.contains(&contact.id) && self.is_current(contact.id)).then_some(contact)
+        let is_ready =
+            self.members().voters.contains(&contact.id) && self.has_log_up_to(contact.id, self.commit_at_tick);
+        is_ready.then_some(contact)
     }
 
     /// The voter that should take over now, if any.

@@ -154,6 +154,8 @@ pub(crate) struct Replica {
     replicated: u64,
     members_changed_at: u64,
     commit_at_tick: u64,
+    /// The commit index at the start of the previous half of an election timeout, and of this one.
+    earlier_commits: [u64; 2],
     ticks: u64,
     active_at: u64,
     transferred_at: u64,
@@ -208,6 +210,7 @@ impl Replica {
             replicated: 0,
             members_changed_at: config.applied,
             commit_at_tick: config.applied,
+            earlier_commits: [config.applied; 2],
             ticks: 0,
             active_at: 0,
             transferred_at: 0,

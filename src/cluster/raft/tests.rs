@@ -88,6 +88,39 @@ fn the_same_disks_do_not_repeat_a_term_after_a_restart() {
     }
 }
 
+#[test]
+fn a_distant_replica_becomes_a_voter_under_constant_writes() {
+    let mut replicas = start(&[1, 2], &[], None);
+    let placement = Placement { wanted: (1..=3).map(node).collect(), ..replicas[0].placement.clone() };
+    replicas.iter_mut().for_each(|replica| replica.set_placement(placement.clone()));
+    let mut in_transit = VecDeque::from([Vec::new(), Vec::new(), Vec::new()]);
+    for _ in 0..100 {
+        // The messages of the third replica take three ticks.
+        in_transit.push_back(Vec::new());
+        replicas[2].outbox.extend(in_transit.pop_front().unwrap());
+        let mut distant = replicas.pop().unwrap();
+        for (to, envelope) in std::mem::take(&mut distant.outbox) {
+            replicas.iter_mut().find(|replica| replica.me == to).unwrap().receive(envelope).unwrap();
+        }
+        replicas.push(distant);
+        if replicas[0].is_serving() {
+            replicas[0].propose(Some(vec![1]), false).unwrap();
+        }
+        replicas.iter_mut().for_each(|replica| replica.tick(|_| false).unwrap());
+        for _ in 0..8 {
+            for replica in &mut replicas {
+                replica.advance().unwrap();
+                replica.take_write().inspect(|_| replica.finish_write());
+            }
+            replicas[2].advance().unwrap();
+            in_transit[2].append(&mut replicas[2].outbox);
+            deliver(&mut replicas);
+        }
+    }
+    assert!(replicas[0].applied().index > 50);
+    assert_eq!(replicas[0].members().voters, [1, 2, 3]);
+}
+
 /// Three replicas. The first one leads, and has a lease that it has asked for at time 0.
 fn leased() -> Vec<Replica> {
     let mut replicas = start(&[1, 2, 3], &[], None);

@@ -53,6 +53,9 @@ impl Replica {
         self.node.mut_store().trim(self.replicated, kept_bytes);
         self.rewind_for_snapshot();
         let committed = self.node.raft.raft_log.committed;
+        if self.ticks.is_multiple_of(ELECTION_TICKS / 2) {
+            self.earlier_commits = [self.earlier_commits[1], committed];
+        }
         if std::mem::replace(&mut self.commit_at_tick, committed) == committed {
             self.store_commit();
         }
