@@ -42,10 +42,17 @@ pub(crate) struct KeyCount {
     pub(crate) keys: usize,
     /// Keys with an expiry time.
     pub(crate) expiring: usize,
+    /// Hashes with fields that have one. See `ShardStatistics` for its place on the wire.
+    #[serde(skip)]
+    pub(crate) with_expiring_fields: usize,
 }
 
 impl std::iter::Sum for KeyCount {
     fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
-        parts.fold(Self::default(), |a, b| Self { keys: a.keys + b.keys, expiring: a.expiring + b.expiring })
+        parts.fold(Self::default(), |a, b| Self {
+            keys: a.keys + b.keys,
+            expiring: a.expiring + b.expiring,
+            with_expiring_fields: a.with_expiring_fields + b.with_expiring_fields,
+        })
     }
 }

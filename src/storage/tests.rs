@@ -121,6 +121,8 @@ fn check_accounts(store: &mut Store) {
     for (n, table) in tables.iter().enumerate() {
         for segment in table.segments() {
             assert_eq!(segment.usage(), segment.recount());
+            let counted: usize = (0..16).map(|database| segment.count(database).with_expiring_fields).sum();
+            assert_eq!(counted, segment.iter().filter(|entry| entry.field_expiry().is_some()).count());
             total.update(Usage::default(), segment.recount());
             total.system_bytes += segment.system.as_ref().map_or(0, |part| part.recount().bytes());
             for (entry, is_value) in segment.system.iter().flat_map(|part| part.iter_own()) {

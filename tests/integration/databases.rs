@@ -27,12 +27,24 @@ fn databases_are_separate_through_every_node() {
     for node in &Node::cluster_with(3, &["--threads", "1"]) {
         let client = &mut in_database(node, 0, "all");
         check(client, "SET k 0|SELECT 15|GET k|SET k 15 EX 900|MSET a 1 b 2|DBSIZE", "+OK|+OK|$-1|+OK|+OK|:3");
-        assert!(client.ask("INFO keyspace").contains("db0:keys=1,expires=0,avg_ttl=0\r\ndb15:keys=3,expires=1,"));
+        assert!(
+            client
+                .ask("INFO keyspace")
+                .contains("db0:keys=1,expires=0,avg_ttl=0,subexpiry=0\r\ndb15:keys=3,expires=1,")
+        );
         check(client, "MOVE k 0|MOVE none 0|MOVE k 2|COPY a c DB 0|RENAME a b", ":0|:0|:1|:1|+OK");
         check(client, "MOVE b 15", "-ERR source and destination objects are the same");
         check(client, "KEYS *|RANDOMKEY|FLUSHDB|DBSIZE|RANDOMKEY", "[b]|b|+OK|:0|$-1");
         check(client, "SELECT 0|MGET k c|FLUSHDB|DBSIZE|SELECT 2|PERSIST k", "+OK|[0 1]|+OK|:0|+OK|:1");
-        assert_eq!(client.ask("INFO keyspace"), "# Keyspace\r\ndb2:keys=1,expires=0,avg_ttl=0\r\n");
+        assert_eq!(client.ask("INFO keyspace"), "# Keyspace\r\ndb2:keys=1,expires=0,avg_ttl=0,subexpiry=0\r\n");
+        for fields in [1, 500] {
+            let pairs: String = (0..fields).map(|field| format!(" field{field} value")).collect();
+            check(client, &format!("HSET h{pairs}|HEXPIRE h 900 FIELDS 1 field0"), &format!(":{fields}|[:1]"));
+            assert!(client.ask("INFO keyspace").ends_with("keys=2,expires=0,avg_ttl=0,subexpiry=1\r\n"));
+            check(client, "HPERSIST h FIELDS 1 field0", "[:1]");
+            assert!(client.ask("INFO keyspace").ends_with("keys=2,expires=0,avg_ttl=0,subexpiry=0\r\n"));
+            check(client, "HEXPIRE h 900 FIELDS 1 field0|DEL h", "[:1]|:1");
+        }
         check(client, &format!("INCR {}", "k".repeat(65_000)), ":1");
         check(client, "SELECT 0|FLUSHALL|SELECT 2|DBSIZE", "+OK|+OK|+OK|:0");
     }

@@ -60,7 +60,8 @@ impl Machine {
                 left = left.saturating_sub(count.keys);
                 databases.push(count);
             }
-            KeyCounts { databases, all: KeyCount { keys: store.len(), expiring: store.with_deadline() } }
+            let all = KeyCount { keys: store.len(), expiring: store.with_deadline(), ..KeyCount::default() };
+            KeyCounts { databases, all }
         })
     }
 

@@ -340,10 +340,14 @@ fn cluster(_: &InfoFacts, _: &Details, out: &mut String) {
 fn keyspace(facts: &InfoFacts, details: &Details, out: &mut String) {
     lines!(out, "Keyspace",);
     if details.databases.is_empty() {
-        database_line(0, facts.keys, facts.expires, out);
+        database_line(
+            0,
+            KeyCount { keys: facts.keys as usize, expiring: facts.expires as usize, ..KeyCount::default() },
+            out,
+        );
     }
     for (database, count) in details.databases.iter().enumerate() {
-        database_line(database, count.keys as u64, count.expiring as u64, out);
+        database_line(database, *count, out);
     }
 }
 
@@ -402,9 +406,10 @@ fn fragmentation_bytes(facts: &InfoFacts) -> i64 {
 }
 
 /// An empty database is omitted, as in Redis.
-fn database_line(database: usize, keys: u64, expires: u64, out: &mut String) {
+fn database_line(database: usize, count: KeyCount, out: &mut String) {
+    let KeyCount { keys, expiring, with_expiring_fields } = count;
     if keys > 0 {
-        write!(out, "db{database}:keys={keys},expires={expires},avg_ttl=0\r\n")
+        write!(out, "db{database}:keys={keys},expires={expiring},avg_ttl=0,subexpiry={with_expiring_fields}\r\n")
             .expect("writing to a String cannot fail");
     }
 }
@@ -459,7 +464,10 @@ mod tests {
     fn sections_are_parted_by_an_empty_line() {
         let facts = InfoFacts { keys: 3, expires: 1, ..InfoFacts::default() };
         let text = render(&facts, Sections::named(&["cluster".into(), "keyspace".into()]));
-        assert_eq!(text, "# Cluster\r\ncluster_enabled:0\r\n\r\n# Keyspace\r\ndb0:keys=3,expires=1,avg_ttl=0\r\n");
+        assert_eq!(
+            text,
+            "# Cluster\r\ncluster_enabled:0\r\n\r\n# Keyspace\r\ndb0:keys=3,expires=1,avg_ttl=0,subexpiry=0\r\n"
+        );
     }
 
     #[test]

@@ -161,9 +161,31 @@ impl GroupRequest {
 /// What `INFO` shows of the main shard on every node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ShardStatistics {
+    #[serde(with = "key_counts")]
     pub(crate) databases: Vec<KeyCount>,
     /// The hits, misses, expired keys and evicted keys that the answering node's replicas have counted.
     pub(crate) counters: [u64; 4],
+}
+
+/// The counts of all databases, and then those of their hashes with expiring fields, which 0.4.0 ignores and omits.
+mod key_counts {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use crate::base::database::{DATABASES, KeyCount};
+
+    pub(super) fn serialize<S: Serializer>(counts: &[KeyCount], serializer: S) -> Result<S::Ok, S::Error> {
+        let mut all = counts.to_vec();
+        all.resize(DATABASES.into(), KeyCount::default());
+        all.extend(counts.iter().map(|count| KeyCount { keys: count.with_expiring_fields, ..KeyCount::default() }));
+        all.serialize(serializer)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<KeyCount>, D::Error> {
+        let mut counts = Vec::<KeyCount>::deserialize(deserializer)?;
+        let hashes = counts.split_off(counts.len().min(DATABASES.into()));
+        counts.iter_mut().zip(hashes).for_each(|(count, hashes)| count.with_expiring_fields = hashes.keys);
+        Ok(counts)
+    }
 }
 
 /// A group as one replica sees it.

@@ -75,7 +75,8 @@ impl Usage {
     }
 }
 
-/// The live entries of databases 1 and up. Database 0 has the rest, so that it needs no counting.
+/// The live entries of databases 1 and up. Database 0 has the rest, so that only its hashes with expiring fields need
+/// counting.
 #[derive(Default)]
 struct DatabaseCounts(Option<Box<[KeyCount; DATABASES as usize]>>);
 
@@ -86,7 +87,26 @@ impl DatabaseCounts {
         (database != 0).then(|| &mut self.0.get_or_insert_default()[database])
     }
 
+    fn hashes_with_expiring_fields(&mut self, key: &[u8]) -> &mut usize {
+        &mut self.0.get_or_insert_default()[usize::from(database::split(key).0)].with_expiring_fields
+    }
+
+    #[inline]
+    fn add_fields(&mut self, entry: PackedRef<'_>) {
+        if entry.field_expiry().is_some() {
+            *self.hashes_with_expiring_fields(entry.key()) += 1;
+        }
+    }
+
+    #[inline]
+    fn remove_fields(&mut self, entry: PackedRef<'_>) {
+        if self.0.is_some() && entry.field_expiry().is_some() {
+            *self.hashes_with_expiring_fields(entry.key()) -= 1;
+        }
+    }
+
     fn add(&mut self, entry: PackedRef<'_>) {
+        self.add_fields(entry);
         if let Some(count) = self.of(entry) {
             count.keys += 1;
             count.expiring += usize::from(entry.deadline().is_some());
@@ -94,6 +114,7 @@ impl DatabaseCounts {
     }
 
     fn remove(&mut self, entry: PackedRef<'_>) {
+        self.remove_fields(entry);
         if let Some(count) = self.of(entry) {
             count.keys -= 1;
             count.expiring -= usize::from(entry.deadline().is_some());
@@ -163,7 +184,11 @@ impl Segment {
             return counts.map_or_else(KeyCount::default, |counts| counts[usize::from(database)]);
         }
         let others: KeyCount = counts.into_iter().flatten().copied().sum();
-        KeyCount { keys: self.len() - others.keys, expiring: self.usage.with_deadline - others.expiring }
+        KeyCount {
+            keys: self.len() - others.keys,
+            expiring: self.usage.with_deadline - others.expiring,
+            with_expiring_fields: counts.map_or(0, |counts| counts[0].with_expiring_fields),
+        }
     }
 
     /// Removes and returns a database's values and tombstones with versions up to `up_to`.
@@ -290,10 +315,11 @@ impl Segment {
         body: ContentBody<'_>,
         stamp: impl FnOnce(Version) -> Version,
     ) -> Option<Put> {
-        let slot = self.live.slot_mut(self.live.find(key).filter(|_| self.protection.is_empty())?)?;
+        self.note_expiry(body);
+        let needs_no_counting = self.protection.is_empty() && self.earliest_field == UnixMs::MAX;
+        let slot = self.live.slot_mut(self.live.find(key).filter(|_| needs_no_counting)?)?;
         let (old, version) = slot.overwrite_same_size(body, stamp)?;
         let stamp_changed = slot.stamp_with(used.repeat_access(slot.stamp()));
-        self.note_expiry(body);
         Some(Put { old: Some(old), version, stamp_changed })
     }
 
@@ -319,9 +345,13 @@ impl Segment {
         if let Some(slot) = self.live.find(key).and_then(|place| self.live.slot_mut(place)) {
             let old = version_in(slot);
             let version = stamp(old);
+            slot.get().into_iter().for_each(|entry| self.databases.remove_fields(entry));
             update_slot(&mut self.usage, &mut self.databases, &self.protection, slot, |slot| {
                 slot.overwrite(&Content { version, body })
             });
+            if self.earliest_field < UnixMs::MAX {
+                slot.get().into_iter().for_each(|entry| self.databases.add_fields(entry));
+            }
             return Put { old: Some(old), version, stamp_changed: slot.stamp_with(used.repeat_access(slot.stamp())) };
         }
         let is_volatile = self.protection.marks_volatile && self.find(key).is_none_or(PackedRef::is_volatile);
@@ -363,6 +393,7 @@ impl Segment {
     ) {
         let Some(slot) = self.live.slot_mut(place) else { return };
         let is_protected = slot.get().is_some_and(|entry| self.protection.covers(entry));
+        slot.get().into_iter().for_each(|entry| self.databases.remove_fields(entry));
         slot.edit_collection(|collection| {
             let before = collection.memory();
             let version = edit(collection);
@@ -377,6 +408,9 @@ impl Segment {
             }
             version
         });
+        if self.earliest_field < UnixMs::MAX {
+            slot.get().into_iter().for_each(|entry| self.databases.add_fields(entry));
+        }
     }
 
     /// See [`Slot::take_shared`].
