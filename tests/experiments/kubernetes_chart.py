@@ -236,6 +236,9 @@ class Load:
     """Writes to an ordinary and a strong keyspace through the service and through Sentinel, as the user `shop`."""
 
     def __init__(self):
+        # Here a service's name appears with its endpoints, after the delay of the DNS. In Kubernetes it exists at once.
+        eventually(lambda: "trellis-sentinel.default.svc" in Path("/etc/hosts").read_text(), "the names resolve", 60)
+        eventually(lambda: " trellis.default.svc" in Path("/etc/hosts").read_text(), "the names resolve", 60)
         login = {"username": "shop", "password": Path("shop-password").read_text()}
         tls = {"ssl": True, "ssl_ca_certs": "certs/ca.pem", "ssl_check_hostname": True}
         options = {**login, **tls, "socket_timeout": 10, "socket_connect_timeout": 1, "retry": Retry(NoBackoff(), 0)}
@@ -556,6 +559,7 @@ class Scenario:
         shell(f"helm install {helm} --wait")
         self.load = Load()
         self.check_voters("install", 3)
+        same(self.load.errors, [], "failed writes after the installation")
 
         self.check_new_address("deleted pod", "trellis-0", lambda pod: shell(f"kubectl delete pod {pod.name}"))
         self.check_new_address("killed leader", self.status("trellis-0")["leader"], Pod.crash)
@@ -609,6 +613,7 @@ class Scenario:
         validate("values.yaml")
         self.load = Load()
         self.check("install", 3)
+        same(self.load.errors, [], "failed writes after the installation")
         same(len({MACHINES[pod.spec["nodeName"]] for pod in self.kubelet.pods.values()}), 3, "zones of the pods")
         self.check_monitor()
         self.check_budget()
