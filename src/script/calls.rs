@@ -1,6 +1,7 @@
 //! Parses and authorizes the commands that a script calls, and answers those that need no data.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::timer::ScriptControl;
 use crate::base::arena::Arena;
@@ -54,6 +55,7 @@ pub(crate) struct Calls<'a> {
     database: u8,
     /// The calls so far, if the client's node has a monitor.
     monitored: String,
+    counts: SmallVec<[(&'static Command, u64); 8]>,
     /// For short copies that live until the script ends.
     pub(crate) arena: Arena,
 }
@@ -67,6 +69,7 @@ impl<'a> Calls<'a> {
             may_write: op.act.writes(),
             database: database::split(&op.key).0,
             monitored: String::new(),
+            counts: SmallVec::new(),
             arena: Arena::default(),
         }
     }
@@ -83,6 +86,12 @@ impl<'a> Calls<'a> {
     #[inline]
     pub(crate) fn interpret(&mut self, args: &[&[u8]], control: &ScriptControl) -> Called {
         let command = lookup(args[0]);
+        if let Some(command) = command {
+            match self.counts.iter_mut().find(|(counted, _)| std::ptr::eq(*counted, command)) {
+                Some((_, count)) => *count += 1,
+                None => self.counts.push((command, 1)),
+            }
+        }
         if !self.call.client.monitor.is_empty() && self.monitored.len() < MONITORED_BYTES_MAX {
             self.record(command, args);
         }
@@ -100,6 +109,14 @@ impl<'a> Calls<'a> {
         let is_shown = |command: &Command| !command.has(Flag::NoScript) && !command.has(Flag::Admin);
         if command.is_some_and(is_shown) && self.parse(args).is_ok_and(|(command, _)| is_shown(command)) {
             self.monitored += &line;
+        }
+    }
+
+    /// Adds the calls to the statistics. Call it only for a run that is not repeated.
+    pub(crate) fn report_counts(&self, control: &ScriptControl) {
+        let mut totals = lock(&control.calls);
+        for (command, count) in &self.counts {
+            totals.entry(std::ptr::from_ref(*command).addr()).or_insert_with(|| (command.name, 0)).1 += count;
         }
     }
 

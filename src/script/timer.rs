@@ -10,6 +10,7 @@ use super::subscribers::Subscribers;
 use crate::base::limits::SCRIPT_TIME_DEFAULT;
 use crate::base::mutex::lock;
 use crate::base::op::Op;
+use crate::base::vec_map::VecMap;
 use crate::commands::ErrorText;
 use crate::commands::eval::{Call, EntryPoint};
 use crate::commands::libraries::Running;
@@ -73,6 +74,8 @@ pub(crate) struct ScriptControl {
     /// The oldest is first.
     long_runs: Mutex<Vec<Arc<LongRun>>>,
     pub(crate) subscribers: Mutex<Subscribers>,
+    /// The name and number of the commands that scripts have called, by the address of each command.
+    pub(crate) calls: Mutex<VecMap<usize, (&'static str, u64)>>,
     /// Set before the node serves clients.
     pub(crate) node: OnceLock<Box<dyn Node>>,
 }
@@ -85,7 +88,13 @@ impl Default for ScriptControl {
 
 impl ScriptControl {
     pub(crate) fn new(time_limit: Duration) -> Self {
-        Self { time_limit, long_runs: Mutex::default(), subscribers: Mutex::default(), node: OnceLock::new() }
+        Self {
+            time_limit,
+            long_runs: Mutex::default(),
+            subscribers: Mutex::default(),
+            calls: Mutex::default(),
+            node: OnceLock::new(),
+        }
     }
 
     /// Stops the long runs of one kind. Returns false if there is none.

@@ -9,6 +9,7 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::actors::runtime::latency::{BUCKETS, Histogram, Latencies};
 use crate::actors::runtime::settings::Baseline;
+use crate::base::mutex::lock;
 use crate::commands::session::slowlog::{CapturedArgs, SlowEntry, SlowLogCommand, newest};
 use crate::protocol::resp::value::Value;
 
@@ -93,6 +94,7 @@ fn distribution(histogram: &Histogram) -> Value {
 /// Resets the statistics reported by `INFO`.
 pub(super) async fn reset_statistics(context: &ConnectionContext) -> Value {
     context.handles.visit_connections(|actor| drop(actor.context.errors.take())).await;
+    lock(&context.handles.live.scripts.calls).clear();
     let report = context.handles.report().await;
     context.handles.live.reset_statistics(Baseline {
         counters: report.counters,

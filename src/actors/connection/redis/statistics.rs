@@ -10,6 +10,7 @@ use crate::actors::runtime::latency::Latencies;
 use crate::actors::runtime::rates::RateSampler;
 use crate::base::counters::Counter;
 use crate::base::limits::REQUEST_TIMEOUT;
+use crate::base::mutex::lock;
 use crate::base::reply::ReplyKind;
 use crate::base::vec_map::VecMap;
 use crate::commands::eval::sha1_hex;
@@ -142,7 +143,7 @@ pub(in crate::actors::connection) async fn info(
     sections: Sections,
 ) -> Value {
     let handles = &context.handles;
-    let (mut facts, mut details, latencies) = collect(context).await;
+    let (mut facts, mut details, mut latencies) = collect(context).await;
     details.role = super::sentinel::role(context, entry, true);
     if entry.session.borrow().is_replica
         && let Some(address) = handles.services().sentinel.replica_address.get()
@@ -162,6 +163,10 @@ pub(in crate::actors::connection) async fn info(
     let standard = info::render_all(&facts, &details, sections);
     let mut parts = Vec::from_iter((!standard.is_empty()).then_some(standard));
     if sections.commands {
+        // The time of these calls is part of their script's.
+        for (name, count) in lock(&handles.live.scripts.calls).values() {
+            latencies.entry(name).or_default().record(Duration::ZERO, *count);
+        }
         parts.push(command_lines(latencies, &handles.live.baseline().latencies, &errors));
     }
     if sections.errors {

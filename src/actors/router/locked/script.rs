@@ -133,6 +133,7 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
         let mut host =
             SuspendingHost { yielder, calls, control: &shared, clock, rng, replies, time_us: None, checks: 0 };
         let result = script::execute(&call, Some(&mut host), wire, &mut reply);
+        host.calls.report_counts(&shared);
         if let Some(message) = host.calls.monitor_message() {
             yielder.suspend(Suspension::Publish(message, 0));
         }

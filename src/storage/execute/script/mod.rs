@@ -38,6 +38,9 @@ impl Store {
         let is_rerun = |text: &ErrorText| RequestError::parse(&text.0).reason == Reason::Rerun;
         let needs_source = call.lacks_source() && matches!(&result, Err(Failure::Stopped(text)) if is_rerun(text));
         let rerun = host.rerun().or_else(|| needs_source.then(|| RERUN.into()));
+        if rerun.is_none() && !(host.needs_time && host.store.scripts.may_change_thread) {
+            host.calls.report_counts(&host.store.scripts.control);
+        }
         let monitored = host.calls.monitor_message();
         let ScriptHost { writes, messages, needs_time, .. } = host;
         self.reads.is_untouched = self.reads.is_on_follower;
