@@ -158,7 +158,7 @@ struct Flags {
     /// When to sync writes to disk: always (before replying), everysec or os [default: everysec]
     #[arg(long, value_name = "WHEN", env = "TRELLIS_FSYNC")]
     fsync: Option<String>,
-    /// Directory for scheduled backups; one member takes each, so share it or copy it off the node [default: none]
+    /// Where one member writes each scheduled backup: s3://BUCKET/PREFIX, or a directory [default: none]
     #[arg(long, value_name = "DIR", env = "TRELLIS_BACKUP_DIR")]
     backup_dir: Option<String>,
     /// When to take a backup: a duration such as 6h, or a cron expression in UTC such as "0 3 * * *"
@@ -206,7 +206,7 @@ struct Flags {
     /// File of users, password hashes and permissions (see `trellis-cli user`); enables authentication
     #[arg(long, value_name = "FILE", env = "TRELLIS_USERS_FILE")]
     users_file: Option<String>,
-    /// Certificate in PEM; enables TLS 1.3 on all ports
+    /// Certificate in PEM; enables TLS on all ports
     #[arg(long, value_name = "FILE", env = "TRELLIS_TLS_CERT")]
     tls_cert: Option<String>,
     /// Private key for --tls-cert, in PEM
@@ -215,6 +215,9 @@ struct Flags {
     /// CA certificate in PEM, for mutual TLS between members and for client certificates
     #[arg(long, value_name = "FILE", env = "TRELLIS_TLS_CA")]
     tls_ca: Option<String>,
+    /// The oldest TLS version that clients may use: 1.2 or 1.3 [default: 1.3]
+    #[arg(long, value_name = "VERSION", env = "TRELLIS_TLS_MIN_VERSION")]
+    tls_min_version: Option<String>,
     /// File with the key shared by all members: a line of at least 32 random characters [default: derived from the
     /// password, if set]
     #[arg(long, value_name = "FILE", env = "TRELLIS_CLUSTER_KEY_FILE")]
@@ -359,6 +362,9 @@ fn from_flags(
     threads: usize,
     warnings: &mut Vec<String>,
 ) -> Result<(Config, Services), OptionsError> {
+    if let Some(advice) = flags.port.as_deref().and_then(redis_names::file_advice) {
+        return Err(clap::Error::raw(ErrorKind::InvalidValue, format!("{advice}\n")).into());
+    }
     if let Some(port) = flags.port_flag.take() {
         // With `--port`, the first argument is a seed. A number there is a port, which the flag overrides.
         if let Some(seed) = flags.port.replace(port).filter(|first| first.parse::<u16>().is_err()) {
@@ -382,6 +388,7 @@ fn from_flags(
     services.replica_port = flags.replica_port.take().or(services.replica_port);
     services.replica_read_only = flags.replica_read_only.take().or(services.replica_read_only);
     services.strong_reads = flags.strong_reads.take().or(services.strong_reads);
+    services.tls_min_version = flags.tls_min_version.take().or(services.tls_min_version);
     services.cluster_commands = flags.cluster_commands.take().or(services.cluster_commands);
     services.io_threads = flags.io_threads.take().or(services.io_threads);
     services.require_join = flags.require_join.take().or(services.require_join);

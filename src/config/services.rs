@@ -90,6 +90,7 @@ pub(crate) struct ServiceSettings {
     pub(crate) replica_port: Option<String>,
     pub(crate) replica_read_only: Option<String>,
     pub(crate) strong_reads: Option<String>,
+    pub(crate) tls_min_version: Option<String>,
     pub(crate) cluster_commands: Option<String>,
     pub(crate) io_threads: Option<String>,
     pub(crate) require_join: Option<String>,
@@ -119,6 +120,8 @@ pub struct Services {
     pub is_replica_read_only: bool,
     /// Applies while this node leads a Raft group.
     pub strong_reads: StrongReads,
+    /// Clients may use TLS 1.2 as well as 1.3.
+    pub accepts_tls_1_2: bool,
     /// Whether `CLUSTER` answers. By default it does in `lww` mode only.
     pub cluster_commands: Option<bool>,
     /// Threads that serve connections. With none, the data threads do.
@@ -241,6 +244,11 @@ impl Services {
             replica_port,
             is_replica_read_only: switch("replica-read-only", settings.replica_read_only.as_deref())?,
             strong_reads: strong_reads(settings.strong_reads.as_deref())?,
+            accepts_tls_1_2: match settings.tls_min_version.as_deref() {
+                None | Some("1.3") => false,
+                Some("1.2") => true,
+                Some(text) => return Err(bad("tls-min-version", text, "1.2 or 1.3")),
+            },
             cluster_commands,
             io_threads: settings.io_threads.map_or(Ok(0), |text| number("io-threads", &text, 0..=128))?,
             sentinel,

@@ -76,7 +76,7 @@ macro_rules! settings {
             $($name,)*
             "seeds", "mode", "grpc-port", "sentinel-port", "sentinel-name", "sentinel-auth", "replica-port",
             "cluster-commands", "require-join", "allow-copied-data-dir", "read-from", "pipeline-order",
-            "replica-read-only", "strong-reads", "memcached-cas-bits",
+            "replica-read-only", "strong-reads", "tls-min-version", "memcached-cas-bits",
             "script-time-limit", "outbound-only", "max-round-trip", "previous-password-file", "backup-dir",
             "backup-every", "backup-keep", "io-threads", "webhook-allow", "commands", "keyspace",
         ];
@@ -94,6 +94,7 @@ macro_rules! settings {
                     "replica-port" => &mut services.replica_port,
                     "replica-read-only" => &mut services.replica_read_only,
                     "strong-reads" => &mut services.strong_reads,
+                    "tls-min-version" => &mut services.tls_min_version,
                     "cluster-commands" => &mut services.cluster_commands,
                     "io-threads" => &mut services.io_threads,
                     "require-join" => &mut services.require_join,

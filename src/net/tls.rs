@@ -1,4 +1,4 @@
-//! TLS 1.3 configuration, certificate checks and handshakes. A member's certificate names its node, so that members
+//! TLS configuration, certificate checks and handshakes. A member's certificate names its node, so that members
 //! cannot impersonate each other.
 
 use std::ops::Range;
@@ -12,10 +12,15 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{
+    ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
+};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
-use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{
+    ALL_VERSIONS, CertificateError, ClientConfig, RootCertStore, ServerConfig, SignatureScheme,
+    SupportedProtocolVersion,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -38,6 +43,8 @@ const DRAIN_BYTES_MAX: u64 = 65_536;
 /// A warning begins this long before a certificate expires, or for the last quarter of a shorter life.
 const WARNING_S: u64 = 14 * DAY_S;
 const DAY_S: u64 = 86_400;
+static ONLY_TLS_1_3: &[&SupportedProtocolVersion] = &[&TLS13];
+
 /// First byte of a TLS connection.
 const HANDSHAKE: u8 = 0x16;
 
@@ -200,11 +207,17 @@ impl Tls {
     /// # Errors
     /// See [`BadTls`].
     pub fn new(texts: &TlsTexts, takes_plain: bool) -> Result<Self, BadTls> {
+        Self::with_versions(texts, takes_plain, false)
+    }
+
+    /// Like [`Self::new`]. Members always connect with TLS 1.3.
+    pub(crate) fn with_versions(texts: &TlsTexts, takes_plain: bool, takes_tls_1_2: bool) -> Result<Self, BadTls> {
         let identity = Arc::new(CertResolver(ArcSwap::from_pointee(identity(texts)?)));
         let authorities = texts.ca.as_deref().map(roots).transpose()?;
         verify(&identity.0.load(), authorities.as_ref())?;
         let config = ServerConfig::builder_with_provider(provider());
-        let config = config.with_protocol_versions(&[&TLS13]).map_err(BadTls::Certificate)?;
+        let config = config.with_protocol_versions(if takes_tls_1_2 { ALL_VERSIONS } else { ONLY_TLS_1_3 });
+        let config = config.map_err(BadTls::Certificate)?;
         let config = match &authorities {
             None => config.with_no_client_auth(),
             Some(roots) => config.with_client_cert_verifier(client_verifier(roots)?),
@@ -212,6 +225,7 @@ impl Tls {
         let mut server_config = config.with_cert_resolver(identity.clone());
         // Disable session resumption, so that certificates are verified on every connection.
         server_config.send_tls13_tickets = 0;
+        server_config.session_storage = Arc::new(NoServerSessionStorage {});
         let server_config = Arc::new(server_config);
         let client_config =
             authorities.clone().map(|roots| TlsClientConfig::with(roots, Some(identity.clone()))).transpose()?;
@@ -362,7 +376,7 @@ impl TlsClientConfig {
 
     fn with(roots: Arc<RootCertStore>, own: Option<Arc<CertResolver>>) -> Result<Self, BadTls> {
         let config = ClientConfig::builder_with_provider(provider());
-        let config = config.with_protocol_versions(&[&TLS13]).map_err(BadTls::Certificate)?;
+        let config = config.with_protocol_versions(ONLY_TLS_1_3).map_err(BadTls::Certificate)?;
         let config = config.with_root_certificates(roots);
         Ok(Self(Arc::new(match own {
             Some(own) => config.with_client_cert_resolver(own),

@@ -1,7 +1,7 @@
 //! Names the setting to use in place of one of `redis-server`.
 
 /// Settings of Redis, and what Trellis has instead.
-const EQUIVALENTS: [(&[&str], &str); 25] = [
+const EQUIVALENTS: [(&[&str], &str); 26] = [
     (&["requirepass"], "--password-file, with the password in a file"),
     (&["masterauth", "masteruser", "primaryauth"], "--cluster-key-file; members also accept a common --password-file"),
     (&["aclfile", "user"], "--users-file"),
@@ -25,12 +25,25 @@ const EQUIVALENTS: [(&[&str], &str); 25] = [
     (&["cluster-announce-ip", "cluster-announce-port", "replica-announce-ip", "replica-announce-port"], "--advertise"),
     (&["min-replicas-to-write"], "--consistency quorum"),
     (&["tls-cert-file", "tls-port"], "--tls-cert, which enables TLS on the main port"),
+    (&["tls-protocols"], "--tls-min-version"),
     (&["tls-key-file"], "--tls-key"),
     (&["tls-ca-cert-file", "tls-ca-cert-dir"], "--tls-ca"),
     (&["loglevel", "logfile"], "RUST_LOG for levels; logs go to standard error"),
     (&["daemonize", "pidfile", "supervised"], "a service manager; a node runs in the foreground"),
     (&["slowlog-log-slower-than", "slowlog-max-len"], "CONFIG SET"),
 ];
+
+/// Returns advice if the first argument names a configuration file, as it does for `redis-server`.
+pub(super) fn file_advice(argument: &str) -> Option<&'static str> {
+    match argument.rsplit_once('.')?.1 {
+        "conf" => Some(
+            "trellis does not read the files of Redis. Convert them with `trellis init DIR HOST... --from FILE` for a \
+             cluster, or with `trellis-cli import-config FILE --out DIR` for one node",
+        ),
+        "toml" => Some("the first argument is the port; name a configuration file with --config"),
+        _ => None,
+    }
+}
 
 /// Returns advice if `name`, with or without its dashes, is a setting of `redis-server`.
 pub(super) fn advice(name: &str) -> Option<String> {

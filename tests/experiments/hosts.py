@@ -21,7 +21,11 @@ exec nsenter -t "$(cat "$LAB/$host.pid")" -m -n sh -c "cd $LAB/home-$host && $*"
     "scp": """for target; do :; done
 host=${target%%:*}; path=${target#*:}
 for file; do
-    case $file in -r | "$target") ;; *) ssh "$host" "cp -r $(realpath "$file") ${path:-.}" || exit ;; esac
+    case $file in
+    -r | "$target") ;;
+    root@*) ssh "${file%%:*}" "cp -r ${file#*:} $(realpath "$target")" || exit ;;
+    *) ssh "$host" "cp -r $(realpath "$file") ${path:-.}" || exit ;;
+    esac
 done
 """,
     # The node inherits the lock, and so holds it until it has exited.

@@ -9,7 +9,8 @@ to 26389. Its processes are killed when it ends. This needs Linux.
 
 The `bash` blocks of a guide are for separate hosts, and need root and iproute2. They run as a second script, with a
 release archive and the hosts 10.0.0.1 to 10.0.0.4 of hosts.py. Unless the page has its own `trellis init`, the blocks
-of "A first cluster" in OPERATIONS.md run first. kubernetes_chart.py runs the blocks of KUBERNETES.md.
+of "A first cluster" in OPERATIONS.md run first. kubernetes_chart.py runs the blocks of KUBERNETES.md, and
+from_redis.py those of REPLACE-REDIS.md.
 
 A comment after a command and at least two spaces is expected output: the command must print these words, in which `...`
 stands for any text. Put other comments on their own lines.
@@ -257,6 +258,7 @@ def run_pages(programs, top, selection):
     pages = [page for page in [top / "README.md", *guides] if page.name != "KUBERNETES.md"]
     pages = [page for page in pages if selection.search(page.name)]
     scripts = [(page, language) for page in pages for language in ("sh", "bash") if blocks(page.read_text(), language)]
+    scripts = [script for script in scripts if script[0].name != "REPLACE-REDIS.md"]
     if not scripts:
         sys.exit(f"no page with examples matches {selection.pattern!r}")
     failed = []

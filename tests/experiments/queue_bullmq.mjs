@@ -1,7 +1,7 @@
 // A BullMQ producer or worker for queue_failover.py, which describes the arguments and events.
 
 import console from "node:console";
-import { openSync, writeSync } from "node:fs";
+import { openSync, readFileSync, writeSync } from "node:fs";
 import { createRequire } from "node:module";
 import process from "node:process";
 import { createInterface } from "node:readline";
@@ -9,8 +9,13 @@ import { setTimeout } from "node:timers/promises";
 
 const { Queue, Worker } = createRequire(import.meta.url)("bullmq");
 const [role, events, , ...sentinels] = process.argv.slice(2);
-const address = (port) => ({ host: "127.0.0.1", port: Number(port) });
-const connection = { name: "queues", sentinels: sentinels.map(address) };
+const address = (text) => ({ host: text.split(":")[0], port: Number(text.split(":")[1]) });
+const { tls_ca: ca, ...login } = JSON.parse(process.env.QUEUE_LOGIN ?? "{}");
+const connection = { name: "queues", sentinels: sentinels.map(address), ...login };
+if (ca) {
+  const tls = { ca: readFileSync(ca), maxVersion: "TLSv1.2" };
+  Object.assign(connection, { tls, sentinelTLS: tls, enableTLSForSentinelMode: true });
+}
 const file = openSync(events, "a");
 const record = (event, id) => void writeSync(file, `${event} ${id}\n`);
 const report = (error) => console.error(error.message);

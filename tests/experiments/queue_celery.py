@@ -2,6 +2,7 @@
 
 import json
 import os
+import ssl
 import sys
 import time
 
@@ -12,8 +13,21 @@ from redis import Redis, RedisError
 role, events, name, *sentinels = sys.argv[1:]
 file = os.open(events, os.O_WRONLY | os.O_APPEND)
 app = Celery("jobs")
-app.conf.broker_url = ";".join(f"sentinel://127.0.0.1:{sentinel}" for sentinel in sentinels)
+login = json.loads(os.environ.get("QUEUE_LOGIN", "{}"))
+user = f"{login['username']}:{login['password']}@" if login else ""
+app.conf.broker_url = ";".join(f"sentinel://{user}{sentinel}" for sentinel in sentinels)
 app.conf.broker_transport_options = {"master_name": "queues"}
+if ca := login.get("tls_ca"):
+    app.conf.broker_use_ssl = {"ssl_ca_certs": ca, "ssl_cert_reqs": ssl.CERT_REQUIRED}
+    app.conf.broker_transport_options["sentinel_kwargs"] = {"ssl": True, "ssl_ca_certs": ca}
+    default_context = ssl.create_default_context
+
+    def only_tls_1_2():
+        context = default_context()
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        return context
+
+    ssl.create_default_context = only_tls_1_2
 
 
 def record(event, job):

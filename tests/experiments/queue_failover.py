@@ -29,7 +29,9 @@ from cluster import eventually
 
 
 class Clients:
-    """Producers and workers, started with the arguments ROLE EVENTS_FILE NAME SENTINEL_PORT....
+    """Producers and workers, started with the arguments ROLE EVENTS_FILE NAME SENTINEL....
+
+    A Sentinel is HOST:PORT. The variable QUEUE_LOGIN may have JSON with `username`, `password` and, for TLS 1.2, `tls_ca`.
 
     A producer reads job IDs from its input. All append `EVENT ID` lines to the file: `ready`, then `acknowledged` or
     `failed` from a producer, and `received` (Celery only) and `ran` from a worker.
@@ -45,7 +47,7 @@ class Clients:
         self.wait_for(len(self.producers) + len(self.workers), "ready")
 
     def start(self, role, name):
-        arguments = [*self.program, role, self.file.name, name, *map(str, self.sentinels)]
+        arguments = [*self.program, role, self.file.name, name, *self.sentinels]
         with (self.folder / f"{role}-{name}.log").open("a") as log:
             streams = {"stdin": subprocess.PIPE, "stdout": log, "stderr": log}
             process = subprocess.Popen(arguments, cwd=Path(__file__).parent, start_new_session=True, **streams)
@@ -73,6 +75,10 @@ class Clients:
         for event, job in map(str.split, lines):
             self.events[event][job] += 1
         return self.events
+
+    def stop_workers(self):
+        while self.workers:
+            os.killpg(self.workers.popitem()[1].pid, signal.SIGKILL)
 
     def count(self, event):
         return len(self.poll()[event])
@@ -155,11 +161,11 @@ def run_queue(library, store, options):
     with contextlib.ExitStack() as stack:
         if store == "trellis":
             cluster = stack.enter_context(strong_mode("--sentinel-port", "0", "--sentinel-name", "queues"))
-            sentinels = [node.sentinel for node in cluster.nodes]
+            sentinels = [f"127.0.0.1:{node.sentinel}" for node in cluster.nodes]
         else:
             cluster = Valkey(stack, options.valkey)
             cluster.start_sentinels()
-            sentinels = [sentinel.port for sentinel in cluster.sentinels]
+            sentinels = [f"127.0.0.1:{sentinel.port}" for sentinel in cluster.sentinels]
         clients, outages = Clients(stack, program, sentinels), []
         for kill in range(options.kills):
             jobs = range(options.jobs * kill // options.kills, options.jobs * (kill + 1) // options.kills)

@@ -446,15 +446,19 @@ fn prompt_has_completion_and_history() {
     terminal.type_until("incr n\r", "(integer) 1");
     terminal.type_until("incr 'a key'\r", "(error) ERR value is not an integer");
     terminal.type_until("mget n none\r", "2) (nil)");
-    terminal.type_until("multi\r", "shares its connections");
-    terminal.type_until(" Auth shop hunter2\r", "shares its connections");
-    terminal.type_until("HELLO 3 AUTH shop hunter2\r", "shares its connections");
+    terminal.type_until("multi\r", "(TX)> ");
+    terminal.type_until("discard\r", "OK");
+    terminal.type_until("subscribe news\r", "3) (integer) 1");
+    terminal.type_until_all("\x03", &["interrupted", &sign]);
+    terminal.type_until(" Auth shop hunter2\r", "(error)");
+    terminal.type_until("HELLO 3 AUTH shop hunter2\r", "(error)");
+    terminal.type_until("acl setuser shop >hunter2 unknown\r", "(error)");
     terminal.type_until("\"auth\" shop \"hunter2\r", "unbalanced quotes");
     terminal.type_until("get \"open\r", "unbalanced quotes");
     terminal.type_until("status\r", "MEMBER");
     terminal.type_until("put k v --if-absent\r", "OK");
     terminal.type_until("put k v --if-absent\r", "key exists");
-    terminal.type_until("help incr\r", "INCR: Increment");
+    terminal.type_until("help incr\r", "INCR key");
     // Completion of a command, and of a key.
     terminal.type_until("persis\tnosuch\r", "(integer) 0");
     terminal.type_until("set user:12345 x\r", "OK");

@@ -87,8 +87,13 @@ async fn status(handles: &Handles, report: &Report) -> Value {
     let last_round = report.sync.last_round_age_ms;
     let checked = handles.check_health(report).await;
     let (HealthReport { health, groups: local, chunks, .. }, main_shard) = (&checked, checked.main_shard(&report.view));
+    // The roles are those that the last leader announced.
+    let has_leader = main_shard.is_none_or(|survey| survey.leader().is_some());
     let mut members = members(&report.view);
     for member in members.iter_mut().filter(|member| member["role"].is_string()) {
+        if !has_leader && member["role"] == "leader" {
+            member["role"] = "voter".into();
+        }
         let replicas = main_shard.and_then(Survey::leader).into_iter().flat_map(|leader| &leader.members);
         member["lag"] = json!(replicas.filter(|it| member["id"] == it.node.as_str()).filter_map(|it| it.lag).min());
     }
@@ -101,20 +106,21 @@ async fn status(handles: &Handles, report: &Report) -> Value {
         })
     });
     let warnings = [reach::warnings(&report.view), Box::pin(overview::overridden_limits(handles)).await].concat();
+    let problems = [health.problems.clone(), Vec::from_iter(Box::pin(overview::missing_mode(handles)).await)].concat();
     let (stored, lost) = (handles.blobs().state.chunks.len(), chunks.lost());
     json!({
         "node_id": handles.identity.node.as_str(),
         "cluster": handles.identity.cluster.as_str(),
         "version": env!("CARGO_PKG_VERSION"),
         "mode": report.view.expected_mode(handles.live.mode),
-        "leader": report.view.roles().map(|roles| roles.leader.as_str()),
+        "leader": report.view.roles().filter(|_| has_leader).map(|roles| roles.leader.as_str()),
         "failures_tolerated": main_shard.map(Survey::failures_tolerated),
         "features": features(&report.view),
         "catching_up": report.view.standby.current().is_some(),
         "uptime_ms": report.uptime_ms,
         "state": report.state(),
         "not_ready": health.not_ready,
-        "problems": health.problems,
+        "problems": problems,
         "warnings": warnings,
         "ring_epoch": report.view.epoch,
         "members": members,

@@ -35,7 +35,8 @@ pub(super) async fn of(
     let own = at.own;
     let previous = services.previous_password.as_ref();
     let guard = Authenticator::with_previous(&config.guard.secrets, previous, &config.cluster_name)?;
-    let tls = config.guard.tls.as_ref().map(|texts| Tls::new(texts, config.guard.insecure)).transpose()?.map(Arc::new);
+    let tls = |texts| Tls::with_versions(texts, config.guard.insecure, services.accepts_tls_1_2);
+    let tls = config.guard.tls.as_ref().map(tls).transpose()?.map(Arc::new);
     let known = recovered.and_then(|recovered| recovered.id.clone());
     let node = config.node_id.clone().or(known);
     let node = node.unwrap_or_else(|| random_id(derive_seed(world, 1), derive_seed(world, 2)));

@@ -49,7 +49,7 @@ pub(crate) struct Arguments {
 }
 
 const AFTER_HELP: &str = "COMMAND can also be any Redis command, such as `set greeting hello`; its options come before it.\n\
-Without a command, starts an interactive prompt.\n\
+With an address and no command, starts an interactive prompt.\n\
 Durations: 500ms 60s 10m 2h 7d.\n\
 Without ADDRESS, each with --help: init, user, certs, disk, import-config, keygen, history, completions, man.\n\
 Exit codes: 0 success, 1 request failed or key not found, 2 usage error, 3 node unreachable.";

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use trellis::client::Value;
+use trellis::options::text::BOM;
 
 use super::arguments::Arguments;
 use super::resp::{self, args};
@@ -127,8 +128,11 @@ async fn pipe(arguments: &Arguments) -> Result<(), Failure> {
 async fn send_input(mut out: impl AsyncWrite + Unpin, token: &[u8]) -> Result<bool, Failure> {
     let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || {
-        let mut buf = vec![0; CHUNK_BYTES];
-        while let Some(read) = Some(io::stdin().read(&mut buf)).filter(|read| !matches!(read, Ok(0))) {
+        let (mut buf, mut start) = (vec![0; CHUNK_BYTES], Vec::new());
+        // The next read reports an error again.
+        let _ = io::stdin().take(BOM.len() as u64).read_to_end(&mut start);
+        let mut input = if start == BOM.as_bytes() { &[][..] } else { &start }.chain(io::stdin());
+        while let Some(read) = Some(input.read(&mut buf)).filter(|read| !matches!(read, Ok(0))) {
             if sender.blocking_send(read.map(|len| buf[..len].to_vec())).is_err() {
                 break;
             }

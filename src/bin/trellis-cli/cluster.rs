@@ -1,10 +1,13 @@
 //! Connects to the cluster, sends admin requests and converts client errors.
 
+use std::time::Duration;
+
 use serde_json::Value as Json;
+use tokio::time::timeout;
 
 use super::Failure;
 use super::arguments::Arguments;
-use super::resp::Endpoint;
+use super::resp::{Endpoint, args, text};
 use trellis::base::id::ClusterName;
 use trellis::base::level::Level;
 use trellis::client::{Applied, Client, Error, ErrorKind, Options, Request, TIMEOUT_MAX};
@@ -13,6 +16,8 @@ use trellis::protocol::native::OTHER_CLUSTER;
 
 /// Follows the error for a missing login.
 pub(crate) const LOGIN_HINT: &str = " Try --password-file, and --user; or set TRELLIS_PASSWORD";
+
+const PROBE_MAX: Duration = Duration::from_secs(1);
 
 /// A connected client and the global options.
 #[derive(Clone)]
@@ -30,6 +35,10 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) async fn connect(arguments: &Arguments) -> Result<Self, Failure> {
         let (endpoint, database) = arguments.connect.resolve()?;
+        Self::connect_to(arguments, endpoint, database).await
+    }
+
+    pub(crate) async fn connect_to(arguments: &Arguments, endpoint: Endpoint, database: u8) -> Result<Self, Failure> {
         let server = endpoint.server.clone();
         let mut options = Options::default().timeout(TIMEOUT_MAX);
         if let Some(name) = &arguments.cluster_name {
@@ -48,6 +57,10 @@ impl Cluster {
         let mut connected = options.clone().connect([&server]).await;
         if let (None, Some(name)) = (&arguments.cluster_name, connected.as_ref().err().and_then(actual_name)) {
             connected = options.cluster_name(name).connect([&server]).await;
+        }
+        if connected.is_err() && timeout(PROBE_MAX, is_sentinel(&endpoint)).await == Ok(true) {
+            let advice = "this command needs a node's main port, which `sentinel masters` shows";
+            return Err(Failure::Unreachable(format!("{server} is a Sentinel port: {advice}")));
         }
         let client = connected.map_err(|error| not_connected(&server, &error, password))?;
         Ok(Self { client, server, level: arguments.consistency, json: arguments.json, database, endpoint })
@@ -106,6 +119,14 @@ impl Cluster {
         };
         Failure::Unreachable(format!("{}: {error}{applied_note}", self.server))
     }
+}
+
+/// Does not log in, because a wrong password would count as a second failure.
+async fn is_sentinel(endpoint: &Endpoint) -> bool {
+    let Ok(mut connection) = Endpoint { login: None, ..endpoint.clone() }.connect().await else { return false };
+    // Unknown commands are refused before the login is checked.
+    let replies = connection.pipeline(vec![args!["GET"], args!["SENTINEL"]]).await.unwrap_or_default();
+    replies.iter().map(|reply| text(reply).contains("unknown command")).eq([true, false])
 }
 
 /// Returns the name of the node's cluster, with which a refusal of another name ends.

@@ -11,6 +11,7 @@ use trellis::options::{secrets, text};
 
 use super::Failure;
 use super::address::{Address, Credentials};
+use super::installed::Installed;
 use super::resp::Endpoint;
 
 pub(crate) const URL_VARIABLE: &str = "TRELLIS_URL";
@@ -22,8 +23,8 @@ const DEFAULT_PORT: u16 = 5000;
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectOptions {
-    /// Any node: HOST:PORT, a redis:// or rediss:// URL, or the path of a Unix socket [default: $TRELLIS_URL, or
-    /// localhost:5000]
+    /// Any node: HOST:PORT, a redis:// or rediss:// URL, or the path of a Unix socket [default: $TRELLIS_URL, the
+    /// node in /etc/trellis/trellis.toml, or localhost:5000]
     #[arg(value_name = "ADDRESS", value_parser = Address::parse, conflicts_with_all = ["host", "port", "socket", "uri"])]
     address: Option<Address>,
     /// Host of the node; also -h HOST
@@ -91,16 +92,31 @@ impl ConnectOptions {
         }
     }
 
-    /// Combines the options, the URL and the environment, in that order of precedence. Also returns the database.
+    /// The installed node, if no other is named.
+    fn installed(&self) -> Option<Installed> {
+        let Self { address, host, port, socket, uri, .. } = self;
+        let is_named = address.is_some() || host.is_some() || port.is_some() || socket.is_some() || uri.is_some();
+        if is_named || variable(URL_VARIABLE).is_some() { None } else { Installed::find() }
+    }
+
+    /// Combines the options, the URL, the environment and the installed node's files, in that order of precedence. Also
+    /// returns the database.
     pub(crate) fn resolve(&self) -> Result<(Endpoint, u8), Failure> {
-        let address = self.address().map_err(Failure::Usage)?;
-        let password = self.password_file.as_deref().map(read_password).transpose()?.or(self.pass.clone());
+        let mut address = self.address().map_err(Failure::Usage)?;
+        let (mut password_file, mut tls_ca) = (self.password_file.clone(), self.tls_ca.clone());
+        if let Some(node) = self.installed() {
+            let has_login = self.user.is_some() || self.pass.is_some() || variable(PASSWORD_VARIABLE).is_some();
+            address.server = node.address.to_string();
+            (password_file, tls_ca) =
+                (password_file.or(node.password_file.filter(|_| !has_login)), tls_ca.or(node.tls_ca));
+        }
+        let password = password_file.as_deref().map(read_password).transpose()?.or(self.pass.clone());
         let login = address.login(Credentials { user: self.user.clone(), password }, variable(PASSWORD_VARIABLE));
         let login =
             login.map_err(|reason| Failure::Usage(format!("{reason}: give --password-file or {PASSWORD_VARIABLE}")))?;
         let database = u8::try_from(self.database.or(address.database).unwrap_or(0)).ok().filter(|it| *it < DATABASES);
         let database = database.ok_or_else(|| Failure::Usage("the database must be from 0 to 15".into()))?;
-        let tls = match self.tls_ca.as_deref().map(read).transpose()? {
+        let tls = match tls_ca.as_deref().map(read).transpose()? {
             Some(ca) => {
                 let own = client_certificate(self.tls_cert.as_deref(), self.tls_key.as_deref())?;
                 Some(TlsClientConfig::new(&ca, own.as_ref()).map_err(|error| Failure::Usage(error.to_string()))?)

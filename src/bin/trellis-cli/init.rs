@@ -3,33 +3,39 @@
 //! ```text
 //! ca.pem, ca-key.pem, password, cluster.key   the cluster's secrets
 //! cluster.toml                                the settings of every node, kept for hosts that are added later
+//! users.acl                                   the users of Redis, with --from
 //! HOST/                                       what deploy/install.sh installs on that host
 //! ```
 
-use std::fs::{DirBuilder, File};
-use std::io::ErrorKind;
-use std::net::IpAddr;
+mod host;
+mod next_steps;
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
-use trellis::base::id::NodeId;
 use trellis::config::quantity::parse_size;
 
+use self::host::Host;
+use self::next_steps::Changes;
 use super::blob::file_error;
 use super::connect_options::read;
-use super::terminal::{line, shell_word};
+use super::import_config::{Imported, USERS_FILE};
+use super::output::Output;
+use super::terminal::{escape, line, shell_word};
 use super::{Failure, certs};
 
 const UNIT: &str = include_str!("../../../deploy/trellis.service");
 const INSTALL: &str = include_str!("../../../deploy/install.sh");
 const SHARED_SETTINGS: &str = "cluster.toml";
-/// Each host gets a copy of these.
+const HOST_SETTINGS: &str = "trellis.toml";
+/// Each host gets a copy of these. A cluster that needs no login has no password.
 const SHARED_FILES: [&str; 3] = ["ca.pem", "password", "cluster.key"];
-const PORT: u16 = 5000;
+const PORT: i64 = 5000;
 const SENTINEL_PORT: i64 = 26_379;
-const REPLICA_PORT: i64 = 26_380;
 /// A new strong cluster of at least so many hosts gets so many voters, and then tolerates two failures.
 const VOTERS: u8 = 5;
 /// The unit creates this directory.
@@ -37,8 +43,8 @@ const BACKUP_DIR: &str = "/var/lib/trellis-backups";
 
 /// Write the files of a cluster with TLS, a password and nightly backups: a folder for each host
 ///
-/// Never changes an existing file. Run it again with the same directory to add a host, or to renew a node's
-/// certificate after deleting node.pem and node-key.pem.
+/// Changes no existing file without --update, and never a secret. Run it again with the same directory to add a host,
+/// or to renew a node's certificate after deleting node.pem and node-key.pem.
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "trellis init [OPTIONS] <DIR> <HOST>...")]
 pub(crate) struct Init {
@@ -59,45 +65,23 @@ pub(crate) struct Init {
     /// Main port [default: 5000]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1024..16_000))]
     port: Option<u16>,
-    /// Where the nodes write backups, ideally a shared volume [default: /var/lib/trellis-backups]
+    /// Where the nodes write backups: s3://BUCKET/PREFIX, or ideally a shared volume [default: /var/lib/trellis-backups]
     #[arg(long, value_name = "DIR", value_parser = backup_dir)]
     backup_dir: Option<String>,
-}
-
-#[derive(Clone, Debug)]
-struct Host {
-    name: String,
-    ip: Option<IpAddr>,
-    id: NodeId,
-}
-
-impl Host {
-    fn parse(text: &str) -> Result<Self, String> {
-        let ip = text.trim_matches(['[', ']']).parse::<IpAddr>().ok();
-        let name = ip.map_or_else(|| text.to_ascii_lowercase(), |ip| ip.to_string());
-        let is_mistyped_ip = ip.is_none() && name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-        if ip.map_or(is_mistyped_ip || !certs::is_dns_name(&name), |ip| ip.is_unspecified() || ip.is_multicast()) {
-            return Err("expected the name or IP address of one host, without a port".into());
-        }
-        let id = match ip {
-            Some(_) => format!("node-{}", name.replace(['.', ':'], "-").trim_end_matches('-')).parse(),
-            None => name.parse().or_else(|_| name.split('.').next().unwrap_or_default().parse()),
-        };
-        Ok(Self { id: id.map_err(|_| "the name is too long")?, name, ip })
-    }
-
-    /// The name, with brackets if it has colons.
-    fn bracketed(&self) -> String {
-        if self.name.contains(':') { format!("[{}]", self.name) } else { self.name.clone() }
-    }
-
-    fn settings(&self) -> String {
-        let Self { name, id, .. } = self;
-        match self.ip.is_some() || name == "localhost" {
-            true => format!("node-id = \"{id}\"\nhost = \"{name}\"\n"),
-            false => format!("node-id = \"{id}\"\nhost = \"0.0.0.0\"\nadvertise = \"{name}\"\n"),
-        }
-    }
+    /// Keep the ports, password, users and policies of this redis.conf; repeat it for a sentinel.conf
+    ///
+    /// Lists what it could not carry over, and exits 1 if that affects access or durability.
+    #[arg(long, value_name = "FILE")]
+    from: Vec<PathBuf>,
+    /// Also accept clients without TLS and, if the Redis of --from does, without a password
+    #[arg(long)]
+    insecure: bool,
+    /// The oldest TLS version that clients may use [default: 1.3, or that of --from]
+    #[arg(long, value_name = "VERSION", value_parser = ["1.2", "1.3"])]
+    tls_min_version: Option<String>,
+    /// After an edit of cluster.toml, rewrite the settings of all hosts
+    #[arg(long, conflicts_with = "from")]
+    update: bool,
 }
 
 fn size(text: &str) -> Result<String, &'static str> {
@@ -106,7 +90,9 @@ fn size(text: &str) -> Result<String, &'static str> {
 
 /// A path that needs no quotes in the unit, and that the unit does not hide.
 fn backup_dir(text: &str) -> Result<String, &'static str> {
-    if !text.starts_with('/') || shell_word(text.as_ref()) != text {
+    if is_bucket(text) {
+        return Ok(text.into());
+    } else if !text.starts_with('/') || shell_word(text.as_ref()) != text {
         return Err("expected an absolute path of letters, digits and ._-");
     }
     let is_hidden = ["/tmp", "/var/tmp", "/home", "/root", "/run"].iter().any(|dir| Path::new(text).starts_with(dir));
@@ -120,19 +106,59 @@ impl Init {
                 return Err(Failure::Usage(format!("init: two hosts would have the node ID `{}`", host.id)));
             }
         }
-        let shared = self.shared_settings()?;
-        let settings = self.check(&shared)?;
-        let (mut written, mut renewed) = (Vec::new(), Vec::new());
+        let (dir, is_new) = (self.dir.display(), !self.dir.join(SHARED_SETTINGS).exists());
+        if !self.dir.exists() && self.hosts[0].resembles(&dir.to_string()) {
+            let advice = format!("the first argument is the folder to write; use ./{dir} if that is meant");
+            return Err(Failure::Usage(format!("init: `{dir}` looks like a host, but {advice}")));
+        } else if !is_new && !self.from.is_empty() {
+            return Err(Failure::Usage(format!("init: {dir} has a cluster already; omit --from, or use a new folder")));
+        }
+        let imported =
+            if self.from.is_empty() { Imported::default() } else { Imported::from(&self.from, self.insecure)? };
+        let shared = if is_new { self.create_cluster(&imported)? } else { read(&self.dir.join(SHARED_SETTINGS))? };
+        let (settings, mut changes) = (self.check(&shared)?, Changes::default());
         for host in &self.hosts {
-            let is_new = !self.dir.join(&host.name).join("trellis.toml").exists();
+            let is_new = !self.dir.join(&host.name).join(HOST_SETTINGS).exists();
             if self.write_host(host, &shared, &settings)? {
-                if is_new { written.push(host) } else { renewed.push(host) }
+                if is_new { &mut changes.added } else { &mut changes.renewed }.push(host.clone());
             }
         }
-        if written.is_empty() && renewed.is_empty() {
-            return Err(Failure::Request(format!("{} has all these files; nothing was changed", self.dir.display())));
+        changes.outdated = self.outdated_hosts(&shared, &settings)?;
+        if changes.is_empty() {
+            return Err(Failure::Request(format!("{dir} has all these files; nothing was changed")));
         }
-        line(&self.next_steps(&written, &renewed, &settings))
+        let gap = imported.report.first().map(|_| String::new());
+        imported.report.iter().chain(&gap).try_for_each(|text| line(&escape(text.as_bytes())))?;
+        line(&self.next_steps(&changes, &settings))?;
+        let is_stale = !self.update && changes.added.is_empty() && changes.renewed.is_empty();
+        if imported.is_serious || is_stale { Err(Failure::Reported) } else { Ok(()) }
+    }
+
+    /// The hosts in the folder whose settings differ from `cluster.toml`. With `--update`, it rewrites them.
+    fn outdated_hosts(&self, shared: &str, settings: &Table) -> Result<Vec<Host>, Failure> {
+        let entries = fs::read_dir(&self.dir).map_err(|error| file_error(&self.dir, error))?;
+        let hosts = entries.flatten().filter(|entry| entry.path().join(HOST_SETTINGS).exists());
+        let mut outdated = Vec::new();
+        for host in hosts.filter_map(|entry| Host::parse(entry.file_name().to_str()?).ok()) {
+            let folder = self.dir.join(&host.name);
+            let old = read(&folder.join(HOST_SETTINGS))?;
+            // The first paragraph has the host's own settings.
+            let own = old.lines().take_while(|line| !line.trim().is_empty()).collect::<Vec<_>>().join("\n");
+            let new = format!("{own}\n\n{shared}");
+            let parsed =
+                new.parse::<Table>().map_err(|error| file_error(&folder.join(HOST_SETTINGS), error.message()))?;
+            if old.parse().ok() == Some(parsed) {
+                continue;
+            } else if self.update {
+                let previous = format!("{HOST_SETTINGS}.previous");
+                for (name, text) in [(&*previous, old), (HOST_SETTINGS, new)].into_iter().chain(scripts(settings)) {
+                    replace(&folder.join(name), &text)?;
+                }
+            }
+            outdated.push(host);
+        }
+        outdated.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(outdated)
     }
 
     /// The settings that the options give.
@@ -142,33 +168,36 @@ impl Init {
             ("mode", self.mode.clone().map(Value::from)),
             ("max-memory", self.max_memory.clone().map(Value::from)),
             ("sentinel-port", self.sentinel.then(|| SENTINEL_PORT.into())),
-            ("replica-port", self.sentinel.then(|| REPLICA_PORT.into())),
-            ("cluster-commands", self.sentinel.then(|| "off".into())),
             ("backup-dir", self.backup_dir.clone().map(Value::from)),
+            ("insecure", self.insecure.then(|| true.into())),
+            ("tls-min-version", self.tls_min_version.clone().map(Value::from)),
         ];
         chosen.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
     }
 
-    /// Returns the text of `cluster.toml`. For a new cluster, it first writes that file and the secrets.
-    fn shared_settings(&self) -> Result<String, Failure> {
-        let (dir, port) = (&self.dir, self.port.unwrap_or(PORT));
-        if dir.join(SHARED_SETTINGS).exists() {
-            return read(&dir.join(SHARED_SETTINGS));
-        }
+    /// Writes the secrets and `cluster.toml`, and returns the text of the latter.
+    fn create_cluster(&self, imported: &Imported) -> Result<String, Failure> {
+        let dir = &self.dir;
         create_dir(dir)?;
         if !dir.join("ca.pem").exists() {
             certs::create_authority(dir)?;
         }
-        for name in ["password", "cluster.key"] {
-            write_missing(&dir.join(name), &format!("{}\n", hex::encode(rand::random::<[u8; 24]>())))?;
+        let text = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).into_owned();
+        let random = || format!("{}\n", hex::encode(rand::random::<[u8; 24]>()));
+        let password = (!imported.is_open).then(|| imported.password.as_ref().map_or_else(random, text));
+        for (name, content) in [("password", password), ("cluster.key", Some(random()))] {
+            content.map(|content| write_missing(&dir.join(name), content.as_bytes())).transpose()?;
         }
-        let seeds = Vec::from_iter(self.hosts.iter().map(|host| format!("{}:{port}", host.bracketed())));
-        let mut table = Table::from_iter([
-            ("port".to_owned(), i64::from(port).into()),
-            ("seeds".to_owned(), seeds.into()),
-            ("mode".to_owned(), "lww".into()),
-        ]);
+        imported.users.as_ref().map(|users| write_missing(&dir.join(USERS_FILE), users)).transpose()?;
+        let mut table = Table::from_iter([("port".to_owned(), PORT.into()), ("mode".to_owned(), "lww".into())]);
+        table.extend(imported.settings.clone());
         table.extend(self.chosen());
+        let seeds = Vec::from_iter(self.hosts.iter().map(|host| format!("{}:{}", host.bracketed(), table["port"])));
+        table.insert("seeds".to_owned(), seeds.into());
+        if let Some(port) = table.get("sentinel-port").and_then(Value::as_integer) {
+            table.entry("replica-port").or_insert(Value::from(port + 1));
+            table.insert("cluster-commands".to_owned(), "off".into());
+        }
         if is_strong(&table) && self.hosts.len() >= usize::from(VOTERS) {
             table.insert("replication-factor".to_owned(), VOTERS.into());
         }
@@ -176,22 +205,23 @@ impl Init {
             table.insert("strong-reads".to_owned(), "lease".into());
         }
         if table.contains_key("replica-port") {
-            table.insert("replica-read-only".to_owned(), true.into());
+            table.entry("replica-read-only").or_insert(true.into());
         }
         let backup_dir = table.remove("backup-dir").unwrap_or(BACKUP_DIR.into());
+        let login = "password-file = \"password\"\n# This file exists only while the password is being changed.\n\
+                     previous-password-file = \"previous-password\"\n";
+        let login = if imported.is_open { "" } else { login };
         let text = format!(
             "{table}\n\
              data-dir = \"/var/lib/trellis\"\n\
-             # One member takes each backup, at 03:00 UTC. Share this directory, or copy it off the nodes.\n\
+             # One member takes each backup, at 03:00 UTC. Use S3 or a shared directory, or copy it off the nodes.\n\
              backup-dir = {backup_dir}\nbackup-every = \"0 3 * * *\"\nbackup-keep = 7\n\n\
-             password-file = \"password\"\n\
-             # This file exists only while the password is being changed.\n\
-             previous-password-file = \"previous-password\"\ncluster-key-file = \"cluster.key\"\n\
+             {login}cluster-key-file = \"cluster.key\"\n\
              tls-cert = \"node.pem\"\ntls-key = \"node-key.pem\"\ntls-ca = \"ca.pem\"\n"
         );
         // A later run takes `cluster.toml` as proof that the secrets exist.
         sync_dir(dir)?;
-        write_missing(&dir.join(SHARED_SETTINGS), &text)?;
+        write_missing(&dir.join(SHARED_SETTINGS), text.as_bytes())?;
         sync_dir(dir)?;
         Ok(text)
     }
@@ -211,16 +241,14 @@ impl Init {
     /// Writes the host's missing files. Returns false if there were none.
     fn write_host(&self, host: &Host, shared: &str, settings: &Table) -> Result<bool, Failure> {
         let folder = self.dir.join(&host.name);
-        let mut files = Vec::new();
-        for name in SHARED_FILES {
+        let mut files = Vec::from(scripts(settings));
+        for name in
+            SHARED_FILES.into_iter().filter(|name| *name != "password" || settings.contains_key("password-file"))
+        {
             files.push((name, read(&self.dir.join(name))?));
         }
-        let backup_dir = settings.get("backup-dir").and_then(Value::as_str).filter(|dir| *dir != BACKUP_DIR);
-        let writable = backup_dir.map(|dir| format!("ReadWritePaths=-{dir}\n")).unwrap_or_default();
-        files.push(("trellis.service", UNIT.replace("ProtectHome=", &format!("{writable}ProtectHome="))));
-        files.push(("install.sh", INSTALL.to_owned()));
         let title = "# See docs/reference/CONFIGURATION.md or `trellis --help` for all settings.";
-        files.push(("trellis.toml", format!("{title}\n{}\n{shared}", host.settings())));
+        files.push((HOST_SETTINGS, format!("{title}\n{}\n{shared}", host.settings())));
         create_dir(&folder)?;
         let mut is_changed = !folder.join("node.pem").exists();
         if is_changed {
@@ -228,47 +256,26 @@ impl Init {
                 .write(&folder, "node")?;
         }
         for (name, text) in files {
-            is_changed |= write_missing(&folder.join(name), &text)?;
+            is_changed |= write_missing(&folder.join(name), text.as_bytes())?;
         }
         sync_dir(&folder)?;
         Ok(is_changed)
     }
+}
 
-    fn next_steps(&self, written: &[&Host], renewed: &[&Host], settings: &Table) -> String {
-        let (dir, program) = (shell_word(&self.dir), std::env::current_exe().unwrap_or_default());
-        let mut text = format!("Keep {dir} private: it has the CA's key, and is needed to add hosts.\n");
-        if !renewed.is_empty() {
-            text += "\nCopy the new certificates. The nodes load them within 10 seconds:\n\n";
-        }
-        for host in renewed {
-            let (name, target) = (&host.name, host.bracketed());
-            text += &format!("  scp {dir}/{name}/node.pem {dir}/{name}/node-key.pem root@{target}:/etc/trellis/\n");
-        }
-        if !written.is_empty() {
-            text += "\nInstall and start the nodes:\n\n";
-        }
-        for host in written {
-            let (name, server, cli) =
-                (&host.name, shell_word(&program.with_file_name("trellis")), shell_word(&program));
-            text += &format!("  scp -r {dir}/{name} {server} {cli} root@{}:\n", host.bracketed());
-            text += &format!("  ssh root@{name} sh {name}/install.sh\n");
-        }
-        if is_strong(settings) && written.len() > 1 {
-            text += "\nA new strong cluster forms once all its nodes have started.\n";
-        }
-        let port = settings.get("port").and_then(Value::as_integer).unwrap_or(PORT.into());
-        text += &format!(
-            "\nCheck the cluster. Clients need the same CA certificate and password:\n\n  \
-             {} {}:{port} --tls-ca {dir}/ca.pem --password-file {dir}/password status",
-            shell_word(&program),
-            self.hosts[0].bracketed()
-        );
-        if let Some(backup_dir) = &self.backup_dir {
-            text +=
-                &format!("\n\n{backup_dir} must exist on every host, and the user `trellis` must be able to write it.");
-        }
-        text
-    }
+/// The unit and the script that installs it.
+fn scripts(settings: &Table) -> [(&'static str, String); 2] {
+    let backup_dir = settings.get("backup-dir").and_then(Value::as_str);
+    let writable = backup_dir.filter(|dir| *dir != BACKUP_DIR && !is_bucket(dir));
+    let writable = writable.map(|dir| format!("ReadWritePaths=-{dir}\n")).unwrap_or_default();
+    [
+        ("trellis.service", UNIT.replace("ProtectHome=", &format!("{writable}ProtectHome="))),
+        ("install.sh", INSTALL.into()),
+    ]
+}
+
+fn is_bucket(backup_dir: &str) -> bool {
+    backup_dir.starts_with("s3://")
 }
 
 fn is_strong(settings: &Table) -> bool {
@@ -294,9 +301,14 @@ fn sync_dir(path: &Path) -> Result<(), Failure> {
 }
 
 /// Returns false if the file exists.
-fn write_missing(path: &Path, text: &str) -> Result<bool, Failure> {
+fn write_missing(path: &Path, content: &[u8]) -> Result<bool, Failure> {
     if path.exists() {
         return Ok(false);
     }
-    certs::write_new(path, text, 0o600).map(|()| true).map_err(|error| file_error(path, error))
+    certs::write_new(path, content, 0o600).map(|()| true).map_err(|error| file_error(path, error))
+}
+
+fn replace(path: &Path, text: &str) -> Result<(), Failure> {
+    let write = |output: Output| output.file().write_all(text.as_bytes()).and_then(|()| output.commit());
+    Output::open(path).and_then(write).map_err(|error| file_error(path, error))
 }

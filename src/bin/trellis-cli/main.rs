@@ -20,6 +20,7 @@ mod history;
 mod import;
 mod import_config;
 mod init;
+mod installed;
 mod invocation;
 mod items;
 mod keyspace;

@@ -16,7 +16,7 @@ use trellis::commands::access::NOAUTH;
 use trellis::commands::{lookup, unsupported};
 
 /// Commands that keep sending messages until the connection closes.
-const STREAMING: [&str; 4] = ["subscribe", "psubscribe", "ssubscribe", "monitor"];
+pub(crate) const STREAMING: [&str; 4] = ["subscribe", "psubscribe", "ssubscribe", "monitor"];
 
 pub(crate) async fn run(arguments: &Arguments, words: &[OsString]) -> Result<(), Failure> {
     let mut command: Args = words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();

@@ -12,4 +12,4 @@ pub(crate) use job_counts::job_counts;
 pub(crate) use lists::{ENTRIES_MAX, own_slow_log};
 pub(crate) use parts::{CLIENTS, SLOW_LOG, member_lists};
 pub(crate) use sampler::sample_continuously;
-pub(crate) use settings::{list_settings, overridden_limits, reset_setting, set_restoring};
+pub(crate) use settings::{list_settings, missing_mode, overridden_limits, reset_setting, set_restoring};

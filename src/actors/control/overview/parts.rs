@@ -20,6 +20,7 @@ use crate::base::hlc::UnixMs;
 use crate::base::id::NodeId;
 use crate::cluster::reach;
 use crate::cluster::view::{Peer, PeerIx, View};
+use crate::protocol::keyspace::Mode;
 use crate::protocol::native::PeerRequest;
 
 pub(super) const CLUSTER: &str = "cluster";
@@ -31,6 +32,8 @@ pub(super) const RESET: &str = "reset";
 pub(super) const RESTORING: &str = "restoring";
 /// The member's own settings that the cluster's override.
 pub(super) const OVERRIDDEN: &str = "overridden";
+/// Whether the member was started with `--mode strong`.
+pub(super) const WANTS_STRONG: &str = "wants-strong";
 pub(crate) const CLIENTS: &str = "clients";
 pub(crate) const SLOW_LOG: &str = "slowlog";
 /// A member may itself wait for a second for another member that hangs.
@@ -90,6 +93,7 @@ impl Handles {
                 (200, json!({}))
             }
             Some((OVERRIDDEN, _)) => (200, json!(self.setting_warnings())),
+            Some((WANTS_STRONG, _)) => (200, json!(self.live.mode == Some(Mode::Strong))),
             Some((CLIENTS, argument)) => {
                 let (share, filter) = share_and_filter(argument);
                 (200, own_clients(self, share, filter).await)

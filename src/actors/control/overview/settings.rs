@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::parts::{OVERRIDDEN, RESET, RESTORING, SETTINGS, ask_members, parsed};
+use super::parts::{OVERRIDDEN, RESET, RESTORING, SETTINGS, WANTS_STRONG, ask_members, parsed};
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::error;
 use crate::actors::runtime::catalog::NoChange;
@@ -83,6 +83,21 @@ pub(crate) async fn overridden_limits(handles: &Handles) -> Vec<String> {
     let view = handles.view.load_full();
     let answers = ask_members(handles, &view, OVERRIDDEN, "").await.into_iter();
     answers.flat_map(|(_, answer)| parsed::<Vec<String>>(answer).unwrap_or_default()).collect()
+}
+
+/// The problem of a node without `--mode` whose cluster is `lww`, although another member expects it to be strong.
+pub(crate) async fn missing_mode(handles: &Handles) -> Option<String> {
+    let view = handles.view.load_full();
+    // Strong mode needs a data directory, so other nodes are spared the question.
+    if handles.live.mode.is_some() || handles.disk.is_none() || view.rules.has_built_in() || !view.has_formed() {
+        return None;
+    }
+    let answers = ask_members(handles, &view, WANTS_STRONG, "").await;
+    let (node, _) = answers.into_iter().find(|(_, answer)| *answer == Ok(json!(true)))?;
+    Some(format!(
+        "`{node}` has --mode strong, but this node has no --mode and the cluster is lww; `trellis-cli mode strong \
+         --convert` converts it"
+    ))
 }
 
 fn change(name: &str, value: Option<Bytes>) -> Change {

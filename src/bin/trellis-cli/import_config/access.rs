@@ -31,7 +31,7 @@ pub(super) enum Login {
 }
 
 impl Login {
-    fn needs_password(&self) -> bool {
+    pub(super) fn needs_password(&self) -> bool {
         !matches!(self, Self::Open | Self::Other { needs_password: false })
     }
 }
@@ -136,7 +136,7 @@ fn set_password(password: &[u8], plan: &mut Plan) -> Result<(), Failure> {
 }
 
 /// The addresses of `bind`, with those that other machines reach first. The default is all interfaces.
-fn addresses(server: &mut Directives) -> Result<Vec<IpAddr>, Failure> {
+pub(super) fn addresses(server: &mut Directives) -> Result<Vec<IpAddr>, Failure> {
     let Some(bind) = server.take(&["bind"]) else { return Ok(vec![Ipv4Addr::UNSPECIFIED.into()]) };
     let parse = |word: &String| match word.trim_start_matches('-') {
         "*" => Ok(Ipv4Addr::UNSPECIFIED.into()),
@@ -231,9 +231,20 @@ fn tls(redis: &mut Directives, plain_port: u32, plan: &mut Plan) -> Result<(), F
         let path = redis.path(&directive).or_else(|_| directive.text().map(Into::into))?;
         plan.set_path(setting, &path)?;
     }
-    let text =
-        "clients need TLS 1.3. A cluster of several nodes needs tls-ca and certificates from `trellis-cli certs`";
-    plan.report(Notice, "tls-port", text);
+    plan.report(
+        Notice,
+        "tls-port",
+        "a cluster of several nodes needs tls-ca and certificates from `trellis-cli certs`",
+    );
+    tls_clients(redis, plain_port, plan)
+}
+
+/// Converts what Redis requires of its clients with TLS.
+pub(super) fn tls_clients(redis: &mut Directives, plain_port: u32, plan: &mut Plan) -> Result<(), Failure> {
+    let protocols = redis.take_nonempty(&["tls-protocols"])?.map(|directive| directive.words().join(" "));
+    if protocols.is_none_or(|protocols| protocols.to_ascii_lowercase().contains("tlsv1.2")) {
+        plan.set("tls-min-version", "1.2".into());
+    }
     if plain_port != 0 {
         plan.report(
             Serious,
@@ -257,6 +268,7 @@ pub(super) fn sentinel(
     sentinel: &mut Directives,
     login: &Login,
     is_exposed: bool,
+    has_tls: bool,
     plan: &mut Plan,
 ) -> Result<(), Failure> {
     let (file, monitors) = (sentinel.file.clone(), sentinel.take_all(&["sentinel monitor"]));
@@ -274,7 +286,6 @@ pub(super) fn sentinel(
         return Err(Failure::Usage(format!("{file}: expected a Sentinel's file, with a `sentinel monitor` line")));
     }
     let (port, tls_port) = (sentinel.port("port", 26379)?, sentinel.port("tls-port", 0)?);
-    let has_tls = plan.setting("tls-cert").is_some();
     plan.set("sentinel-port", if has_tls && tls_port != 0 || port == 0 { tls_port } else { port }.into());
     plan.set("sentinel-name", names.into());
     let needs_certificate = sentinel.choice("tls-auth-clients", &["yes", "no", "optional"])? == "yes" && tls_port != 0;

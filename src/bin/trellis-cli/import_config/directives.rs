@@ -23,6 +23,10 @@ impl Directives {
         Ok(Self { config, file })
     }
 
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.config.directives.iter().any(|directive| directive.name == name)
+    }
+
     /// Removes the directives with any of these names.
     pub(super) fn take_all(&mut self, names: &[&str]) -> Vec<Directive> {
         self.config.directives.extract_if(.., |directive| names.contains(&directive.name.as_str())).collect()

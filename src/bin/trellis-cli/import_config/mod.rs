@@ -2,6 +2,7 @@
 //! differences. Where the two servers differ, the result is never more open than Redis without a report.
 
 mod access;
+mod cluster;
 mod directives;
 mod leftovers;
 mod plan;
@@ -17,8 +18,10 @@ use std::path::{self, Path, PathBuf};
 use trellis::net::tls::Tls;
 use trellis::options;
 
+pub(crate) use self::cluster::Imported;
 use self::directives::Directives;
-use self::plan::{CONFIG_FILE, Plan, Severity, USERS_FILE};
+pub(crate) use self::plan::USERS_FILE;
+use self::plan::{CONFIG_FILE, Plan, Severity};
 use super::Failure;
 use super::terminal::{escape, line, shell_word};
 
@@ -78,7 +81,7 @@ impl ImportConfig {
         let is_exposed = access::listener(self, &mut redis, &login, &mut plan)?;
         let is_strong = settings::mode(&mut redis, sentinel.is_some(), &mut plan)?;
         if let Some(sentinel) = &mut sentinel {
-            access::sentinel(sentinel, &login, is_exposed, &mut plan)?;
+            access::sentinel(sentinel, &login, is_exposed, plan.setting("tls-cert").is_some(), &mut plan)?;
         }
         settings::persistence(&mut redis, self.data_dir.as_deref(), is_strong, &mut plan)?;
         settings::limits(&mut redis, &mut plan)?;

@@ -7,7 +7,7 @@ use super::super::Failure;
 use super::super::redis_files::Directive;
 
 pub(super) const CONFIG_FILE: &str = "trellis.toml";
-pub(super) const USERS_FILE: &str = "users.acl";
+pub(crate) const USERS_FILE: &str = "users.acl";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Severity {
@@ -21,8 +21,10 @@ pub(super) enum Severity {
 pub(super) struct Plan {
     /// The output directory, as an absolute path.
     pub(super) dir: PathBuf,
-    settings: Vec<(&'static str, toml::Value)>,
-    secrets: Vec<(&'static str, Vec<u8>)>,
+    /// The settings are for `trellis init`, which adds the addresses.
+    pub(super) is_for_cluster: bool,
+    pub(super) settings: Vec<(&'static str, toml::Value)>,
+    pub(super) secrets: Vec<(&'static str, Vec<u8>)>,
     findings: Vec<(Severity, String)>,
     /// The names of the directives that only tune Redis or its process, without those at their default.
     pub(super) tuning: Vec<String>,

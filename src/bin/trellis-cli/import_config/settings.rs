@@ -43,22 +43,22 @@ pub(super) fn mode(redis: &mut Directives, has_sentinel: bool, plan: &mut Plan) 
             "replica-read-only",
             (redis.choice("replica-read-only", &["yes", "no"])? == "yes" && !is_writable).into(),
         );
+    }
+    if plan.is_for_cluster {
+        if !is_strong && !is_sharded {
+            plan.report(Notice, "mode", "the files name no replica, which suggests lww. Queues and locks need strong");
+        }
+    } else if is_strong {
         if has_sentinel {
-            plan.report(
-                Notice,
-                "replica-port",
-                "set one, so that the replicas that Sentinel lists serve reads themselves",
-            );
+            let text = "set one, so that the replicas that Sentinel lists serve reads themselves";
+            plan.report(Notice, "replica-port", text);
         }
         plan.report(Notice, "replication", &format!("the mode is strong, and every node accepts writes. {JOIN}"));
     } else if is_sharded {
         plan.report(Notice, "cluster-enabled", &format!("the mode is lww, which spreads keys over all nodes. {JOIN}"));
     } else {
-        plan.report(
-            Notice,
-            "mode",
-            "lww, which suits a cache. For queues and locks, add `mode = \"strong\"`, which needs a data-dir",
-        );
+        let text = "lww, which suits a cache. For queues and locks, add `mode = \"strong\"`, which needs a data-dir";
+        plan.report(Notice, "mode", text);
     }
     if replicas > 0 {
         let text = match is_strong {

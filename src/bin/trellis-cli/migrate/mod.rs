@@ -4,6 +4,7 @@ mod apply;
 mod classify;
 mod follow;
 mod replica;
+mod settings;
 mod source;
 mod spool;
 mod stale;
@@ -154,6 +155,7 @@ impl Migrate {
         if !self.merge {
             require_empty(cluster).await?;
         }
+        settings::compare(cluster, &mut source).await;
         let (shards, addressed) = (source.shards().await?, vec![source.endpoint.server.clone()]);
         let servers = shards.as_ref().map_or_else(|| addressed.clone(), |shards| shards.keys().cloned().collect());
         // With these flags, earlier releases ran once for each primary. Each run would apply every write.
