@@ -13,7 +13,7 @@ use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
 use nix::unistd::{Pid, gettid};
 use tokio::sync::oneshot;
 
-use super::writing::Write;
+use super::state::Write;
 use crate::disk::raft::ReplicaFiles;
 
 /// The scheduler may need more than one hint.

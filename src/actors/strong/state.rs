@@ -160,6 +160,7 @@ impl Groups {
     }
 }
 
+pub(super) type Write = Box<dyn FnOnce() -> io::Result<ReplicaFiles> + Send>;
 pub(super) type Respond = oneshot::Sender<GroupResponse>;
 pub(super) type Continuation = Box<dyn FnOnce(&mut Group) -> Result<(), Exit>>;
 pub(super) type Visit = Box<dyn FnOnce(&mut Group) + Send>;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use tokio::time::Instant;
 
-use super::state::{Group, Respond, Writing};
+use super::state::{Group, Respond, Write, Writing};
 use crate::config::Fsync;
 use crate::disk::raft::ReplicaFiles;
 use crate::disk::{HUNG_AFTER, SYNC_LAG_MS_MAX};
@@ -18,8 +18,6 @@ const SYNC_LAG_MAX: Duration = Duration::from_millis(SYNC_LAG_MS_MAX);
 const DISK_BYTES_PER_SEC_MIN: u64 = 20 << 20;
 /// Larger writes use the blocking pool.
 const SHORT_WRITE_BYTES: u64 = 64 << 10;
-
-pub(super) type Write = Box<dyn FnOnce() -> io::Result<ReplicaFiles> + Send>;
 
 impl Group {
     pub(super) fn start_write(&mut self) {

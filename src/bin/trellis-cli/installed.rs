@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
-use super::connect_options::{read, variable};
+use trellis::options::text::read;
 
 const CONFIG_FILE: &str = "/etc/trellis/trellis.toml";
 
@@ -18,7 +18,8 @@ pub(crate) struct Installed {
 impl Installed {
     /// Returns `None` unless this user can read a configuration with a fixed port.
     pub(crate) fn find() -> Option<Self> {
-        let file = PathBuf::from(variable("TRELLIS_CONFIG").unwrap_or_else(|| CONFIG_FILE.into()));
+        let file = std::env::var_os("TRELLIS_CONFIG").filter(|file| !file.is_empty());
+        let file = PathBuf::from(file.unwrap_or_else(|| CONFIG_FILE.into()));
         let settings: Table = read(&file).ok()?.parse().ok()?;
         let text =
             |name: &str| settings.get(name).map(|value| value.as_str().map_or_else(|| value.to_string(), Into::into));

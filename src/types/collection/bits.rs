@@ -3,13 +3,12 @@
 //! Setting many bits is logged as [`BITS_TAG`] plus the section, and a byte string with the differences between the
 //! ascending bit numbers, as varints.
 
-use super::blocks::{Candidates, descend_together};
+pub(crate) use super::blocks::BLOCK_BYTES;
+use super::blocks::{BLOCK_BITS, Candidates, descend_together};
 use super::editor::BITS_TAG;
 use super::pair::{put_bytes, put_varint, take_varint};
 use super::{Editor, SECTIONS_MAX, Section};
 
-pub(crate) const BLOCK_BYTES: usize = 64;
-pub(super) const BLOCK_BITS: u64 = 8 * BLOCK_BYTES as u64;
 /// Fewer bits are logged as edits of their blocks, which release 0.4.0 can read.
 const LISTED_BITS_MIN: usize = 16 * 1024;
 /// The lookups that wait for memory together.

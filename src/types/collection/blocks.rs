@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
-use super::bits::{BLOCK_BITS, BLOCK_BYTES};
 use super::pair;
 use super::tree::{Node, Tree};
 use super::{Collection, Content};
 use crate::base::prefetch::prefetch;
 
+pub(crate) const BLOCK_BYTES: usize = 64;
+pub(super) const BLOCK_BITS: u64 = 8 * BLOCK_BYTES as u64;
 /// A pair has the key's length, the key, the block's length and the block.
 const KEY: std::ops::Range<usize> = 1..9;
 const BLOCK_START: usize = KEY.end + 1;
