@@ -86,7 +86,8 @@ impl<'a> Calls<'a> {
     #[inline]
     pub(crate) fn interpret(&mut self, args: &[&[u8]], control: &ScriptControl) -> Called {
         let command = lookup(args[0]);
-        if let Some(command) = command {
+        let called = command.map(|command| args.get(1).and_then(|name| command.subcommand(name)).unwrap_or(command));
+        if let Some(command) = called.filter(|command| command.takes(args.len())) {
             match self.counts.iter_mut().find(|(counted, _)| std::ptr::eq(*counted, command)) {
                 Some((_, count)) => *count += 1,
                 None => self.counts.push((command, 1)),
