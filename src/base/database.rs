@@ -42,7 +42,7 @@ pub(crate) struct KeyCount {
     pub(crate) keys: usize,
     /// Keys with an expiry time.
     pub(crate) expiring: usize,
-    /// Hashes with fields that have one. See `ShardStatistics` for its place on the wire.
+    /// Hashes with expiring fields. See `ShardStatistics` for its place on the wire.
     #[serde(skip)]
     pub(crate) with_expiring_fields: usize,
 }

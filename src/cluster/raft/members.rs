@@ -77,8 +77,8 @@ impl Replica {
         }
     }
 
-    /// Returns true if the member is less than an election timeout behind, so that it can vote. Under constant writes,
-    /// one that is further away than the others never has the latest entries.
+    /// Returns true if the member is less than an election timeout behind, so that it can be promoted. Under
+    /// constant writes, a replica with a longer round trip than the others never has the latest entries.
     fn is_current(&self, id: ReplicaId) -> bool {
         self.has_log_up_to(id, self.earlier_commits[0])
     }

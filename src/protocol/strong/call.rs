@@ -176,14 +176,14 @@ mod key_counts {
     pub(super) fn serialize<S: Serializer>(counts: &[KeyCount], serializer: S) -> Result<S::Ok, S::Error> {
         let mut all = counts.to_vec();
         all.resize(DATABASES.into(), KeyCount::default());
-        all.extend(counts.iter().map(|count| KeyCount { keys: count.with_expiring_fields, ..KeyCount::default() }));
+        all.extend(counts.iter().map(|count| KeyCount { expiring: count.with_expiring_fields, ..KeyCount::default() }));
         all.serialize(serializer)
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<KeyCount>, D::Error> {
         let mut counts = Vec::<KeyCount>::deserialize(deserializer)?;
         let hashes = counts.split_off(counts.len().min(DATABASES.into()));
-        counts.iter_mut().zip(hashes).for_each(|(count, hashes)| count.with_expiring_fields = hashes.keys);
+        counts.iter_mut().zip(hashes).for_each(|(count, hashes)| count.with_expiring_fields = hashes.expiring);
         Ok(counts)
     }
 }

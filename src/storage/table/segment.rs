@@ -316,8 +316,10 @@ impl Segment {
         stamp: impl FnOnce(Version) -> Version,
     ) -> Option<Put> {
         self.note_expiry(body);
-        let needs_no_counting = self.protection.is_empty() && self.earliest_field == UnixMs::MAX;
-        let slot = self.live.slot_mut(self.live.find(key).filter(|_| needs_no_counting)?)?;
+        let slot = self.live.slot_mut(self.live.find(key).filter(|_| self.protection.is_empty())?)?;
+        if self.earliest_field < UnixMs::MAX && FieldExpiry::of_body(body).or(slot.get()?.field_expiry()).is_some() {
+            return None;
+        }
         let (old, version) = slot.overwrite_same_size(body, stamp)?;
         let stamp_changed = slot.stamp_with(used.repeat_access(slot.stamp()));
         Some(Put { old: Some(old), version, stamp_changed })
