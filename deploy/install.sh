@@ -4,6 +4,9 @@
 set -eu
 cd "$(dirname "$0")"
 
+# The variables for backups in S3.
+install_environment() { [ ! -e environment ] || install -m 600 environment /etc/trellis/; }
+
 if [ "${1:-}" = --update ]; then
     if [ "$(grep '^node-id' trellis.toml)" != "$(grep '^node-id' /etc/trellis/trellis.toml)" ]; then
         echo 'install.sh: this folder is for another node; nothing was changed' >&2
@@ -13,6 +16,7 @@ if [ "${1:-}" = --update ]; then
     (cd /etc/trellis && runuser -u trellis -- /usr/local/bin/trellis --config trellis.toml.new --check-config)
     cp -p /etc/trellis/trellis.toml /etc/trellis/trellis.toml.previous
     mv /etc/trellis/trellis.toml.new /etc/trellis/trellis.toml
+    install_environment
     install -m 644 trellis.service /etc/systemd/system/
     systemctl daemon-reload
     exec systemctl restart trellis
@@ -32,6 +36,7 @@ for file in trellis.toml password cluster.key ca.pem node.pem node-key.pem; do
     # An installed secret may be newer.
     [ -e "/etc/trellis/$file" ] || install -m 640 -g trellis "$file" /etc/trellis/
 done
+install_environment
 install -m 644 trellis.service /etc/systemd/system/
 
 cd /etc/trellis

@@ -28,6 +28,8 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use self::backups::split_s3_url;
 pub(crate) use backups::{BackupConfig, BackupSettings};
 pub use memcached::Memcached;
 pub(crate) use sentinel::{Sentinel, SentinelSettings};

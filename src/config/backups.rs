@@ -23,12 +23,21 @@ pub(crate) struct BackupConfig {
     pub(crate) keep: u16,
 }
 
-/// Another kind of URL would become a directory on the node. `trellis-cli` checks the bucket's name and the prefix.
+/// The bucket and prefix of a valid `s3://BUCKET/PREFIX`.
+#[doc(hidden)]
+pub fn split_s3_url(url: &str) -> Option<(&str, &str)> {
+    let rest = url.strip_prefix("s3://")?;
+    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+    let is_name = bucket.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && bucket.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
+    // A URL cannot carry these segments unchanged.
+    let is_path = prefix.split_terminator('/').all(|segment| !["", ".", ".."].contains(&segment));
+    (is_name && is_path).then_some((bucket, prefix))
+}
+
+/// Another kind of URL would become a directory on the node.
 fn is_location(text: &str) -> bool {
-    match text.split_once("://") {
-        Some((scheme, rest)) => scheme == "s3" && rest.starts_with(char::is_alphanumeric),
-        None => !text.is_empty(),
-    }
+    if text.contains("://") { split_s3_url(text).is_some() } else { !text.is_empty() }
 }
 
 impl BackupConfig {

@@ -449,7 +449,10 @@ fn prompt_has_completion_and_history() {
     terminal.type_until("multi\r", "(TX)> ");
     terminal.type_until("discard\r", "OK");
     terminal.type_until("subscribe news\r", "3) (integer) 1");
-    terminal.type_until_all("\x03", &["interrupted", &sign]);
+    // The terminal does not control the process, so Ctrl-C would send no signal.
+    let pid = nix::unistd::Pid::from_raw(terminal.child.id().cast_signed());
+    nix::sys::signal::kill(pid, nix::sys::signal::SIGINT).expect("the process runs");
+    terminal.type_until_all("", &["interrupted", &sign]);
     terminal.type_until(" Auth shop hunter2\r", "(error)");
     terminal.type_until("HELLO 3 AUTH shop hunter2\r", "(error)");
     terminal.type_until("acl setuser shop >hunter2 unknown\r", "(error)");

@@ -57,7 +57,7 @@ fn a_cluster_keeps_the_ports_names_logins_and_policies_of_redis() {
         assert!(found.lines().any(|it| it == line), "{line}: {found}");
     }
     assert_eq!(read(root, "c/10.0.0.1/password"), "old secret\n");
-    assert!(read(root, "c/users.acl").starts_with("user shop on #"));
+    assert!(read(root, "c/users.acl").starts_with("user shop on "));
     assert_eq!(run(root, "init c 10.0.0.3 --from redis.conf").0, 2);
     assert_eq!(run(root, "init d 10.0.0.3 --from sentinel.conf").0, 2);
 }
@@ -76,6 +76,28 @@ fn only_insecure_admits_clients_without_tls_or_a_password() {
 
     run(root, "init c 10.0.0.1 --from tls.conf");
     assert!(settings(root, "c/10.0.0.1").contains("tls-min-version = \"1.2\""));
+}
+
+#[test]
+fn a_copy_of_the_files_loses_no_password_silently() {
+    let root = folder(&[
+        ("local.conf", "bind 127.0.0.1\n"),
+        ("pattern.conf", "include /missing/*.conf\n"),
+        ("named.conf", "bind redis1.invalid\nport 5001\ninclude /missing/secret.conf\n"),
+        ("secret.conf", "requirepass word\n"),
+        ("sentinel.conf", "port 5000\nsentinel monitor orders 10.0.0.9 5001 2\n"),
+    ]);
+    let root = root.path();
+    assert_eq!(run(root, "init a 10.0.0.1 --from local.conf --insecure").0, 0);
+    assert!(settings(root, "a/10.0.0.1").contains("password-file"));
+    assert_eq!(run(root, "init b 10.0.0.1 --from pattern.conf --insecure").0, 1);
+    let (code, output) = run(root, "init c 10.0.0.1 --from named.conf --from sentinel.conf --sentinel --insecure");
+    assert!(code == 0 && output.contains("--source-password-file c/password"), "{output}");
+    assert!(settings(root, "c/10.0.0.1").contains("sentinel-port = 5000") && read(root, "c/password") == "word\n");
+
+    fs::write(root.join("c/cluster.toml"), format!("maxmemory = 1\n{}", read(root, "c/cluster.toml"))).expect("a file");
+    assert!(run(root, "init c 10.0.0.1 --update").1.contains("no node could start"));
+    assert!(!settings(root, "c/10.0.0.1").contains("maxmemory"));
 }
 
 #[test]

@@ -18,12 +18,13 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 use trellis::config::quantity::parse_size;
+use trellis::config::split_s3_url;
 
 use self::host::Host;
 use self::next_steps::Changes;
 use super::blob::file_error;
 use super::connect_options::read;
-use super::import_config::{Imported, USERS_FILE};
+use super::import_config::{self, Imported, USERS_FILE};
 use super::output::Output;
 use super::terminal::{escape, line, shell_word};
 use super::{Failure, certs};
@@ -73,7 +74,7 @@ pub(crate) struct Init {
     /// Lists what it could not carry over, and exits 1 if that affects access or durability.
     #[arg(long, value_name = "FILE")]
     from: Vec<PathBuf>,
-    /// Also accept clients without TLS and, if the Redis of --from does, without a password
+    /// Also accept clients without TLS. If the Redis of --from is open to other machines, need no password either
     #[arg(long)]
     insecure: bool,
     /// The oldest TLS version that clients may use [default: 1.3, or that of --from]
@@ -91,7 +92,7 @@ fn size(text: &str) -> Result<String, &'static str> {
 /// A path that needs no quotes in the unit, and that the unit does not hide.
 fn backup_dir(text: &str) -> Result<String, &'static str> {
     if is_bucket(text) {
-        return Ok(text.into());
+        return split_s3_url(text).map(|_| text.into()).ok_or("expected s3://BUCKET/PREFIX");
     } else if !text.starts_with('/') || shell_word(text.as_ref()) != text {
         return Err("expected an absolute path of letters, digits and ._-");
     }
@@ -123,15 +124,25 @@ impl Init {
                 if is_new { &mut changes.added } else { &mut changes.renewed }.push(host.clone());
             }
         }
+        self.validate(&self.hosts[0], &shared)?;
         changes.outdated = self.outdated_hosts(&shared, &settings)?;
         if changes.is_empty() {
             return Err(Failure::Request(format!("{dir} has all these files; nothing was changed")));
         }
         let gap = imported.report.first().map(|_| String::new());
         imported.report.iter().chain(&gap).try_for_each(|text| line(&escape(text.as_bytes())))?;
-        line(&self.next_steps(&changes, &settings))?;
+        line(&self.next_steps(&changes, &settings, &imported))?;
         let is_stale = !self.update && changes.added.is_empty() && changes.renewed.is_empty();
         if imported.is_serious || is_stale { Err(Failure::Reported) } else { Ok(()) }
+    }
+
+    /// Loads the shared settings as the host's node would.
+    fn validate(&self, host: &Host, shared: &str) -> Result<(), Failure> {
+        let folder = self.dir.join(&host.name);
+        let mut file = tempfile::NamedTempFile::new_in(&folder).map_err(|error| file_error(&folder, error))?;
+        write!(file, "{}\n{shared}", host.settings()).map_err(|error| file_error(&folder, error))?;
+        let advice = |error| format!("no node could start: {error}. Correct this file, and run init with --update");
+        import_config::check(file.path()).map_err(|error| file_error(&self.dir.join(SHARED_SETTINGS), advice(error)))
     }
 
     /// The hosts in the folder whose settings differ from `cluster.toml`. With `--update`, it rewrites them.
@@ -167,7 +178,6 @@ impl Init {
             ("port", self.port.map(|port| i64::from(port).into())),
             ("mode", self.mode.clone().map(Value::from)),
             ("max-memory", self.max_memory.clone().map(Value::from)),
-            ("sentinel-port", self.sentinel.then(|| SENTINEL_PORT.into())),
             ("backup-dir", self.backup_dir.clone().map(Value::from)),
             ("insecure", self.insecure.then(|| true.into())),
             ("tls-min-version", self.tls_min_version.clone().map(Value::from)),
@@ -178,6 +188,10 @@ impl Init {
     /// Writes the secrets and `cluster.toml`, and returns the text of the latter.
     fn create_cluster(&self, imported: &Imported) -> Result<String, Failure> {
         let dir = &self.dir;
+        let path = dir.join("password");
+        if imported.password.as_ref().is_some_and(|new| fs::read(&path).is_ok_and(|old| old != *new)) {
+            return Err(file_error(&path, "differs from the password of Redis; use a new folder"));
+        }
         create_dir(dir)?;
         if !dir.join("ca.pem").exists() {
             certs::create_authority(dir)?;
@@ -194,8 +208,12 @@ impl Init {
         table.extend(self.chosen());
         let seeds = Vec::from_iter(self.hosts.iter().map(|host| format!("{}:{}", host.bracketed(), table["port"])));
         table.insert("seeds".to_owned(), seeds.into());
+        if self.sentinel {
+            table.entry("sentinel-port").or_insert(SENTINEL_PORT.into());
+        }
         if let Some(port) = table.get("sentinel-port").and_then(Value::as_integer) {
-            table.entry("replica-port").or_insert(Value::from(port + 1));
+            let step = if table["port"].as_integer() == Some(port + 1) { 2 } else { 1 };
+            table.entry("replica-port").or_insert(Value::from(port + step));
             table.insert("cluster-commands".to_owned(), "off".into());
         }
         if is_strong(&table) && self.hosts.len() >= usize::from(VOTERS) {
@@ -230,10 +248,10 @@ impl Init {
     fn check(&self, shared: &str) -> Result<Table, Failure> {
         let path = self.dir.join(SHARED_SETTINGS);
         let settings: Table = shared.parse().map_err(|error: toml::de::Error| file_error(&path, error.message()))?;
-        match self.chosen().into_iter().find(|(name, value)| settings.get(name) != Some(value)) {
-            Some((name, _)) => {
-                Err(file_error(&path, format!("has another `{name}`; omit the option, or edit the file")))
-            }
+        let different = self.chosen().into_iter().find(|(name, value)| settings.get(name) != Some(value));
+        let lacks_sentinel = self.sentinel && !settings.contains_key("sentinel-port");
+        match different.map(|(name, _)| name).or(lacks_sentinel.then(|| "sentinel-port".into())) {
+            Some(name) => Err(file_error(&path, format!("has another `{name}`; omit the option, or edit the file"))),
             None => Ok(settings),
         }
     }

@@ -173,7 +173,13 @@ impl RedisConfig {
             let (path, base) = (path.display(), self.base.display());
             return Err(directive.invalid(&format!("{path} is in {base} and in this directory; write its full path")));
         }
-        Ok(if beside.is_empty() { current } else { beside })
+        match (beside.is_empty() && current.is_empty(), path.file_name()) {
+            // The files may have been copied from another machine into one directory.
+            (true, Some(name)) if path.is_absolute() && !has_wildcard(name.as_bytes()) => {
+                Ok(Vec::from_iter(Some(self.base.join(name)).filter(|file| file.is_file())))
+            }
+            _ => Ok(if beside.is_empty() { current } else { beside }),
+        }
     }
 }
 

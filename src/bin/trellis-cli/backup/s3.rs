@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use trellis::config::redact;
+use trellis::config::split_s3_url;
 
 use self::bucket::{Bucket, Depth};
 use self::object::{Download, Upload};
@@ -41,18 +42,10 @@ pub(super) struct Prefix {
 impl Prefix {
     /// Returns `None` for a local path. Sends no request. An error includes the URL.
     pub(super) fn parse(url: &Path) -> io::Result<Option<Self>> {
-        let Some((text, (scheme, rest))) = url.to_str().and_then(|text| Some((text, text.split_once("://")?))) else {
-            return Ok(None);
-        };
-        let (name, key) = rest.split_once('/').unwrap_or((rest, ""));
+        let Some(text) = url.to_str().filter(|text| text.contains("://")) else { return Ok(None) };
+        let invalid = || format!("{}: expected a directory or s3://BUCKET/PREFIX", redact::message(text));
+        let (name, key) = split_s3_url(text).ok_or_else(|| io::Error::other(invalid()))?;
         let key = if key.is_empty() || key.ends_with('/') { key.to_owned() } else { format!("{key}/") };
-        let is_name = name.starts_with(|c: char| c.is_ascii_alphanumeric())
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
-        // A URL cannot carry these segments unchanged.
-        if scheme != "s3" || !is_name || key.split_terminator('/').any(|segment| ["", ".", ".."].contains(&segment)) {
-            let reason = format!("{}: expected a directory or s3://BUCKET/PREFIX", redact::message(text));
-            return Err(io::Error::other(reason));
-        }
         let bucket = Bucket::from_environment(name).map_err(|error| path_error(url, error))?;
         Ok(Some(Self { bucket: Arc::new(bucket), key, url: url.to_owned() }))
     }

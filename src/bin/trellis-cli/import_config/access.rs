@@ -82,7 +82,10 @@ fn default_login(server: &mut Directives, users: &Users, plan: &mut Plan) -> Res
     let mut candidates =
         password.into_iter().chain(rules.filter(|rule| rule.starts_with(b">")).map(|rule| rule.slice(1..)));
     let Some(password) = candidates.find(|text| hashes.contains(&hex::encode(digest(&SHA256, text)).as_bytes())) else {
-        report(Serious, &format!("only the hash of its password is known. {RANDOM}: replace it with the real one"));
+        report(
+            Serious,
+            &format!("only the hash of its password is known. {RANDOM}: replace it and any copies with the real one"),
+        );
         return Ok(Login::Other { needs_password: true });
     };
     if hashes.len() > 1 {

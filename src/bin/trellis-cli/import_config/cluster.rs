@@ -20,9 +20,21 @@ pub(crate) struct Imported {
     pub(crate) users: Option<Vec<u8>>,
     /// Clients need no password.
     pub(crate) is_open: bool,
+    /// Redis accepts only TLS.
+    pub(crate) needs_tls: bool,
+    pub(crate) login: Option<SourceLogin>,
     pub(crate) report: Vec<String>,
     /// A difference affects access or durability.
     pub(crate) is_serious: bool,
+}
+
+/// How `migrate` logs in to Redis.
+#[derive(Clone, Copy)]
+pub(crate) enum SourceLogin {
+    /// With the password that the cluster has taken over.
+    SamePassword,
+    /// With one that the files do not reveal.
+    Other,
 }
 
 /// Tells the file of Redis from that of a Sentinel.
@@ -46,7 +58,9 @@ impl Imported {
         let login = access::login(&mut redis, &mut plan)?;
         let (port, tls_port) = (redis.port("port", 6379)?, redis.port("tls-port", 0)?);
         let is_protected = redis.choice("protected-mode", &["yes", "no"])? == "yes" && !login.needs_password();
-        let is_exposed = access::addresses(&mut redis)?.iter().any(|address| !address.is_loopback()) && !is_protected;
+        // The nodes get other addresses, so a name that cannot be resolved here does not matter.
+        let is_local = access::addresses(&mut redis).is_ok_and(|all| all.iter().all(|address| address.is_loopback()));
+        let is_exposed = !is_local && !is_protected;
         // A node that accepts plain text has one port for both kinds of clients.
         let uses_tls = tls_port != 0 && !(is_insecure && port != 0);
         if let port @ 1.. = if uses_tls { tls_port } else { port } {
@@ -61,7 +75,9 @@ impl Imported {
         } else if !is_insecure {
             plan.report(Notice, "port", "clients now need TLS. With --insecure, they would need no change");
         }
-        if login == Login::Open && !is_insecure {
+        if login == Login::Open && !is_exposed {
+            plan.report(Notice, "requirepass", "clients now need a password, because they may be on other machines");
+        } else if login == Login::Open && !is_insecure {
             plan.report(Notice, "requirepass", "clients now need a password. With --insecure, they would need none");
         }
         if let Some(socket) = redis.take_nonempty(&["unixsocket"])? {
@@ -86,7 +102,12 @@ impl Imported {
             settings: kept.map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
             password: secret("password"),
             users: secret(USERS_FILE),
-            is_open: secret("password").is_none() && is_insecure,
+            is_open: secret("password").is_none() && is_insecure && is_exposed,
+            needs_tls: port == 0,
+            login: match login {
+                Login::Password(_) => Some(SourceLogin::SamePassword),
+                _ => login.needs_password().then_some(SourceLogin::Other),
+            },
             report: plan.summary(),
             is_serious: plan.is_serious(),
         })

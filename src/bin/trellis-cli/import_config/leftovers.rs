@@ -81,7 +81,9 @@ pub(super) fn report(directives: Vec<Directive>, plan: &mut Plan) {
             let is_public = ["rename-command", "loadmodule", "include"].contains(&name.as_str());
             let shown = directive.args.first().filter(|_| is_public).map(|arg| String::from_utf8_lossy(arg));
             let subject = format!("{}: {name} {}", directive.place, shown.unwrap_or_default());
-            plan.report(*severity, subject.trim_end(), text);
+            // A copy of the main file may have left the password behind.
+            let severity = if name == "include" && plan.is_for_cluster { Serious } else { *severity };
+            plan.report(severity, subject.trim_end(), text);
         } else if !matches(TUNING, ' ', name) {
             plan.report_at(
                 Serious,

@@ -18,7 +18,7 @@ use std::path::{self, Path, PathBuf};
 use trellis::net::tls::Tls;
 use trellis::options;
 
-pub(crate) use self::cluster::Imported;
+pub(crate) use self::cluster::{Imported, SourceLogin};
 use self::directives::Directives;
 pub(crate) use self::plan::USERS_FILE;
 use self::plan::{CONFIG_FILE, Plan, Severity};
@@ -113,7 +113,7 @@ fn write_all(dir: &Path, files: &[(&str, Vec<u8>)]) -> Result<(), Failure> {
 }
 
 /// Loads the configuration as a node would.
-fn check(path: &Path) -> io::Result<()> {
+pub(crate) fn check(path: &Path) -> io::Result<()> {
     let config = options::from_args(["trellis".into(), "--config".into(), path.into()], 1).map_err(io::Error::other)?;
     let Some(texts) = &config.guard.tls else { return Ok(()) };
     Tls::new(texts, config.guard.insecure).map(drop).map_err(io::Error::other)

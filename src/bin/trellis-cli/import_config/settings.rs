@@ -46,7 +46,11 @@ pub(super) fn mode(redis: &mut Directives, has_sentinel: bool, plan: &mut Plan) 
     }
     if plan.is_for_cluster {
         if !is_strong && !is_sharded {
-            plan.report(Notice, "mode", "the files name no replica, which suggests lww. Queues and locks need strong");
+            plan.report(
+                Notice,
+                "mode",
+                "Redis has no replica, so the default is lww. Queues and locks need --mode strong",
+            );
         }
     } else if is_strong {
         if has_sentinel {

@@ -48,6 +48,6 @@ impl Host {
         let letters = |host: &Self| host.name.replace(|c: char| c.is_ascii_digit(), "");
         other.ip.is_some()
             || domain(self).is_some() && domain(self) == domain(&other)
-            || letters(self) == letters(&other)
+            || letters(self) == letters(&other) && letters(&other) != other.name
     }
 }

@@ -2,10 +2,10 @@
 
 use toml::{Table, Value};
 
-use super::super::import_config::USERS_FILE;
+use super::super::import_config::{Imported, SourceLogin, USERS_FILE};
 use super::super::terminal::shell_word;
 use super::host::Host;
-use super::{Init, PORT, is_bucket, is_strong};
+use super::{BACKUP_DIR, Init, PORT, is_bucket, is_strong};
 
 #[derive(Default)]
 pub(super) struct Changes {
@@ -23,12 +23,23 @@ impl Changes {
 }
 
 impl Init {
-    pub(super) fn next_steps(&self, Changes { added, renewed, outdated }: &Changes, settings: &Table) -> String {
+    pub(super) fn next_steps(&self, changes: &Changes, settings: &Table, imported: &Imported) -> String {
+        let Changes { added, renewed, outdated } = changes;
         let (dir, program) = (shell_word(&self.dir), std::env::current_exe().unwrap_or_default());
         let mut text = format!("Keep {dir} private: it has the CA's key, and is needed to add hosts.\n");
         if settings.get("insecure") == Some(&true.into()) {
             let login = if settings.contains_key("password-file") { "" } else { " or a password" };
             text += &format!("The cluster is insecure: it accepts clients without TLS{login}. Its members use TLS.\n");
+        }
+        match settings.get("backup-dir").and_then(Value::as_str).filter(|path| *path != BACKUP_DIR) {
+            _ if added.is_empty() && outdated.is_empty() => {}
+            Some(bucket) if is_bucket(bucket) => {
+                text += &format!("\nFor the backups, first write the AWS_* variables to {dir}/HOST/environment.\n");
+            }
+            Some(path) => {
+                text += &format!("\n{path} must exist on every host, and be writable by the user `trellis`.\n")
+            }
+            None => {}
         }
         if !outdated.is_empty() && !self.update {
             let names = Vec::from_iter(outdated.iter().map(|host| &*host.name)).join(", ");
@@ -68,21 +79,17 @@ impl Init {
         let cli = format!("{} {}:{port} --tls-ca {dir}/ca.pem{login}", shell_word(&program), self.hosts[0].bracketed());
         text += &format!("\nCheck the cluster:\n\n  {cli} status");
         if !self.from.is_empty() {
-            text += &format!("\n\nCopy the keys and users of Redis:\n\n  {cli} migrate redis://HOST:PORT --follow");
+            let scheme = if imported.needs_tls { "rediss" } else { "redis" };
+            let source = match imported.login {
+                Some(SourceLogin::SamePassword) => format!("HOST:PORT --source-password-file {dir}/password"),
+                Some(SourceLogin::Other) => "USER@HOST:PORT --source-password-file FILE".into(),
+                None => "HOST:PORT".into(),
+            };
+            text += &format!("\n\nCopy the keys and users of Redis:\n\n  {cli} migrate {scheme}://{source} --follow");
         }
         if !self.from.is_empty() && self.dir.join(USERS_FILE).exists() {
             text +=
                 &format!("\n\nOr, to start without keys, only the users:\n\n  {cli} users import {dir}/{USERS_FILE}");
-        }
-        match &self.backup_dir {
-            Some(bucket) if is_bucket(bucket) => {
-                text += "\n\nFor the backups, set the AWS_* variables in /etc/trellis/environment on every host.";
-            }
-            Some(path) => {
-                text +=
-                    &format!("\n\n{path} must exist on every host, and the user `trellis` must be able to write it.")
-            }
-            None => {}
         }
         text
     }

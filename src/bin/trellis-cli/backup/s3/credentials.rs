@@ -45,8 +45,7 @@ impl Credentials {
             let prefixed = || settings.of_profile(&format!("aws_{name}"));
             settings.of_profile(name).or_else(prefixed).map(str::to_owned)
         };
-        let sources: [&dyn Fn(&str) -> Option<String>; 2] = [&of_environment, &of_profile];
-        for get in sources {
+        for get in [&of_environment as &dyn Fn(&str) -> Option<String>, &of_profile] {
             if let Some((id, secret)) = get("access_key_id").zip(get("secret_access_key")) {
                 return Ok(Self::Fixed(Keys { id, secret, token: get("session_token") }));
             }
