@@ -22,7 +22,9 @@ use crate::protocol::strong::log::{Checkpoint, HardState};
 
 /// The blocks in flight, and their size if they are all as large as the last one.
 const WINDOW_BLOCKS_MAX: usize = 128;
-const WINDOW_BYTES: usize = 16 << 20;
+const WINDOW_BYTES_MAX: usize = 16 << 20;
+/// A small node sends at most its memory limit divided by this.
+const WINDOW_SHARE: usize = 32;
 /// A larger block is sent in pieces, which bounds the bytes in flight.
 const PIECE_BYTES: usize = 256 << 10;
 /// A copy that did not fit is repeated once the disk has this much more room.
@@ -152,7 +154,8 @@ impl Download {
             groups.ask_through(&groups.bulk_links, &offer.node, *id, &request).await
         };
         let (mut numbers, mut responses, mut window) = (0.., FuturesOrdered::new(), 1_usize);
-        let mut pieces = Vec::new();
+        let (mut pieces, window_bytes) =
+            (Vec::new(), groups.settings.memory.share(WINDOW_SHARE, 4 * PIECE_BYTES, WINDOW_BYTES_MAX));
         while !copy.is_complete() {
             responses.extend(numbers.by_ref().take(window.saturating_sub(responses.len())).map(&request));
             let response = groups.clock.timeout_at(groups.clock.monotonic() + REQUEST_TIMEOUT, responses.next()).await;
@@ -161,7 +164,7 @@ impl Download {
                 Ok(Some(GroupResponse::BlockPiece(bytes))) => (bytes, false),
                 _ => return Ok((DownloadEnd::Interrupted, copy.files)),
             };
-            window = (window + 1).min(WINDOW_BYTES / bytes.len().max(1)).clamp(1, window_max);
+            window = (window + 1).min(window_bytes / bytes.len().max(1)).clamp(1, window_max);
             if !is_last || !pieces.is_empty() {
                 pieces.extend_from_slice(&bytes);
                 if !is_last {

@@ -4,7 +4,7 @@
 
 use raft::SnapshotStatus;
 
-use super::{ELECTION_TICKS, Replica, Reset};
+use super::{ELECTION_TICKS, INFLIGHT_MESSAGES_MAX, MESSAGE_BYTES_TARGET, Replica, Reset};
 use crate::base::id::NodeId;
 use crate::protocol::strong::message::Body;
 
@@ -13,6 +13,9 @@ const IDLE_AFTER_TICKS: u64 = 20;
 /// limit can lower both.
 const KEPT_BYTES_MAX: usize = 32 << 20;
 const CATCH_UP_BYTES_MAX: usize = 512 << 20;
+/// The messages to a follower are copies, which may take the log's memory divided by this.
+const INFLIGHT_SHARE: usize = 4;
+const INFLIGHT_MESSAGES_MIN: usize = 8;
 
 impl Replica {
     /// An idle replica ignores ticks.
@@ -78,8 +81,12 @@ impl Replica {
         self.at_tick = (self.node.raft.raft_log.last_index(), self.reads_started);
         self.replicated = self.node.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0);
         if self.ticks.is_multiple_of(ELECTION_TICKS) {
-            // Repeats any snapshot offer. A follower ignores it while it downloads.
+            let messages = self.limits.catch_up_bytes_max / INFLIGHT_SHARE / MESSAGE_BYTES_TARGET as usize;
             for id in Vec::from_iter(self.members().nodes.keys().copied()) {
+                self.node
+                    .raft
+                    .adjust_max_inflight_msgs(id, messages.clamp(INFLIGHT_MESSAGES_MIN, INFLIGHT_MESSAGES_MAX));
+                // Repeats any snapshot offer. A follower ignores it while it downloads.
                 self.node.report_snapshot(id, SnapshotStatus::Failure);
             }
         }
