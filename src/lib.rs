@@ -130,6 +130,8 @@ pub mod options;
 #[cfg(feature = "server")]
 mod script;
 #[cfg(feature = "server")]
+mod search;
+#[cfg(feature = "server")]
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod storage;
 #[cfg(feature = "server")]

@@ -50,6 +50,10 @@ fn seeds(target: &str) -> Seeds {
         "rdb" => rdb_keys().into_iter().map(|key| key.file).collect(),
         "restore" => rdb_keys().into_iter().flat_map(|key| key.payloads).chain(restore_seeds()).collect(),
         "json" => json(),
+        "search" => {
+            let lines = literals(&["src/storage/tests/search/examples.rs"]).into_iter();
+            lines.map(|line| line.into_iter().map(|byte| if byte == b'\t' { b'\n' } else { byte }).collect()).collect()
+        }
         "redis_conf" => literals(&[
             "src/bin/trellis-cli/import_config/tests.rs",
             "src/bin/trellis-cli/redis_files.rs",

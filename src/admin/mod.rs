@@ -14,6 +14,7 @@ mod error;
 mod freeze;
 mod grpc;
 mod history;
+mod indexes;
 mod inspect;
 mod jobs;
 mod key_details;
@@ -177,6 +178,7 @@ fn pages() -> Vec<Page> {
         blobs::blob(),
         blobs::uploads(),
         blobs::upload(),
+        get("/v1/indexes", web::to(indexes::list)),
         get("/v1/watch", web::to(watch::watch)),
         get(keys::LIST, keys::counted(web::to(list::list))),
         Page { path: "/v1/kv/{key:.*}", routes: key },

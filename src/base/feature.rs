@@ -45,6 +45,8 @@ pub(crate) enum Feature {
     LargeValues = 21,
     /// Read leases, and read index requests.
     StrongReads = 22,
+    /// The definitions of search indexes in the catalog, and the requests of their queries.
+    Search = 23,
 }
 
 impl Feature {
@@ -66,6 +68,7 @@ impl Feature {
         (Self::ReplicaChecks, "replica-checks"),
         (Self::LargeValues, "large-values"),
         (Self::StrongReads, "strong-reads"),
+        (Self::Search, "search"),
     ];
 }
 

@@ -8,7 +8,7 @@ use crate::base::glob;
 use crate::protocol::resp::value::Value;
 
 /// The names of the modules in Redis, and the prefixes of their commands.
-pub(super) const MODULES: [(&str, &str); 2] = [("ReJSON", "json."), ("bf", "bf.")];
+pub(super) const MODULES: [(&str, &str); 3] = [("ReJSON", "json."), ("bf", "bf."), ("search", "ft.")];
 
 /// The filter of `COMMAND LIST`.
 pub(super) enum Filter<'a> {

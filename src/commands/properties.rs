@@ -130,6 +130,7 @@ pub(crate) enum Special {
     Role,
     Save,
     Script,
+    Search,
     Select,
     Sentinel,
     Sync,

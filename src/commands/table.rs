@@ -3,8 +3,8 @@
 use super::spec::{Command, Table, contains};
 use super::{
     acl, array, bits, bloom, client, cluster, conditions, connection, expiry, functions, geo, hash, hyperloglog,
-    increx, json, keys, list, module, msetex, multi_key, numbers, objects, observe, pubsub, scripting, server, set,
-    sort, sorted_set, stream, strings, sync, transaction,
+    increx, json, keys, list, module, msetex, multi_key, numbers, objects, observe, pubsub, scripting, search, server,
+    set, sort, sorted_set, stream, strings, sync, transaction,
 };
 
 const FAMILIES: &[&[Command]] = &[
@@ -43,6 +43,7 @@ const FAMILIES: &[&[Command]] = &[
     array::COMMANDS,
     json::COMMANDS,
     bloom::COMMANDS,
+    search::COMMANDS,
 ];
 
 const COUNT: usize = {

@@ -13,11 +13,19 @@ const ALTERNATIVES: &[(&str, &str)] = &[
     ("pfdebug pfselftest", "use PFCOUNT, or GET for the bytes of a HyperLogLog"),
     ("hotkeys", "use `redis-cli --hotkeys` or MONITOR"),
     ("xidmprecord", "use XADD with IDMP"),
+    ("ft.sugadd ft.sugget ft.sugdel ft.suglen", "suggestions are unsupported; search for a prefix"),
+    ("ft.spellcheck ft.dictadd ft.dictdel ft.dictdump", "spelling correction is unsupported; search for %word%"),
+    ("ft.synupdate ft.syndump", "synonyms are unsupported; search for (word|synonym)"),
+    ("ft.profile ft.explain ft.explaincli", "query plans and profiles are unsupported; use SLOWLOG"),
+    ("ft.hybrid", "hybrid search is unsupported; use FT.AGGREGATE with ADDSCORES"),
+    ("ft.tagvals", "use FT.AGGREGATE with GROUPBY"),
+    ("ft.config", "search has no settings; pass DIALECT and TIMEOUT with each query"),
+    ("ft.drop ft.add ft.del ft.get ft.mget", "use FT.DROPINDEX, and the commands of hashes"),
     ("vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim", NO_MODULE),
 ];
 /// The commands of the other modules that come with Redis 8 and Valkey have one of these before a dot.
-const MODULE_PREFIXES: &str = "cf cms ft tdigest topk ts";
-const NO_MODULE: &str = "its module is unsupported; Trellis has only JSON.* and BF.*";
+const MODULE_PREFIXES: &str = "cf cms tdigest topk ts";
+const NO_MODULE: &str = "its module is unsupported; Trellis has only JSON.*, BF.* and FT.*";
 
 /// Says what to use instead of an unsupported Redis command.
 pub fn alternative(name: &[u8]) -> Option<&'static str> {
@@ -39,6 +47,6 @@ mod tests {
             assert!(alternative(name.to_uppercase().as_bytes()).is_some(), "{name}");
         }
         assert_eq!([alternative(b""), alternative(b"sav"), alternative(b"ft")], [None; 3]);
-        assert_eq!(alternative(b"FT.SEARCH"), Some(NO_MODULE));
+        assert_eq!(alternative(b"TS.ADD"), Some(NO_MODULE));
     }
 }

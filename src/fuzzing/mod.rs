@@ -1,6 +1,7 @@
 //! The fuzz targets, which `fuzz/` runs under libFuzzer. Each panics if its input violates a property.
 
 mod files;
+mod search;
 mod store;
 mod values;
 mod wire;
@@ -22,6 +23,7 @@ pub const TARGETS: &[Target] = &[
     ("rdb", values::rdb_file),
     ("restore", values::restore),
     ("json", values::json),
+    ("search", search::search),
     ("data_files", files::data_files),
     ("replay", files::replay),
     ("table", crate::storage::fuzz_table),

@@ -21,7 +21,7 @@ pub(super) const NOW: UnixMs = 1_700_000_000_000;
 pub(super) const CONTEXT: Context = Context { now: NOW, value_bytes_max: 1 << 20 };
 const KEY: &[u8] = b"k";
 
-pub(super) struct OneKey(Store);
+pub(super) struct OneKey(pub(super) Store);
 
 impl OneKey {
     /// The store has only the key's partition, because it is created for each input.

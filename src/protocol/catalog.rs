@@ -1,4 +1,4 @@
-//! The catalog: the users, function libraries and settings that every node has in full.
+//! The catalog: the users, function libraries, settings and search indexes that every node has in full.
 //! See "Catalog" in `docs/internals/PROTOCOL.md`.
 //!
 //! It is one value with a version. A later version replaces it whole, so deleted entries need no tombstones.
@@ -21,6 +21,8 @@ const MAGIC: [u8; 8] = *b"TRLSCAT\x01";
 /// Starts the encoded name of an entry of [`Section::Cluster`], which follows the libraries in their list. It sorts
 /// after every character of a library's name. Release 0.3.0 skips such entries, so a cluster can be rolled back to it.
 const CLUSTER_PREFIX: &str = "~";
+/// Likewise, an entry of [`Section::Indexes`] is encoded as one of [`Section::Cluster`], which release 0.4.0 keeps.
+const INDEX_PREFIX: &str = "index:";
 
 /// A kind of entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +33,8 @@ pub(crate) enum Section {
     Libraries,
     /// The settings of all members, and the last scheduled backup, as text.
     Cluster,
+    /// The definition of each search index.
+    Indexes,
 }
 
 /// Sets an entry, or removes it if `value` is `None`.
@@ -72,14 +76,14 @@ pub(crate) enum BadCatalog {
 /// A change exceeds a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TooLarge {
-    #[error("a function library or user may have at most {ENTRY_BYTES_MAX} bytes")]
+    #[error("a function library, user or index definition may have at most {ENTRY_BYTES_MAX} bytes")]
     Entry,
-    #[error("function libraries and users may have at most {CATALOG_BYTES_MAX} bytes in total")]
+    #[error("function libraries, users and index definitions may have at most {CATALOG_BYTES_MAX} bytes in total")]
     Total,
 }
 
 /// The entries of each section, sorted by name.
-type Sections = [Entries; 3];
+type Sections = [Entries; 4];
 type Entries = Vec<(String, Bytes)>;
 
 /// An immutable snapshot of all entries.
@@ -87,7 +91,7 @@ type Entries = Vec<(String, Bytes)>;
 pub(crate) struct Catalog {
     version: CatalogVersion,
     sections: Sections,
-    revisions: [u64; 3],
+    revisions: [u64; 4],
     encoded: Bytes,
 }
 
@@ -119,6 +123,11 @@ impl Catalog {
         self.revisions[section as usize]
     }
 
+    /// Returns true if it has users, function libraries or search indexes, which backups keep.
+    pub(crate) fn has_user_entries(&self) -> bool {
+        [Section::Users, Section::Libraries, Section::Indexes].into_iter().any(|it| self.iter(it).next().is_some())
+    }
+
     pub(crate) fn version(&self) -> CatalogVersion {
         self.version
     }
@@ -146,7 +155,9 @@ impl Catalog {
             return Ok(None);
         }
         let sequence = now.max(self.version.sequence.saturating_add(1));
-        let [users, mut libraries, cluster] = sections.clone();
+        let [users, mut libraries, mut cluster, indexes] = sections.clone();
+        cluster.extend(indexes.into_iter().map(|(name, value)| (format!("{INDEX_PREFIX}{name}"), value)));
+        cluster.sort();
         libraries.extend(cluster.into_iter().map(|(name, value)| (format!("{CLUSTER_PREFIX}{name}"), value)));
         let body = encode_payload(&(bootstrap, sequence, [users, libraries]));
         let checksum = xxh3_64(&body);
@@ -177,7 +188,9 @@ impl Catalog {
         let [users, mut libraries] = lists;
         let mut cluster = libraries.split_off(libraries.partition_point(|(name, _)| !name.starts_with(CLUSTER_PREFIX)));
         cluster.iter_mut().for_each(|(name, _)| *name = name.trim_start_matches(CLUSTER_PREFIX).to_owned());
-        Ok(Self::new(CatalogVersion { bootstrap, sequence, checksum }, [users, libraries, cluster], encoded))
+        let (mut indexes, cluster): (Entries, _) = cluster.into_iter().partition(|it| it.0.starts_with(INDEX_PREFIX));
+        indexes.iter_mut().for_each(|(name, _)| *name = name.split_off(INDEX_PREFIX.len()));
+        Ok(Self::new(CatalogVersion { bootstrap, sequence, checksum }, [users, libraries, cluster, indexes], encoded))
     }
 }
 
@@ -214,7 +227,7 @@ mod tests {
 
     use super::*;
 
-    const SECTIONS: [Section; 3] = [Section::Users, Section::Libraries, Section::Cluster];
+    const SECTIONS: [Section; 4] = [Section::Users, Section::Libraries, Section::Cluster, Section::Indexes];
 
     fn set(section: Section, name: &str, value: impl Into<Bytes>) -> Change {
         Change { section, name: name.to_owned(), value: Some(value.into()) }

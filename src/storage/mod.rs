@@ -14,6 +14,7 @@ mod observers;
 mod pages;
 mod persistence;
 pub(crate) mod repair;
+pub(crate) mod search;
 mod state;
 mod store;
 pub(crate) mod strong;

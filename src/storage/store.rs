@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::observers::Cause;
 use super::state::{
     AGE_MAX, Background, Cold, EvictionGuard, Evictor, Execution, ExpiredKeys, Frequencies, Memory, ReadLog, Recovery,
-    Scripts, StorePolicy, SystemChanges,
+    Scripts, SearchSetup, StorePolicy, SystemChanges,
 };
 use super::table::{AccessClock, At, ContentBody, GcState, Key, KeyHash, KeyLocation, PackedRef, Table, Usage, Value};
 use super::write::{Data, Savepoint, Write};
@@ -70,6 +70,8 @@ pub struct Store {
     pub(crate) system: SystemChanges,
     pub(crate) scripts: Scripts,
     pub(super) background: Background,
+    /// Without it, the store has no search indexes.
+    pub(crate) search_setup: Option<SearchSetup>,
     /// Its owner keeps this current.
     pub(crate) wall: WallOffset,
     /// Scripts that add data are undone.
@@ -126,6 +128,7 @@ impl Store {
             system: SystemChanges::default(),
             scripts: Scripts::default(),
             background: Background::default(),
+            search_setup: None,
             wall: WallOffset::default(),
             is_disk_full: false,
             rules_changed_at: Version::ZERO,

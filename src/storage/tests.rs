@@ -36,6 +36,7 @@ mod journal;
 mod notices;
 mod producers;
 mod replicas;
+mod search;
 mod steps;
 mod time;
 mod volatile;
@@ -116,7 +117,8 @@ fn get(store: &mut Store, key: &str, now: UnixMs) -> String {
 
 /// Checks usage counts, digests and job indexes against those rebuilt from the entries.
 fn check_accounts(store: &mut Store) {
-    let (Data { tables, digests, jobs, .. }, mut total) = (&mut store.data, Usage::default());
+    let Data { tables, digests, jobs, search, .. } = &mut store.data;
+    let mut total = Usage { index_bytes: search.bytes, ..Usage::default() };
     let (mut new_digests, mut new_jobs) = (Digests::new(tables.len()), JobIndexes::new(tables.len()));
     for (n, table) in tables.iter().enumerate() {
         for segment in table.segments() {

@@ -33,6 +33,11 @@ pub(crate) fn first_expiry(hash: CollectionRef<'_>) -> Option<UnixMs> {
     time_in(hash.section(BY_TIME).get(0)?.key)
 }
 
+/// The earliest expiry time after `now`.
+pub(crate) fn next_expiry(hash: CollectionRef<'_>, now: UnixMs) -> Option<UnixMs> {
+    time_in(hash.section(BY_TIME).get(Fields::of(hash, now).expired)?.key)
+}
+
 /// The time at which no field is left, if every field expires.
 #[inline]
 pub(crate) fn last_expiry(hash: CollectionRef<'_>) -> Option<UnixMs> {

@@ -1,13 +1,16 @@
-"""Runs redis-py's own tests of JSON and Bloom filters on three nodes (TRELLIS_BIN), in each mode and in RESP2 and RESP3.
+"""Runs redis-py's own tests of JSON, Bloom filters and search on three nodes (TRELLIS_BIN), in each mode and protocol.
 
-The tests are unchanged. The source package and its dependencies are in `module-suites` under the target directory.
+The tests are unchanged. A search test may fail only because a feature is refused.
+The source package and its dependencies are in `module-suites` under the target directory.
 """
 
 import os
+import re
 import subprocess
 import sys
 import tarfile
 from pathlib import Path
+from xml.etree import ElementTree
 
 from support import cluster, strong_mode
 
@@ -18,14 +21,17 @@ SOURCE = HOME / f"redis-{VERSION}"
 # The other tests of test_bloom.py need cuckoo filters, count-min sketches, top-k or t-digest.
 EXPRESSION = "test_json.py or (test_bf_ and not test_bf_reserve and not test_bf_false_flags_are_not_sent)"
 SELECTION = ("tests/test_json.py", "tests/test_bloom.py", "-k", EXPRESSION)
+# These two expect the default scorer of Redis 7, which is the version that Trellis reports.
+SEARCH = ("tests/test_search.py", "-m", "not onlycluster", "-k", "not test_scores and not (test_scorer and not scorer_with)")
+REFUSAL = re.compile(r"unknown command 'FT\.|is not supported")
 
 
 def install():
-    if SOURCE.exists():
+    if SOURCE.exists() and any(HOME.glob("venv/lib/*/site-packages/numpy")):
         return
     subprocess.run([sys.executable, "-m", "venv", PYTHON.parents[1]], check=True)
     pip = [PYTHON, "-m", "pip", "--quiet", "--disable-pip-version-check"]
-    subprocess.run([*pip, "install", "pytest==9.*", "packaging", "ujson", "coverage"], check=True)
+    subprocess.run([*pip, "install", "pytest==9.*", "packaging", "ujson", "coverage", "numpy"], check=True)
     download = ["download", "--no-deps", "--no-binary", "redis", "--dest", HOME, f"redis=={VERSION}"]
     subprocess.run([*pip, *download], check=True)
     with tarfile.open(f"{SOURCE}.tar.gz") as archive:
@@ -39,6 +45,14 @@ def run(name, node):
         options = ["--redis-url", url, "--redis-mod-url", url, "--protocol", protocol]
         report = ["--quiet", "--tb", "short", "-rs", "--disable-warnings", "-p", "no:cacheprovider"]
         subprocess.run([PYTHON, "-m", "pytest", *SELECTION, *options, *report], cwd=SOURCE, check=True)
+        results = HOME / "search.xml"
+        results.unlink(missing_ok=True)
+        command = [PYTHON, "-m", "pytest", *SEARCH, *options, *report, "--tb", "no", "--junit-xml", results]
+        subprocess.run(command, cwd=SOURCE, check=False)
+        tests = list(ElementTree.parse(results).iter("testcase"))
+        failed = [(test.get("name"), test.findtext("failure") or test.findtext("error")) for test in tests]
+        unexpected = [name for name, text in failed if text and not REFUSAL.search(text)]
+        assert len(tests) > 100 and not unexpected, unexpected
 
 
 install()

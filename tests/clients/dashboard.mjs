@@ -120,6 +120,10 @@ async function check(page, { nodes, url }, receiver) {
     await open("Keyspaces");
     await page.getByRole("row", { name: /^queues 2 node\d/ }).waitFor();
     await capture("keyspaces");
+    run([], "FT.CREATE items PREFIX 1 item: SCHEMA price NUMERIC\nHSET item:1 price '<img src=x>'\n");
+    await open("Indexes");
+    await page.getByRole("row", { name: /^items hash item: active 0 .* 1 item:1: Invalid numeric value: .<img/ }).waitFor();
+    await capture("indexes");
     await checkClients(ui, nodes);
     await checkBackups(ui);
 

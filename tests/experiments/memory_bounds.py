@@ -103,7 +103,7 @@ def commands(mode):
             if options.types and name not in options.types:
                 continue
             size = None
-            for row in rows(own) + rows(GENERIC):
+            for row in rows(own) + ([] if name == "search index" else rows(GENERIC)):
                 if options.commands and row[0] not in options.commands or (mode, row[0]) == ("lww", "SWAPDB"):
                     continue
                 client.must([["DEL", "out"], ["DEL", "small"], small.split()])
@@ -111,7 +111,7 @@ def commands(mode):
                     # A full node may lack the memory to build it.
                     client.must([["FLUSHALL"], small.split(), ["WAIT", 2, 20_000]], 1)
                     eventually(lambda: client.used_bytes() < limit / 4, "the flushed keys are freed")
-                    client.must(build(), 1000 if name == "stream" else 1)
+                    client.must(build(), 1000 if name in ("stream", "search index") else 1)
                     client.must([["WAIT", 2, 20_000]])
                     size = client.ask("MEMORY", "USAGE", "big")
                 fill(client, limit * 9 // 10, numbers)

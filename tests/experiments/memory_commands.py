@@ -38,6 +38,13 @@ def stream():
     yield ["XGROUP", "CREATE", "big", "group", "0"]
 
 
+def documents():
+    yield ["FT.CREATE", "big", "PREFIX", 1, "doc:", "SCHEMA", "text", "TEXT", "n", "NUMERIC"]
+    for n in range(100_000):
+        yield ["HSET", f"doc:{n}", "text", b"common word%d " % n + element(n), "n", n]
+    yield ["SET", "big", 1]
+
+
 EXPANSIONS = {
     "VALUE": lambda: [b"v" * (12 * MIB)],
     "TEXT": lambda: [b'"' + b"v" * (12 * MIB) + b'"'],
@@ -143,6 +150,13 @@ TYPES = {
         """BF.MEXISTS big MANY; BF.SCANDUMP big 1; BF.MADD big MANY; BF.INSERT big ITEMS MEMBERS
         BF.LOADCHUNK big 12582913 VALUE""",
     ),
+    "search index": (
+        documents,
+        "SET small a",
+        """FT.SEARCH big * LIMIT 0 1000000; FT.SEARCH big word* SORTBY text; FT.AGGREGATE big * LOAD * WITHCURSOR
+        FT.AGGREGATE big * GROUPBY 1 @text REDUCE TOLIST 1 @n; FT.ALTER big SCHEMA ADD text AS tag TAG
+        FT.CREATE out SCHEMA text TEXT; FT.DROPINDEX big DD""",
+    ),
 }
 
 # Their memory does not depend on the size of a value, or has a limit of its own, as that of scripts and transactions.
@@ -154,6 +168,7 @@ CONSTANT = """
     lastsave latency lindex llen lolwut module monitor multi pexpire pexpireat pexpiretime pfcount pfmerge psubscribe pttl
     pubsub punsubscribe quit randomkey readonly readwrite replconf reset role save scard script select sismember slowlog
     smismember smove ssubscribe strlen subscribe sunsubscribe sync time touch trellis ttl type unsubscribe unwatch wait
+    ft._list ft.aliasadd ft.aliasdel ft.aliasupdate ft.cursor ft.info
     waitaof watch xcfgset xlen xsetid zcard zcount zlexcount zmscore zrank zrevrank zscore"""
 
 

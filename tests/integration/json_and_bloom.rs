@@ -67,7 +67,7 @@ fn both_are_ordinary_keys_on_every_node() {
         ("TYPE g", "+MBbloom--"),
         ("JSON.GET g", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
         ("COMMAND LIST FILTERBY MODULE bf", "bf.reserve"),
-        ("FT.SEARCH index word", "module is unsupported"),
+        ("TS.ADD series 1 1", "module is unsupported"),
     ];
     for (step, (command, expected)) in steps.into_iter().enumerate() {
         let reply = clients[step % 3].ask(command);

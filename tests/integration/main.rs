@@ -66,6 +66,7 @@ mod released_paths;
 mod restarts;
 mod running;
 mod scripts;
+mod search;
 mod security;
 mod sentinel;
 mod server_commands;

@@ -82,7 +82,8 @@ fn a_node_describes_and_maintains_itself() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = Node::start(&["0", "--threads", "1", "--data-dir", &directory.path().display().to_string()]);
     let mut client = untouched_client(&node);
-    let modules = "[[name ReJSON ver :80800 path  args []] [name bf ver :80800 path  args []]]";
+    let modules = "[[name ReJSON ver :80800 path  args []] [name bf ver :80800 path  args []] \
+                   [name search ver :80800 path  args []]]";
     let commands = ["SET k v", "MODULE LIST", "MEMORY PURGE", r#"CLIENT SETNAME "a\"b\\c""#];
     assert_eq!(client.pipeline(&commands), ["+OK", modules, "+OK", "+OK"]);
     let line = client.ask("CLIENT LIST");

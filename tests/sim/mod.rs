@@ -63,6 +63,12 @@ fn strong_mode_is_linearizable() {
 }
 
 #[test]
+#[cfg_attr(unoptimized, ignore = "slow")]
+fn strong_queries_are_linearizable() {
+    check_seed(Scenario::Search, 1);
+}
+
+#[test]
 fn strong_keyspaces_are_linearizable() {
     check_seed(Scenario::Strong, 0);
 }
@@ -70,6 +76,7 @@ fn strong_keyspaces_are_linearizable() {
 scenarios! {
     a_converted_cluster_is_linearizable => StrongMode,
     leased_and_follower_reads_are_linearizable => StrongReads,
+    search_indexes_follow_their_data => Search,
     pauses_and_corrected_clocks => Pauses,
     cluster_forms_in_any_order => Form,
     crash_and_restart => Crash,

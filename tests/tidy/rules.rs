@@ -15,7 +15,7 @@ const LAYERS: [&[&str]; 10] = [
     &["config", "types"],
     &["protocol"],
     &["commands"],
-    &["script", "jobs"],
+    &["script", "jobs", "search"],
     &["storage", "cluster", "access"],
     &["net", "disk"],
     &["actors", "client"],

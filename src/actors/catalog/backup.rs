@@ -15,7 +15,8 @@ use crate::protocol::backup::{CatalogRequest, Page};
 use crate::protocol::catalog::{Catalog, Change, Section};
 
 /// The sections, with their names in replies.
-const SECTIONS: [(Section, &str); 2] = [(Section::Users, "users"), (Section::Libraries, "libraries")];
+const SECTIONS: [(Section, &str); 3] =
+    [(Section::Users, "users"), (Section::Libraries, "libraries"), (Section::Indexes, "indexes")];
 
 impl Handles {
     /// Returns an HTTP status and a JSON body. The caller must have checked that the user is an admin.
@@ -32,13 +33,11 @@ impl Handles {
 }
 
 async fn read(handles: &Handles) -> Result<Json, OwnedError> {
-    // An empty change brings this node up to date. A cluster without users or libraries can be saved without a
-    // majority.
-    let has_entries = |catalog: &Catalog| SECTIONS.iter().any(|(section, _)| catalog.iter(*section).next().is_some());
-    let no_change = if has_entries(&handles.catalog().load()) { NoChange::Fails } else { NoChange::Succeeds };
+    // An empty change brings this node up to date. A cluster without such entries can be saved without a majority.
+    let no_change = if handles.catalog().load().has_user_entries() { NoChange::Fails } else { NoChange::Succeeds };
     handles.change_catalog(no_change, &|_| Ok(Vec::new())).await?;
     let catalog = handles.catalog().load();
-    let records = has_entries(&catalog).then(|| (record::key(), catalog.encoded().clone())).into_iter().collect();
+    let records = catalog.has_user_entries().then(|| (record::key(), catalog.encoded().clone())).into_iter().collect();
     let mut body = Page { records, cursor: None }.to_json();
     for (section, name) in SECTIONS {
         body[name] = catalog.iter(section).count().into();

@@ -4,6 +4,7 @@
 
 mod backup;
 mod change;
+mod indexes;
 mod members;
 pub(crate) mod record;
 mod repair;

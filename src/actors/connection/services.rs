@@ -60,6 +60,7 @@ pub(crate) struct NodeServices {
     pub(super) blocked: BlockedClients,
     pub(super) users: Arc<RuntimeUsers>,
     pub(super) denials: Mutex<DenialLog>,
+    pub(super) cursors: Mutex<crate::search::Cursors>,
     pub(super) tracking: Tracking,
     pub(super) monitors: Monitors,
     tickets: AtomicU64,

@@ -155,6 +155,7 @@ impl Handles {
         let catalog = self.catalog();
         let (view, has_users) = (self.view.load(), catalog.load().iter(Section::Users).next().is_some());
         let has_caught_up = catalog.has_caught_up(&view, has_joined && (!has_users || self.are_users_current()));
+        let unreadable = |name: &String| format!("the search index {name:?} is kept, but this release cannot read it");
         let is_unconfirmed = has_users && view.is_replicated() && !catalog.has_compared();
         Health {
             not_ready: (!has_caught_up).then(|| "users and function libraries are still being copied".to_owned()),
@@ -163,6 +164,7 @@ impl Handles {
                 .map(|error| format!("disk: cannot write users and functions: {error}"))
                 .into_iter()
                 .chain(is_unconfirmed.then(|| "users may be out of date: no other member can be reached".to_owned()))
+                .chain(catalog.indexes().load().unreadable.iter().map(unreadable))
                 .collect(),
             ..Health::default()
         }

@@ -24,7 +24,6 @@ use crate::actors::runtime::wait::wait_until;
 use crate::base::mutex::lock;
 use crate::cluster::rules::Mark;
 use crate::disk::small_files::Joining;
-use crate::protocol::catalog::Section;
 
 pub(super) const SUMMARY_PAGE: &str = "cluster-summary";
 const CHECK_EVERY: Duration = Duration::from_millis(200);
@@ -152,7 +151,7 @@ async fn has_stored_nothing(handles: &Handles) -> bool {
     let (report, catalog) = (handles.report().await, handles.catalog().load());
     report.silent.is_empty()
         && report.store.keys + report.store.tombstones == 0
-        && [Section::Users, Section::Libraries].into_iter().all(|section| catalog.iter(section).next().is_none())
+        && !catalog.has_user_entries()
         && handles.blobs().state.chunks.is_empty()
         && groups.have_stored_nothing().await
 }

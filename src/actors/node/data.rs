@@ -71,9 +71,11 @@ impl DataArbiters<'_> {
             let (clock, view, disk) = (self.world.clock, self.view.clone(), self.disk.cloned());
             let (data_dir, catalog) = (self.config.data_dir.clone(), self.live.catalog.clone());
             let (leases, chunks) = (Leases::new(derive_seed(self.world, 101)), blobs.chunks.clone());
+            let search = self.live.search_setup();
             stores.push(placement.start(move |ctx| {
                 StoreActor::new(core, leases, clock, view, links)
                     .with_chunks(chunks)
+                    .with_search(search)
                     .with_data_dir(data_dir, catalog)
                     .with_disk(disk, ctx.address())
             }));

@@ -14,7 +14,7 @@ use crate::base::system_key::{self, Kind, is_system};
 use crate::disk::chunks;
 use crate::protocol::backup::{Record, Section, Shard, keyspace_key};
 use crate::protocol::blob::{Name, References, State, Upload};
-use crate::protocol::catalog::{self, Catalog};
+use crate::protocol::catalog::Catalog;
 use crate::protocol::history::Hash;
 use crate::protocol::hook::HookTable;
 use crate::protocol::record::{decode, encode};
@@ -139,14 +139,12 @@ impl StoredData {
         })
     }
 
-    /// The later of the catalog's file and its record, if it has users or function libraries.
+    /// The later of the catalog's file and its record, unless it has only settings.
     fn catalog_record(&self) -> Option<Record> {
         let (key, bootstrap) = (catalog_record::key(), self.context.me().map(|me| me.held.founding));
         let stored = self.record(&key).and_then(|stored| Catalog::decode(Bytes::copy_from_slice(stored)).ok());
         let newer = stored.as_ref().filter(|stored| stored.version().supersedes(self.catalog.version(), bootstrap));
         let latest = newer.unwrap_or(&self.catalog);
-        let has_entries = |section| latest.iter(section).next().is_some();
-        (has_entries(catalog::Section::Users) || has_entries(catalog::Section::Libraries))
-            .then(|| (key, latest.encoded().clone()))
+        latest.has_user_entries().then(|| (key, latest.encoded().clone()))
     }
 }

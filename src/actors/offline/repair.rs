@@ -131,7 +131,7 @@ impl StoredData {
         }
         for damage in &self.dispensable {
             let loss = match Path::new(&damage.file).file_name().and_then(|name| name.to_str()) {
-                Some(CATALOG) => "users, function libraries and settings are lost, unless the log or a member has them",
+                Some(CATALOG) => "users, functions, indexes and settings are lost, unless the log or a member has them",
                 Some(JOINING) => "the addresses of the cluster that the node was about to join are lost",
                 Some(WALL_TIME) => "a correction of the clocks is lost, which may shift expiry times",
                 _ => "the blobs with this chunk are lost, unless another member has it",

@@ -8,6 +8,7 @@ use bytes::Buf;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use super::cluster_wide::{Cluster, search};
 use super::context::RouterContext;
 use super::coordinator;
 use super::dispatch::Dispatcher;
@@ -32,6 +33,7 @@ use crate::commands::request::Request;
 use crate::commands::{ErrorText, generic, plan};
 use crate::protocol::native::Misdirected;
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::search::Definition;
 
 /// A connection yields after leased reads that exceed these limits, because it may have further input waiting.
 const TURN_OPS_MAX: usize = 32;
@@ -141,6 +143,21 @@ impl RouterHandle {
         let slots = plan::slots_of(&keyspaces, &batch.requests);
         let read = async |holder| read(batch, ClientOptions { holder, ..client }).await;
         self.dispatcher.transactions.isolate_reads(slots, options, read).await
+    }
+
+    /// The stores and groups of an index, for a query with the options of an empty batch.
+    pub(crate) fn search_sources<'a>(
+        &'a self,
+        definition: &'a Definition,
+        batch: &Batch,
+        client: ClientOptions,
+    ) -> Result<search::Sources<'a>, ErrorText> {
+        search::Sources::new(Cluster { router: &self.context, options: RequestOptions::new(batch, client) }, definition)
+    }
+
+    /// Answers `PeerRequest::Search`. The error is a reply line.
+    pub(crate) async fn answer_search(&self, body: &[u8]) -> Result<Vec<u8>, &'static str> {
+        search::answer_peer(&self.context, body).await
     }
 
     /// Returns true if one store of this node has every key.

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::base::counters::Counters;
+use crate::base::error::ErrorText;
 use crate::base::error::OwnedError;
 use crate::base::hlc::UnixMs;
 use crate::base::id::RequestId;
@@ -16,6 +17,7 @@ use crate::commands::request::Request;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::{EncodedReplies, Task};
+use crate::search::{Definition, Status};
 
 /// Requests of one connection, to be answered in order.
 #[derive(Message, Debug)]
@@ -101,6 +103,11 @@ pub(super) struct ClientBatch(pub(super) Batch, pub(super) ClientOptions);
 #[derive(Message)]
 #[rtype(result = "Result<EncodedReplies, OwnedError>")]
 pub(crate) struct CallGroup(pub(crate) GroupId, pub(crate) Task);
+
+/// Asks for the state of a search index in the whole cluster.
+#[derive(Message)]
+#[rtype(result = "Result<Status, ErrorText>")]
+pub(crate) struct DescribeIndex(pub(crate) std::sync::Arc<Definition>);
 
 /// Fetches keys of one shard that this replica has evicted and that clients still read on another.
 #[derive(Message)]

@@ -27,13 +27,16 @@ use std::time::Duration;
 
 use actix::prelude::*;
 
+use self::cluster_wide::Cluster;
 pub use self::cluster_wide::cursor_at;
+pub(crate) use self::cluster_wide::search::Sources;
 use self::context::RouterContext;
 use self::dispatch::Dispatcher;
 pub use self::handle::RouterHandle;
 use self::messages::ClientBatch;
 pub use self::messages::{AskStats, Batch, PeerBatch, RouterStats};
-pub(crate) use self::messages::{CallGroup, ClientOptions, Refill};
+pub(crate) use self::messages::{CallGroup, ClientOptions, DescribeIndex, Refill};
+use self::ops::RequestOptions;
 use crate::actors::replication::Replication;
 use crate::actors::ring::RingActor;
 use crate::actors::runtime::clock::Clock;
@@ -41,11 +44,14 @@ use crate::actors::runtime::settings::RuntimeSettings;
 use crate::actors::runtime::view;
 use crate::actors::store::shards::Local;
 use crate::actors::strong::{GroupClient, Groups};
-use crate::base::error::{OwnedError, STOPPING};
+use crate::base::error::{ErrorText, OwnedError, STOPPING};
 use crate::base::eviction::Eviction;
+use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
+use crate::base::reply::Wire;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::EncodedReplies;
+use crate::search::Status;
 
 /// Interval between checks for a pause of this arbiter.
 const TICK: Duration = Duration::from_millis(50);
@@ -120,6 +126,15 @@ handlers!(
         Box::pin(async move {
             let client = router.groups.get().ok_or(STOPPING)?;
             client.call(group, task, router.clock.monotonic() + REQUEST_TIMEOUT).await
+        })
+    }
+
+    fn handle(self: &mut Router, DescribeIndex(index): DescribeIndex) -> ResponseFuture<Result<Status, ErrorText>> {
+        let router = self.router.clone();
+        Box::pin(async move {
+            let batch = Batch::new(Vec::new(), Wire::Resp2, Level::One, router.clock.monotonic());
+            let options = RequestOptions::new(&batch, ClientOptions::default());
+            Sources::new(Cluster { router: &router, options }, &index)?.status().await
         })
     }
 

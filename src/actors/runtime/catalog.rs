@@ -16,7 +16,8 @@ use crate::config::Config;
 use crate::disk::OpenError;
 use crate::disk::small_files::SmallFiles;
 use crate::net::Net;
-use crate::protocol::catalog::{Catalog, CatalogVersion};
+use crate::protocol::catalog::{Catalog, CatalogVersion, Section};
+use crate::search::{Definitions, SharedDefinitions};
 
 type Listener = Box<dyn Fn(&Catalog) + Send + Sync>;
 
@@ -36,6 +37,8 @@ pub(crate) struct SharedCatalog(Arc<State>);
 #[derive(Default)]
 struct State {
     current: ArcSwap<Catalog>,
+    /// The parsed definitions of its search indexes.
+    indexes: SharedDefinitions,
     /// Its lock also orders the replacements of `current`.
     listeners: Mutex<Vec<Listener>>,
     /// The latest catalog that one of another bootstrap has replaced.
@@ -77,6 +80,7 @@ impl SharedCatalog {
         let catalog = file.as_ref().map(SmallFiles::read_catalog).transpose()?.unwrap_or_default();
         Ok(Self(Arc::new(State {
             written: Mutex::new(Written { version: catalog.version(), ..Written::default() }),
+            indexes: Arc::new(ArcSwap::from_pointee(Definitions::default().updated(&catalog))),
             current: ArcSwap::from_pointee(catalog),
             file,
             is_simulated: !matches!(net, Net::Os),
@@ -87,6 +91,10 @@ impl SharedCatalog {
     /// The current catalog. Takes no lock.
     pub(crate) fn load(&self) -> Arc<Catalog> {
         self.0.current.load_full()
+    }
+
+    pub(crate) fn indexes(&self) -> &SharedDefinitions {
+        &self.0.indexes
     }
 
     /// Calls `listener` now, and with each new catalog before `load` returns it. It may run on any thread.
@@ -102,6 +110,9 @@ impl SharedCatalog {
         if catalog.version().supersedes(self.load().version(), bootstrap) {
             // The listeners come first, so that no thread sees a catalog without the state that they derive from it.
             listeners.iter().for_each(|listener| listener(&catalog));
+            if catalog.revision(Section::Indexes) != self.0.indexes.load().revision {
+                self.0.indexes.store(Arc::new(self.0.indexes.load().updated(&catalog)));
+            }
             if catalog.version().bootstrap != self.load().version().bootstrap {
                 *lock(&self.0.displaced) = Some(self.load());
             }

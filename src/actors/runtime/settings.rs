@@ -25,6 +25,7 @@ use crate::jobs::backup::Schedule;
 use crate::protocol::catalog::Section;
 use crate::protocol::keyspace::Mode;
 use crate::script::timer::ScriptControl;
+use crate::storage::search::SearchSetup;
 
 /// Default slow log threshold in microseconds, as in Redis.
 const SLOWER_THAN_US: i64 = 10_000;
@@ -106,6 +107,10 @@ pub struct RuntimeSettings {
 }
 
 impl RuntimeSettings {
+    pub(crate) fn search_setup(&self) -> SearchSetup {
+        SearchSetup { definitions: self.catalog.indexes().clone(), memory: self.memory.clone() }
+    }
+
     /// Creates the initial settings. `shown` lists the fixed ones, sorted by name.
     pub fn new(
         client_timeout: Option<Duration>,

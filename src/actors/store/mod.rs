@@ -3,6 +3,7 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -63,6 +64,7 @@ mod persistence;
 mod quorum;
 mod repair;
 pub(crate) mod scripts;
+mod search;
 mod set_aside;
 pub mod shards;
 #[cfg(test)]
@@ -130,6 +132,8 @@ pub struct StoreActor {
     has_fetched_values: bool,
     /// Bytes of values that are being fetched.
     fetched_bytes: usize,
+    /// When offloaded values may next be fetched for an index. It is the maximum during a fetch.
+    index_fetch_due: Arc<AtomicU64>,
     /// Wakes the scheduler if a job is stored that is due before its next poll.
     scheduler_alarm: Option<jobs::Alarm>,
     watchers: watch::Waiters,
@@ -187,6 +191,7 @@ impl StoreActor {
             defrag: Defrag::default(),
             has_fetched_values: false,
             fetched_bytes: 0,
+            index_fetch_due: Arc::default(),
             scheduler_alarm: None,
             watchers: watch::Waiters::default(),
             blocked: WaitQueues::new(),
@@ -233,8 +238,8 @@ impl StoreActor {
         self.offload();
         self.collect_cold_garbage(now, ctx);
         let defrag = self.defrag.tick(&mut self.core, now);
-        let next =
-            tick.next.into_iter().chain(page).chain(defrag).chain(self.core.has_expiries(now).then_some(now)).min();
+        let has_work = self.maintain_indexes(now, ctx) || self.core.has_expiries(now);
+        let next = tick.next.into_iter().chain(page).chain(defrag).chain(has_work.then_some(now)).min();
         let pause_ms = next.map_or(TICK_EVERY_MS, |at| at.saturating_sub(now).clamp(1, TICK_EVERY_MS));
         ctx.run_later(Duration::from_millis(pause_ms), Self::tick);
     }

@@ -8,7 +8,6 @@ use crate::actors::runtime::catalog::SharedCatalog;
 use crate::cluster::view::View;
 use crate::cluster::watermark::holders_kept_running;
 use crate::disk::{LwwSetAsideCause, SetAside};
-use crate::protocol::catalog::Section;
 
 /// What a store with a data directory needs to set its files aside.
 pub(super) struct SetAsideState {
@@ -41,8 +40,7 @@ impl StoreActor {
             }
             _ => return,
         };
-        let loses_catalog = matches!(cause, LwwSetAsideCause::LostBootstrap(_))
-            && (catalog.revision(Section::Users) != 0 || catalog.revision(Section::Libraries) != 0);
+        let loses_catalog = matches!(cause, LwwSetAsideCause::LostBootstrap(_)) && catalog.has_user_entries();
         if loses_catalog || self.core.has_data() {
             persistence.post(&mut self.core);
             let (data_dir, wall_ms) = (state.data_dir.clone(), self.clock.wall_ms());

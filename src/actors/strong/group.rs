@@ -34,6 +34,8 @@ use crate::storage::strong::StateMachine;
 const INPUTS_PER_STEP: usize = 1_024;
 /// The interval of background syncs, and of an idle replica's timer.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
+/// The time for other work between two steps of indexing.
+const INDEX_PAUSE: Duration = Duration::from_micros(500);
 
 impl Group {
     pub(super) fn new(
@@ -69,6 +71,7 @@ impl Group {
             logged_term: None,
             sending: Sending::default(),
             expire_at: 0,
+            index_due: None,
         }
     }
 
@@ -93,6 +96,7 @@ impl Group {
                     Poll::Ready(result.map_err(Exit::Disk))
                 } else if timer.as_mut().poll(cx).is_ready() {
                     group.send_delayed();
+                    group.maintain_indexes();
                     Poll::Ready(if timer.deadline() == tick_at { group.tick() } else { Ok(()) })
                 } else if let Poll::Ready(result) = group.poll_background(cx) {
                     Poll::Ready(result)
@@ -109,17 +113,31 @@ impl Group {
         }
     }
 
-    /// Returns the time of the next tick. The timer may expire earlier, for delayed messages.
+    /// Returns the time of the next tick. The timer may expire earlier, for delayed messages and for indexing.
     fn set_timer(&self, timer: Pin<&mut Sleep>) -> Instant {
         let is_idle = self.replica.is_idle()
             && !self.defrag.is_running()
             && self.expire_at > self.groups.clock.unix_ms() + SWEEP_EVERY.as_millis() as u64;
         let tick_at = self.ticked_at + if is_idle { SWEEP_EVERY } else { self.groups.clock.round_trip.tick(TICK) };
-        let wake_at = self.sending.due.map_or(tick_at, |due| due.min(tick_at));
+        let wake_at = [self.sending.due, self.index_due].into_iter().flatten().fold(tick_at, Instant::min);
         if timer.deadline() != wake_at {
             timer.reset(wake_at);
         }
         tick_at
+    }
+
+    /// Call this when the timer expires.
+    fn maintain_indexes(&mut self) {
+        let clock = self.groups.clock;
+        let is_tick = || clock.monotonic() >= self.ticked_at + clock.round_trip.tick(TICK);
+        if self.index_due.map_or_else(is_tick, |due| due <= clock.monotonic()) {
+            let has_work = !self.machine.is_lent() && self.machine.store.maintain_indexes(clock.unix_ms());
+            #[cfg(any(test, feature = "sim"))]
+            if clock.is_simulated() && !self.machine.is_lent() {
+                self.machine.store.verify_indexes();
+            }
+            self.index_due = has_work.then(|| clock.monotonic() + INDEX_PAUSE);
+        }
     }
 
     fn poll_background(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Exit>> {

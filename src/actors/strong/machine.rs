@@ -33,6 +33,7 @@ impl Machine {
         let (is_simulated, worked_us) = (groups.arbiters.is_empty(), simulated_us.clone());
         let work_us = move || if is_simulated { worked_us.fetch_add(SIMULATED_US_PER_READING, Relaxed) } else { 0 };
         machine.store.scripts.clock = Some(Box::new(move || clock.unix_us() + work_us()));
+        machine.store.search_setup = Some(groups.settings.search_setup());
         machine.store.scripts.control = groups.settings.scripts.clone();
         Self { present: Some(Box::new(machine)), loan: None, simulated_us }
     }

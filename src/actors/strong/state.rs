@@ -232,6 +232,8 @@ pub(super) struct Group {
     pub(super) sending: Sending,
     /// When the leader next looks for keys to expire or evict.
     pub(super) expire_at: UnixMs,
+    /// When the search indexes get their next step, if they have work left.
+    pub(super) index_due: Option<Instant>,
 }
 
 impl Group {

@@ -4,6 +4,7 @@ import { clearCredentials, get, hasCredentials, needsLogin, setCredentials } fro
 import { blobs } from "./blobs.js";
 import { clients } from "./clients.js";
 import { el, failure, form } from "./dom.js";
+import { indexes } from "./indexes.js";
 import { jobs } from "./jobs.js";
 import { keys } from "./keys.js";
 import { keyspaces } from "./keyspaces.js";
@@ -27,6 +28,7 @@ const VIEWS = new Map([
     ["#ring", ["Ring", ring]],
     ["#keys", ["Keys", keys]],
     ["#keyspaces", ["Keyspaces", keyspaces]],
+    ["#indexes", ["Indexes", indexes]],
     ["#jobs", ["Jobs", jobs]],
     ["#routes", ["Routes and hooks", routes]],
     ["#blobs", ["Blobs", blobs]],

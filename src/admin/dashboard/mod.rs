@@ -25,6 +25,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/dashboard/deadjobs.js", SCRIPT, include_str!("deadjobs.js")),
     ("/dashboard/dom.js", SCRIPT, include_str!("dom.js")),
     ("/dashboard/format.js", SCRIPT, include_str!("format.js")),
+    ("/dashboard/indexes.js", SCRIPT, include_str!("indexes.js")),
     ("/dashboard/job.js", SCRIPT, include_str!("job.js")),
     ("/dashboard/jobs.js", SCRIPT, include_str!("jobs.js")),
     ("/dashboard/json.js", SCRIPT, include_str!("json.js")),

@@ -11,9 +11,9 @@ const COMMAND_RULES_MAX: usize = 1024;
 
 /// The categories of Redis 8.8. None is a prefix of another.
 pub(crate) const CATEGORIES: &str = "keyspace read write set sortedset list hash string array bitmap hyperloglog geo \
-    stream pubsub admin fast slow blocking dangerous connection transaction scripting json bloom";
+    stream pubsub admin fast slow blocking dangerous connection transaction scripting json bloom search";
 /// The categories of the other modules of Redis 8 and Valkey. Trellis has none of their commands.
-const EMPTY_CATEGORIES: &str = "cms cuckoo search tdigest timeseries topk";
+const EMPTY_CATEGORIES: &str = "cms cuckoo tdigest timeseries topk";
 
 const NO_DATABASE_RULES: &str = "A user cannot be restricted to some databases. Use key patterns instead";
 const KEY_AFTER_ALL: &str = "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not \

@@ -13,6 +13,10 @@ pub(crate) enum PeerRequest<'a> {
     Catalog(&'a [u8]),
     /// The sender's member record. The reply says whether the receiver can use the sender.
     Usable(&'a [u8]),
+    /// A set of partitions, and a request for their search index.
+    Search(&'a [u8]),
+    /// A command for a cursor that the sender lacks.
+    Cursor(&'a [u8]),
     Keyspaces(&'a [u8]),
     Backup(&'a [u8]),
     BackupPart(&'a [u8]),
@@ -37,14 +41,23 @@ impl<'a> PeerRequest<'a> {
     }
 
     pub(crate) fn to_call(self) -> Call {
-        let is_rules = matches!(self, Self::ZoneRead(_) | Self::Catalog(_) | Self::Usable(_) | Self::Keyspaces(_));
+        let is_rules = matches!(
+            self,
+            Self::ZoneRead(_)
+                | Self::Catalog(_)
+                | Self::Usable(_)
+                | Self::Search(_)
+                | Self::Cursor(_)
+                | Self::Keyspaces(_)
+        );
         let payload = self.encode();
         Call::ask(&if is_rules { Ask::Rules(&payload) } else { Ask::Admin(&payload) })
     }
 
     /// Decodes the payload of `Ask::Rules`, which only peers may send.
     pub(crate) fn in_rules(payload: &'a [u8]) -> Self {
-        Self::decode(payload, &[Self::ZoneRead, Self::Catalog, Self::Usable]).unwrap_or(Self::Keyspaces(payload))
+        Self::decode(payload, &[Self::ZoneRead, Self::Catalog, Self::Usable, Self::Search, Self::Cursor])
+            .unwrap_or(Self::Keyspaces(payload))
     }
 
     /// Decodes the payload of `Ask::Admin`. From a client, a request that only peers may send is an unknown page.
@@ -64,6 +77,8 @@ impl<'a> PeerRequest<'a> {
             Self::ZoneRead(body) => (b"zone\n", body),
             Self::Catalog(body) => (b"catalog\n", body),
             Self::Usable(body) => (b"usable\n", body),
+            Self::Search(body) => (b"search\n", body),
+            Self::Cursor(body) => (b"cursor\n", body),
             Self::Backup(body) => (b"backup\n", body),
             Self::BackupPart(body) => (b"backup-part\n", body),
             Self::BackupCatalog(body) => (b"backup-catalog\n", body),
@@ -110,6 +125,8 @@ mod tests {
             (ZoneRead(b"x"), Ask::Rules(b"zone\nx"), true),
             (Catalog(b"x"), Ask::Rules(b"catalog\nx"), true),
             (Usable(b"x"), Ask::Rules(b"usable\nx"), true),
+            (Search(b"x"), Ask::Rules(b"search\nx"), true),
+            (Cursor(b"x"), Ask::Rules(b"cursor\nx"), true),
             (Keyspaces(b"x"), Ask::Rules(b"x"), true),
             (Backup(b"x"), Ask::Admin(b"backup\nx"), false),
             (BackupPart(b"x"), Ask::Admin(b"backup-part\nx"), false),

@@ -20,6 +20,8 @@ pub(crate) enum KeysTask {
     Random(u64),
     /// Returns the number of keys that remain, because the keyspace has history or signers.
     Flush,
+    /// Returns the reply to an encoded request for a search index. Needs `Feature::Search`.
+    Query(Bytes),
 }
 
 /// A partition, keys in it, and the position of its next page.

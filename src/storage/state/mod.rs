@@ -8,6 +8,7 @@ mod policy;
 mod progress;
 mod reads;
 mod scripts;
+mod search;
 
 pub(super) use self::eviction::{AGE_MAX, EntryLocation, EvictionGuard, Evictor, Victims};
 pub(super) use self::execution::{Execution, Register};
@@ -17,3 +18,4 @@ pub(super) use self::policy::StorePolicy;
 pub(super) use self::progress::{Background, Cold, Recovery, SystemChanges};
 pub(super) use self::reads::{ExpiredKeys, ReadLog};
 pub(super) use self::scripts::Scripts;
+pub(crate) use self::search::SearchSetup;

@@ -112,6 +112,9 @@ impl StateMachine {
             {
                 return None;
             }
+            Task::Keys(KeysTask::Query(request)) | Task::KeysIn(_, KeysTask::Query(request)) => {
+                return self.search_index(request, now);
+            }
             Task::Keys(task) => self.execute_on_all_keys(None, task, now),
             Task::KeysIn(database, task) => self.execute_on_all_keys(Some(*database), task, now),
             Task::Search { range, from } => {

@@ -9,11 +9,13 @@ use crate::base::slot::Partition;
 use crate::commands::database_op;
 use crate::commands::request::ClusterOp;
 use crate::protocol::key_query::KeyQuery;
-use crate::protocol::native::encode_payload;
+use crate::protocol::native::{decode_payload, encode_payload};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
+use crate::protocol::strong::call::{EncodedReplies, GroupResponse};
 use crate::protocol::strong::listing::KeysTask;
 use crate::storage::execute::databases::selected;
+use crate::storage::search::Searched;
 
 impl StateMachine {
     /// `database` is that of the group's rule unless it is given. Only a flush may cover all databases.
@@ -28,6 +30,7 @@ impl StateMachine {
                 encode_payload(&self.store.scan_range(partitions.clone(), *from, *count, pattern, now))
             }
             KeysTask::Random(draw) => encode_payload(&self.store.random_key_in(database, |_| true, *draw, now)),
+            KeysTask::Query(_) => unreachable!("`search_index` answers this"),
             KeysTask::Flush => {
                 if rule.is_some_and(|rule| rule.history == 0 && rule.signers.is_empty() && !rule.is_immutable()) {
                     self.store.flush_databases(&selected(only), now);
@@ -39,6 +42,20 @@ impl StateMachine {
         });
         reply.close(ReplyKind::Value);
         reply
+    }
+
+    /// Returns `None` if the query must be repeated on a thread that may block.
+    pub(super) fn search_index(&mut self, request: &[u8], now: UnixMs) -> Option<GroupResponse> {
+        let Ok(request) = decode_payload(request) else {
+            return Some(GroupResponse::Failed("ERR invalid search request".into()));
+        };
+        let scripts = &self.store.scripts;
+        let pause_at = scripts.deadline.filter(|_| scripts.may_change_thread).unwrap_or(UnixMs::MAX);
+        // A group offloads no values.
+        let Searched::Reply(reply) = self.store.search_index(&request, None, now, pause_at) else { return None };
+        let mut replies = EncodedReplies::default();
+        replies.bytes = encode_payload(&reply).into();
+        Some(GroupResponse::Replies(replies))
     }
 
     /// Returns true if the current call must continue on this thread, with [`Self::resume`].

@@ -33,6 +33,8 @@ pub(in crate::storage) struct Usage {
     pub(crate) tombstone_bytes: usize,
     /// Memory of system keys, their tombstones and their index. The other fields exclude them.
     pub(crate) system_bytes: usize,
+    /// Memory of search indexes. Only a shard's total has it.
+    pub(crate) index_bytes: usize,
     /// The parts of `live`, `live_bytes` and `tombstone_bytes` that may not be evicted.
     pub(crate) protected: usize,
     pub(crate) protected_bytes: usize,
@@ -41,7 +43,7 @@ pub(in crate::storage) struct Usage {
 
 impl Usage {
     pub(crate) fn unevictable_bytes(&self) -> usize {
-        self.system_bytes + self.protected_bytes + self.protected_tombstone_bytes
+        self.system_bytes + self.index_bytes + self.protected_bytes + self.protected_tombstone_bytes
     }
 
     pub(crate) fn evictable_keys(&self) -> usize {
@@ -71,7 +73,7 @@ impl Usage {
 
     /// Total memory used.
     pub(crate) fn bytes(&self) -> usize {
-        self.live_bytes + self.tombstone_bytes + self.system_bytes
+        self.live_bytes + self.tombstone_bytes + self.system_bytes + self.index_bytes
     }
 }
 
@@ -601,6 +603,7 @@ impl Segment {
             protected_tombstone_bytes: protected(&self.tombstone_entries),
             live: self.iter().count(),
             system_bytes: 0,
+            index_bytes: 0,
             with_deadline: self.iter().filter(|entry| entry.deadline().is_some()).count(),
             tombstones: self.iter_tombstones().count(),
             live_bytes: self.iter().map(PackedRef::memory).sum::<usize>() + self.live.bytes(),

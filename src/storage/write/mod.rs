@@ -15,7 +15,8 @@ pub(super) use self::roll_back::Savepoint;
 use self::tables::Tables;
 use self::undo::{Origin, Patch, UndoLog};
 use super::observers::{
-    Cause, Digests, EventQueue, ExpiringSets, Hooks, Index, Invalidated, JobIndexes, Journal, Trackers, Watched,
+    Cause, Digests, EventQueue, ExpiringSets, Hooks, Index, Invalidated, JobIndexes, Journal, SearchIndexes, Trackers,
+    Watched,
 };
 use super::table::{
     AccessClock, At, Content, ContentBody, Header, Key, KeyHash, Put, Table, Usage, Value, body_of, decode_large,
@@ -88,7 +89,10 @@ pub(super) struct Data {
     /// The index of system keys.
     pub(super) jobs: JobIndexes,
     /// The indexes of users' keys.
-    pub(super) indexes: Vec<Box<dyn Index + Send>>,
+    pub(super) search: SearchIndexes,
+    /// Sees the changes of all users' keys.
+    #[cfg(test)]
+    pub(super) mirror: Option<Box<dyn Index + Send>>,
     pub(super) expiring_sets: ExpiringSets,
     pub(super) watched: Watched,
     pub(super) invalidated: Invalidated,
@@ -206,7 +210,7 @@ impl Data {
     /// Call this before an entry changes.
     #[inline]
     fn before(&mut self, write: &Write<'_>, patch: Patch<'_>) {
-        if self.undo.is_recording() || self.is_indexed(write.is_system) {
+        if self.undo.is_recording() || self.is_indexed(write.is_system, write.key.bytes) {
             self.show_old(write.cause, write.table, write.key, patch);
         }
     }
@@ -216,7 +220,7 @@ impl Data {
         let old = self.tables[table].packed(key);
         let watched = (cause == Cause::Command).then(|| self.watched.newest(key.hash, Version::ZERO));
         self.undo.save(Origin { cause, table, watched }, key.bytes, old, patch);
-        if self.is_indexed(is_system(key.bytes)) {
+        if self.is_indexed(is_system(key.bytes), key.bytes) {
             self.update_index(table, is_system(key.bytes), &mut |index, table_itself| {
                 table_itself.peek(key).into_iter().for_each(|old| index.remove(cause, table, old));
             });
@@ -277,7 +281,7 @@ impl Data {
 
     #[inline]
     fn index_new(&mut self, &Write { cause, table, key, is_system, .. }: &Write<'_>) {
-        if self.is_indexed(is_system) {
+        if self.is_indexed(is_system, key.bytes) {
             self.update_index(table, is_system, &mut move |index, table_itself| {
                 table_itself.peek(key).into_iter().for_each(|new| index.insert(cause, table, new));
             });
@@ -286,11 +290,18 @@ impl Data {
 
     /// Returns true if an index needs the old and new value of a key, which take a lookup each.
     #[inline]
-    fn is_indexed(&self, is_system: bool) -> bool {
-        is_system || !self.indexes.is_empty()
+    fn is_indexed(&self, is_system: bool, key: &[u8]) -> bool {
+        #[cfg(test)]
+        let is_system = is_system || self.mirror.is_some();
+        is_system || self.search.may_cover(key)
     }
 
-    /// Updates the index of system keys and accounts for its memory, or else updates those of users' keys.
+    /// Call this after a change of the search indexes.
+    pub(super) fn count_search_bytes(&mut self) {
+        self.tables.usage.index_bytes = self.search.bytes;
+    }
+
+    /// Updates the index of system keys, or else those of users' keys, and accounts for their memory.
     #[inline(never)]
     fn update_index(&mut self, table: usize, is_system: bool, update: &mut dyn FnMut(&mut dyn Index, &Table)) {
         if is_system {
@@ -298,7 +309,10 @@ impl Data {
             update(&mut self.jobs, &self.tables[table]);
             self.tables.usage.system_bytes += self.jobs.bytes(table);
         } else {
-            self.indexes.iter_mut().for_each(|index| update(&mut **index, &self.tables[table]));
+            #[cfg(test)]
+            self.mirror.iter_mut().for_each(|index| update(&mut **index, &self.tables[table]));
+            update(&mut self.search, &self.tables[table]);
+            self.count_search_bytes();
         }
     }
 }

@@ -111,7 +111,7 @@ impl Data {
         for old in entries.iter().map(Packed::get) {
             let (key, version) = (old.key(), old.version());
             self.undo.save(Origin { cause, table, watched: None }, key, Some(old), None);
-            if self.is_indexed(is_system(key)) && !old.is_tombstone() {
+            if self.is_indexed(is_system(key), key) && !old.is_tombstone() {
                 self.update_index(table, is_system(key), &mut |index, _| index.remove(cause, table, old));
             }
             if is_replicated && version > self.tables[table].gc.up_to {

@@ -46,8 +46,13 @@ impl Area {
         })
     }
 
+    /// The lowest and highest score of each cell that may have points in the area.
+    pub(crate) fn score_ranges(self) -> Vec<[f64; 2]> {
+        self.cells().into_iter().map(Cell::scores).map(|[lowest, above]| [lowest, above - 1.0]).collect()
+    }
+
     /// The distance from the center, if the point is in the area.
-    fn meters_if_inside(self, point: Point) -> Option<f64> {
+    pub(crate) fn meters_if_inside(self, point: Point) -> Option<f64> {
         let center = self.center;
         match self.shape {
             Shape::Circle { radius } => {

@@ -35,7 +35,7 @@ impl Run {
         }
         let keys: BTreeSet<String> = self.load.history.events().into_iter().map(|event| event.key).collect();
         let keys: Vec<String> = keys.into_iter().collect();
-        let all_keys = [keys.clone(), self.collection_keys(), self.transaction_keys()].concat();
+        let all_keys = [keys.clone(), self.collection_keys(), self.transaction_keys(), self.search_keys()].concat();
         if !self.await_convergence(CONVERGENCE_TIMEOUT, &all_keys) {
             return;
         }
@@ -167,6 +167,9 @@ impl Run {
         }
         if self.plan.is_strong {
             self.check_strong();
+        }
+        if self.plan.has_search {
+            self.check_search();
         }
         if self.plan.runs_procedures {
             self.check_operations();

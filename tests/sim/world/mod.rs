@@ -22,6 +22,7 @@ mod replication_factor;
 mod rng;
 mod run;
 mod scenario;
+mod search;
 mod strong;
 mod transactions;
 

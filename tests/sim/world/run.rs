@@ -296,6 +296,9 @@ impl Run {
     }
 
     fn begin_load(&mut self) {
+        if self.plan.has_search {
+            self.begin_search();
+        }
         if self.plan.runs_procedures {
             return self.begin_operations();
         }

@@ -88,10 +88,12 @@ pub(crate) enum Scenario {
     DamagedReplica,
     /// As `StrongMode`, with read leases, clocks that drift, and clients on the replica ports.
     StrongReads,
+    /// Search indexes, with the faults of `Combined`, `Cache` or `StrongReads`. Strong registers are read by queries.
+    Search,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 32] = [
+    pub(crate) const ALL: [Self; 33] = [
         Self::Calm,
         Self::Form,
         Self::Crash,
@@ -124,6 +126,7 @@ impl Scenario {
         Self::CopiedDisk,
         Self::DamagedReplica,
         Self::StrongReads,
+        Self::Search,
     ];
 
     /// Returns the name used by `--scenario`.
@@ -273,6 +276,7 @@ pub(crate) struct Plan {
     pub(crate) strong_mode: Option<Origin>,
     /// Nodes have read leases and replica ports.
     pub(crate) has_fast_reads: bool,
+    pub(crate) has_search: bool,
     /// Nodes have disks, and clients use causal keys, immutable keys and blobs instead of the usual workload.
     pub(crate) has_objects: bool,
     /// Clients use transactions instead of the usual workload.
@@ -343,6 +347,7 @@ impl Plan {
             }
             Scenario::StrongMode => plan.strong_mode(seed, &mut rng),
             Scenario::StrongReads => plan.strong_reads(seed, &mut rng),
+            Scenario::Search => plan.search(seed, &mut rng),
             Scenario::Pauses => plan.pauses(seed, &mut rng),
             Scenario::Objects => plan.objects(&mut rng),
             Scenario::Transactions => plan.transactions(seed, &mut rng),
@@ -402,6 +407,7 @@ impl Plan {
             is_strong: false,
             strong_mode: None,
             has_fast_reads: false,
+            has_search: false,
             has_objects: false,
             has_transactions: false,
             has_pauses: false,

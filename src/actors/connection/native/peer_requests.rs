@@ -1,7 +1,7 @@
 //! Passes each [`PeerRequest`] to its handler.
 
 use super::{backup, blob_requests};
-use crate::actors::connection::{ConnectionContext, ConnectionState, failover, sentinel};
+use crate::actors::connection::{ConnectionContext, ConnectionState, cursors, failover, sentinel};
 use crate::protocol::native::{Answer, PeerRequest, encode_payload};
 
 pub(super) async fn answer(
@@ -24,6 +24,8 @@ pub(super) async fn answer(
         }
         PeerRequest::Catalog(body) => encoded(handles.answer_catalog(body).await),
         PeerRequest::Usable(body) => encoded(handles.answer_usable(body).await),
+        PeerRequest::Search(body) => encoded(Box::pin(context.router.answer_search(body)).await),
+        PeerRequest::Cursor(body) => encoded(cursors::answer_peer(handles, body)),
         PeerRequest::Keyspaces(body) => encoded(handles.answer_rules(body).await),
         PeerRequest::Backup(body) => either(backup::records(context, entry, body).await),
         PeerRequest::BackupPart(body) => either(backup::part(context, entry, body).await),

@@ -14,12 +14,12 @@ use crate::base::counters::Counter;
 use crate::base::feature::Feature;
 use crate::base::level::Level;
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, REQUEST_TIMEOUT};
-use crate::base::reply::{BUSY, STOPPING};
+use crate::base::reply::{BUSY, ReplyKind, STOPPING};
 use crate::commands::eval::Sources;
 use crate::commands::request::Request;
 use crate::commands::session::control::Replies;
 use crate::commands::session::slowlog::CapturedArgs;
-use crate::commands::{Command, untouched};
+use crate::commands::{Command, database_op, untouched};
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// Requests waiting to go to the router together, and the commands they came from.
@@ -94,6 +94,12 @@ impl PendingBatch {
     }
 }
 
+/// As in Redis, a flush of database 0 drops the search indexes.
+#[inline]
+fn flushes_indexes(request: &Request) -> bool {
+    matches!(request, Request::Cluster(op) if op.is_flush() && database_op::query(op).is_none_or(|it| it.database == 0))
+}
+
 /// Sends the pending requests to the router and appends their replies.
 pub(in crate::actors::connection) async fn flush(
     context: &Rc<ConnectionContext>,
@@ -138,6 +144,7 @@ pub(in crate::actors::connection) async fn flush(
     {
         untouched::wrap_reads(&mut batch.requests, &view.keyspaces);
     }
+    let flush_at = batch.requests.iter().rposition(flushes_indexes).map(|at| out.replies() + at);
     let client = order::options(entry, names_level);
     let shard = if sources.is_empty() { None } else { context.router.shard_or_restore(&mut batch, client, &sources) };
     let answered = if let Some(shard) = shard {
@@ -151,6 +158,9 @@ pub(in crate::actors::connection) async fn flush(
     match answered {
         Ok(replies) => out.append_all(replies),
         Err(_) => context.refuse(Counter::Shutdown, STOPPING, count, out),
+    }
+    if flush_at.is_some_and(|at| out.kind(at) == Some(ReplyKind::Value)) {
+        Box::pin(context.handles.drop_indexes()).await;
     }
     if !tracked_writes.is_empty() {
         tracking::finish(context, entry, tracked_writes, out);

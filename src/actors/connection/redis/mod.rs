@@ -14,6 +14,7 @@ pub(super) mod script_cache;
 pub(super) mod script_members;
 pub(crate) mod script_node;
 mod scripts;
+mod search;
 mod sentinel;
 mod session;
 pub(super) mod statistics;

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::{acl, observe, save, sentinel, statistics, topology};
+use super::{acl, observe, save, search, sentinel, statistics, topology};
 use crate::actors::connection::flow::order;
 use crate::actors::connection::push::{monitor, pubsub, tracking};
 use crate::actors::connection::{
@@ -101,7 +101,7 @@ pub(in crate::actors::connection) async fn session(
 async fn session_outcome(
     context: &ConnectionContext,
     entry: &ConnectionState,
-    command: &Command,
+    command: &'static Command,
     action: SessionCommand,
 ) -> Outcome {
     if let Some(database) = selected(command, &action) {
@@ -122,6 +122,9 @@ async fn session_outcome(
     }
     let reply = match command.special {
         Special::Acl => Box::pin(acl::execute(context, entry, command.word(), &arguments(&action))).await,
+        Special::Search if let SessionCommand::Answer(Value::Set(_)) = action => {
+            Box::pin(search::execute(context, entry, command, &arguments(&action))).await
+        }
         Special::Tracking => Box::pin(tracking::switch(context, entry, &arguments(&action))).await,
         Special::Caching | Special::GetRedirect | Special::TrackingInfo => {
             tracking::query(entry, command, &arguments(&action))

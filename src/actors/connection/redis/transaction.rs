@@ -127,6 +127,9 @@ async fn dispatch(
                 }
             }
             super::scripts::resolve_queued(context, entry, &mut taken).await?;
+            if taken.queue.iter().any(|queued| queued.command.special == Special::Search) {
+                Box::pin(super::search::resolve_queued(context, entry, &mut taken)).await?;
+            }
             if taken.queue.iter().any(|queued| matches!(queued.command.special, Special::Wait | Special::WaitAof))
                 && context.handles.view.load().keyspaces.main_shard().is_some()
             {

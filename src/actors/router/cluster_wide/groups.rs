@@ -26,24 +26,29 @@ pub(super) struct Selection<'a> {
 impl<'a> Selection<'a> {
     /// The groups of one database, or of all.
     pub(super) fn of(cluster: Cluster<'a>, database: Option<u8>) -> Self {
-        Self::with_prefix(cluster, database, b"")
+        Self::with_prefixes(cluster, database, &[Bytes::new()])
     }
 
     /// The groups whose keys can match a pattern.
     pub(super) fn matching(cluster: Cluster<'a>, pattern: &[u8]) -> Self {
         let query = KeyQuery::decode(pattern);
-        Self::with_prefix(cluster, Some(query.database), &query.literal_prefix())
+        Self::with_prefixes(cluster, Some(query.database), &[query.literal_prefix().into()])
     }
 
-    fn with_prefix(cluster: Cluster<'a>, database: Option<u8>, prefix: &[u8]) -> Self {
+    pub(super) fn with_prefixes(cluster: Cluster<'a>, database: Option<u8>, prefixes: &[Bytes]) -> Self {
         let view = cluster.router.view.load();
         let rules = view.keyspaces.active().filter(|rule| database.is_none_or(|it| rule.has_database(it)));
-        let rules = rules.filter(|rule| prefix.starts_with(&rule.prefix) || rule.prefix.starts_with(prefix));
+        let rules =
+            rules.filter(|rule| prefixes.iter().any(|it| it.starts_with(&rule.prefix) || rule.prefix.starts_with(it)));
         Self {
             cluster,
             groups: rules.flat_map(|rule| rule.groups()).collect(),
             main: view.keyspaces.main_shard().zip(database),
         }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.groups.len()
     }
 
     /// Returns each group's reply.

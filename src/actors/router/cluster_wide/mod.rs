@@ -4,6 +4,7 @@
 mod groups;
 mod query;
 mod scan;
+pub(super) mod search;
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! Asks the coordinators of partitions about their keys, and fails over to the next replica if one is unreachable.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +20,8 @@ use crate::base::vec_map::VecMap;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Key, Page};
+use crate::protocol::native::{Answer, Ask, Key, Page, PeerRequest, decode_payload, encode_payload};
+use crate::search;
 
 /// A flush that cannot start within this time is dropped, because the client may have received `applied: unknown` and
 /// written new data. Includes the allowed clock skew.
@@ -44,6 +46,7 @@ pub(super) enum Query {
         replicas: usize,
         timeout: Duration,
     },
+    Search(Arc<search::Request>),
 }
 
 #[derive(Clone, Debug)]
@@ -61,6 +64,7 @@ pub(super) struct Found {
     pub(super) count: u64,
     pub(super) keys: Vec<Bytes>,
     pub(super) pages: Vec<ScannedPage>,
+    pub(super) replies: Vec<search::Reply>,
     /// The flush may have been applied, but too few replicas acknowledged it in time.
     pub(super) is_unconfirmed: bool,
 }
@@ -142,6 +146,7 @@ impl Cluster<'_> {
             Query::Wait { replicas, timeout } => {
                 found.count = local.await_replicas(partitions, replicas, timeout).await? as u64
             }
+            Query::Search(ref request) => found.replies = search_stores(self.router, request, partitions).await?,
         }
         Ok(found)
     }
@@ -155,7 +160,7 @@ impl Cluster<'_> {
         {
             bits.push(*database);
         }
-        let bits = &bits[..];
+        let (bits, payload) = (&bits[..], &mut Vec::new());
         let ask = match query {
             Query::Count(_) => Ask::Count(bits),
             Query::Keys(pattern) => Ask::Keys { partitions: bits, pattern },
@@ -173,6 +178,10 @@ impl Cluster<'_> {
                 replicas: u32::try_from(*replicas).unwrap_or(u32::MAX),
                 timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
             },
+            Query::Search(request) => {
+                *payload = PeerRequest::Search(&encode_payload(&(partitions, &**request))).encode();
+                Ask::Rules(payload)
+            }
         };
         let answer = router.clock.timeout_at(options.deadline, router.call(peer, Call::ask(&ask))).await.ok()?;
         // Congestion does not justify failing over to a second coordinator.
@@ -182,6 +191,18 @@ impl Cluster<'_> {
         }
         decode(query, answer)
     }
+}
+
+/// Asks this node's stores, once they have dropped their copies of converted keys.
+pub(super) async fn search_stores(
+    router: &RouterContext,
+    request: &Arc<search::Request>,
+    partitions: PartitionSet,
+) -> Result<Vec<search::Reply>, Gone> {
+    if router.view.load().keyspaces.has_strong() {
+        Box::pin(router.local.drop_stale_copies()).await?;
+    }
+    router.local.search(request, partitions).await
 }
 
 /// Returns `None` if the query must be repeated. A flush that may have been applied is not, because that would delete
@@ -199,6 +220,7 @@ fn decode(query: &Query, answer: Result<Bytes, LinkError>) -> Option<Found> {
         Answer::Keys(keys) => found.keys = own(keys),
         Answer::Scanned(pages) => found.pages = pages.into_iter().map(page).collect(),
         Answer::Done => {}
+        Answer::Reply(replies) => found.replies = decode_payload(replies).ok()?,
         Answer::Failed(_) if frame::decode_error(&payload)?.kind == Kind::NoQuorum => found.is_unconfirmed = true,
         _ => return None,
     }

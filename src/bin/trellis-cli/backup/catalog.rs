@@ -1,4 +1,4 @@
-//! Saves and restores run-time users and function libraries.
+//! Saves and restores run-time users, function libraries and the definitions of search indexes.
 
 use serde_json::Value as Json;
 use trellis::client::Level;
@@ -14,7 +14,9 @@ pub(super) async fn save(cluster: &Cluster, to: Writer, counts: &mut Counts) -> 
     let (status, body) = send_encoded(cluster, &CatalogRequest::Read.encode()).await?;
     let reason = reason(status, &body);
     if status == 403 || status == 503 && cluster.level == Some(Level::One) {
-        terminal::report(format!("warning: this backup omits users and function libraries: {reason}"));
+        terminal::report(format!(
+            "warning: this backup omits users and function libraries, and search indexes: {reason}"
+        ));
         counts.omitted = true;
         return Ok(to);
     } else if status == 404 {
@@ -51,7 +53,8 @@ pub(super) async fn restore(
 }
 
 fn add_counts(body: &Json, counts: &mut Counts) {
-    let [users, libraries, skipped] = ["users", "libraries", "skipped"].map(|name| body[name].as_u64().unwrap_or(0));
-    (counts.users, counts.libraries) = (users, libraries);
+    let [users, libraries, indexes, skipped] =
+        ["users", "libraries", "indexes", "skipped"].map(|name| body[name].as_u64().unwrap_or(0));
+    (counts.users, counts.libraries, counts.indexes) = (users, libraries, indexes);
     counts.skipped += skipped;
 }

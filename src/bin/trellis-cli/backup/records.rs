@@ -26,6 +26,7 @@ pub(super) struct Counts {
     /// The users that a restore has stored.
     pub(super) user_names: Vec<String>,
     pub(super) libraries: u64,
+    pub(super) indexes: u64,
 }
 
 impl Counts {
@@ -43,6 +44,10 @@ impl Counts {
         if users + libraries > 0 {
             (json["users"], json["libraries"]) = (users.into(), libraries.into());
             *summary += &format!("; {users} users, {libraries} function libraries");
+        }
+        if self.indexes > 0 {
+            json["indexes"] = self.indexes.into();
+            *summary += &format!("; {} search indexes", self.indexes);
         }
         (json["routes"], json["jobs"], json["hooks"]) = (routes.into(), jobs.into(), hooks.into());
         (json["records_skipped"], json["records_omitted"]) = (skipped.into(), omitted.into());

@@ -16,6 +16,7 @@ use super::super::backup::{CausalKeys, reason, send_encoded};
 use super::super::cluster::Cluster;
 use super::super::items::{Group, with_retries};
 use super::super::replies::quoted;
+use super::super::resp::text;
 use super::super::{Failure, terminal};
 
 /// The names that are shown of each kind. Further items are only counted.
@@ -67,6 +68,7 @@ pub(super) struct Omissions {
     keyspaces: Tally,
     histories: Tally,
     users: Tally,
+    indexes: Tally,
     siblings: Tally,
     flags: Tally,
     stale: Tally,
@@ -103,6 +105,14 @@ impl Omissions {
             }),
             Ok(reply) => found.cannot_check("users", &Error::unexpected(reply)),
             Err(error) => found.cannot_check("users", &error),
+        }
+        match cluster.client.command(["FT._LIST"]).await {
+            Ok(Value::Array(names) | Value::Set(names)) => {
+                names.iter().for_each(|name| found.indexes.add(text(name).as_bytes()))
+            }
+            Err(error) if error.to_string().contains("unknown command") => {}
+            Ok(reply) => found.cannot_check("search indexes", &Error::unexpected(reply)),
+            Err(error) => found.cannot_check("search indexes", &error),
         }
         Ok(found)
     }
@@ -164,6 +174,7 @@ impl Omissions {
             ("keyspaces", "keyspace rules", &self.keyspaces),
             ("histories", "histories of keyspaces", &self.histories),
             ("users", "users", &self.users),
+            ("indexes", "search indexes", &self.indexes),
             ("siblings", "older siblings of causal keys", &self.siblings),
             ("memcached_flags", "memcached flags of keys", &self.flags),
             ("memcached_stale_marks", "memcached stale marks of keys", &self.stale),

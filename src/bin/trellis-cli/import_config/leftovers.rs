@@ -33,12 +33,12 @@ const DIFFERENCES: [(&str, Severity, &str); 12] = [
     (
         "loadmodule",
         Notice,
-        "JSON and Bloom filters are built in; the commands and keys of other modules are not supported",
+        "JSON, Bloom filters and search are built in; the commands and keys of other modules are not supported",
     ),
     (
         "*.* search-* ts-* bf-* cf-* vset-*",
         Notice,
-        "modules have no settings, and only JSON and Bloom filters are built in",
+        "modules have no settings, and only JSON, Bloom filters and search are built in",
     ),
     ("rdma-*", Notice, "RDMA is not supported"),
     ("tls-key-file-pass", Notice, "the private key must not be encrypted"),

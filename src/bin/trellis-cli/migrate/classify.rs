@@ -48,6 +48,8 @@ pub(super) fn classify(name: &str, args: &[Bytes]) -> Kind {
     match (name, args) {
         ("function", [action, rest @ ..]) => return function(action, rest),
         ("ping" | "replconf" | "multi" | "exec" | "publish" | "spublish" | "script", _) => return Kind::Ignored,
+        // The definitions of search indexes are read again at the cut-over.
+        _ if name.starts_with("ft.") || name.starts_with("_ft.") => return Kind::Ignored,
         ("restore-asking", _) => return Kind::SlotMove,
         ("select", _) => return Kind::Select(number(0)),
         ("swapdb", _) => return Kind::Swap([number(0), number(1)]),

@@ -3,6 +3,7 @@
 mod apply;
 mod classify;
 mod follow;
+mod indexes;
 mod replica;
 mod settings;
 mod source;
@@ -23,6 +24,7 @@ use trellis::net::Net;
 use trellis::net::public_tls::HostTls;
 
 use self::apply::Applier;
+use self::indexes::Indexes;
 use self::replica::Replica;
 use self::source::Source;
 use self::spool::Spool;
@@ -175,6 +177,13 @@ impl Migrate {
         let scope =
             Scope { database: self.source.database, is_merge: self.merge, is_cluster: shards.is_some(), is_one_shard };
         let sources = self.connect_all(if is_one_shard { &addressed } else { &servers }, &shards).await?;
+        // The keys are then indexed as they arrive.
+        let (mut indexes, has_indexes) = (Indexes::default(), scope.includes(0));
+        if has_indexes && self.follow {
+            for [name, reason] in indexes.copy(cluster, &mut source).await? {
+                report(format_args!("warning: {name} will not be copied: {reason}"));
+            }
+        }
         let job = Job { cluster, scope, follow: self.follow, copied: Barrier::new(sources.len()) };
         let evictions = Evictions::read(cluster).await;
         let (mut progress, mut result) = match try_join_all(sources.into_iter().map(|source| job.copy(source))).await {
@@ -189,6 +198,11 @@ impl Migrate {
         if result.is_ok() {
             result = self.users(cluster, &mut source, false).await.map(|left_behind| {
                 left_behind.iter().for_each(|user| progress.lose(&format!("user {}", user.name), &user.reason));
+            });
+        }
+        if result.is_ok() && has_indexes {
+            result = indexes.copy(cluster, &mut source).await.map(|left_behind| {
+                left_behind.iter().for_each(|[name, reason]| progress.lose(name, reason));
             });
         }
         progress.conclude(cluster.json, result)

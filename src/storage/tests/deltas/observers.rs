@@ -109,7 +109,7 @@ fn observers_match_the_data_after_every_cause() {
         store.set_budget(200_000, if seed % 2 == 0 { Eviction::Lru } else { Eviction::Disk });
         store.set_replicated(seed % 3 > 0);
         store.set_eviction_tombstones(seed % 3 > 1);
-        store.data.indexes.push(Box::new(mirror.clone()));
+        store.data.mirror = Some(Box::new(mirror.clone()));
         KEYS.iter().for_each(|key| _ = store.partition_digest(Partition::of(key.as_bytes())));
         for step in 0..400 {
             now += if rng.random_bool(0.01) { 6_000 } else { rng.random_range(0..20) };
@@ -120,6 +120,33 @@ fn observers_match_the_data_after_every_cause() {
         seen.append(&mut mirror.0.lock().unwrap().1);
     }
     assert_eq!(format!("{seen:?}"), "{Command, Replica, Replay, Undo, Expiry, Eviction, Flush, Representation}");
+}
+
+#[test]
+#[cfg_attr(unoptimized, ignore = "slow")]
+fn a_search_index_matches_the_data_after_every_cause() {
+    const COMMANDS: [&str; 2] = ["PREFIX 2 {a} {b} SCHEMA 0 TEXT 1 TAG 2 TEXT", "3 TAG 4 TEXT"];
+    let mut verified = 0;
+    for seed in 0..24 {
+        let (mut rng, mut now, mut cold) = (SmallRng::seed_from_u64(seed), T0, ColdValues::new());
+        let (mut store, mut other) = (logged_store(), store_of(2, 0, true));
+        other.set_replicated(true);
+        other.enable_journal();
+        store.set_budget(400_000, if seed % 2 == 0 { Eviction::Lru } else { Eviction::Disk });
+        store.set_replicated(seed % 3 > 0);
+        for step in 0..400 {
+            now += if rng.random_bool(0.01) { 6_000 } else { rng.random_range(0..20) };
+            change(&mut store, &mut other, &mut cold, &mut rng, now);
+            // Every 100 steps, the index is created again. In between it is altered.
+            search::define(&mut store, step / 100, &COMMANDS[..=(step % 100 / 50) as usize]);
+            if rng.random_bool(0.5) {
+                while store.maintain_indexes(now) {}
+                verified += store.verify_indexes();
+            }
+            check_accounts(&mut store);
+        }
+    }
+    assert!(verified > 4_000);
 }
 
 fn script(source: &str) -> Op {

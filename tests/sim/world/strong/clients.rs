@@ -238,7 +238,11 @@ impl<'a> Client<'a> {
             }
             self.connection = Some(Connection::open(to, Level::One).await.map_err(|_| refused())?);
         }
+        let by_search = self.load.strong.reads_by_search.get();
         let command = match action {
+            Action::Get if by_search => format!("FT.SEARCH main * INKEYS 1 {key} SORTBY v WITHSORTKEYS NOCONTENT"),
+            Action::Set(value) if by_search => format!("HMSET {key} v {value}"),
+            Action::Add(amount) if by_search => format!("HINCRBY {key} v {amount}"),
             Action::Get => format!("GET {key}"),
             Action::Set(value) => format!("SET {key} {value}"),
             Action::Add(amount) => format!("INCRBY {key} {amount}"),
@@ -259,6 +263,8 @@ impl<'a> Client<'a> {
         self.is_sent = true;
         match self.call(&command).await? {
             Value::Null if command == "EXEC" => Err(Response::Refused("aborted".to_owned())),
+            // The total of 0, or the sort key.
+            Value::Array(reply) if command.starts_with("FT.") => self.numbers(&reply[reply.len() - 1]),
             reply => self.numbers(&reply),
         }
     }
@@ -316,7 +322,7 @@ impl<'a> Client<'a> {
         Ok(match reply {
             Value::Null => vec![0],
             Value::Int(number) => vec![*number],
-            Value::Bulk(text) => String::from_utf8_lossy(text).parse().into_iter().collect(),
+            Value::Bulk(text) => String::from_utf8_lossy(text).trim_start_matches('#').parse().into_iter().collect(),
             Value::Array(items) => items.iter().map(|item| self.numbers(item)).collect::<Result<Vec<_>, _>>()?.concat(),
             Value::Error(text) => {
                 if ["ERR", "WRONGTYPE", "CROSSSLOT", "OOM"].iter().any(|code| text.starts_with(code.as_bytes())) {

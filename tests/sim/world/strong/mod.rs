@@ -38,6 +38,8 @@ pub(crate) struct StrongHistory {
     converted: RefCell<conversion::Expected>,
     is_converting_mode: Cell<bool>,
     uses_replica_ports: Cell<bool>,
+    /// A register is the field of a hash, and is read from the index `main`.
+    pub(super) reads_by_search: Cell<bool>,
     /// The acknowledged keys that may be evicted.
     cached: RefCell<Vec<String>>,
     pub(super) failures: RefCell<Vec<String>>,

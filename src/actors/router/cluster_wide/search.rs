@@ -1,0 +1,134 @@
+//! Asks every store and Raft group that may have documents of a search index.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::groups::Selection;
+use super::query::{Cluster, Query, search_stores};
+use crate::actors::router::context::{NOT_JOINED, RouterContext};
+use crate::base::error::{ErrorText, OwnedError};
+use crate::base::feature::Feature;
+use crate::base::reply::{CATCHING_UP, STOPPING};
+use crate::cluster::partition_set::PartitionSet;
+use crate::cluster::view::Route;
+use crate::protocol::native::{decode_payload, encode_payload};
+use crate::protocol::strong::listing::KeysTask;
+use crate::search::{Corpus, Definition, Reply, Request, Spread, Status, Task, Verb};
+
+/// The pause before a store that is not ready is asked again doubles up to this.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
+/// No attempt starts this close to the deadline.
+const ATTEMPT_MIN: Duration = Duration::from_millis(500);
+
+/// The places of one index's documents.
+pub(crate) struct Sources<'a> {
+    cluster: Cluster<'a>,
+    definition: &'a Definition,
+    groups: Selection<'a>,
+    has_leaderless_keys: bool,
+}
+
+impl<'a> Sources<'a> {
+    pub(in crate::actors::router) fn new(cluster: Cluster<'a>, definition: &'a Definition) -> Result<Self, ErrorText> {
+        let (router, view) = (cluster.router, cluster.router.view.load());
+        router.refresh(&view, router.clock.monotonic());
+        view.require(Feature::Search).map_err(|error| format!("ERR search is not available: {error}"))?;
+        if router.awaits_join() {
+            return Err(OwnedError::from(NOT_JOINED).into());
+        }
+        let is_leaderless = |prefix: &Bytes| view.keyspaces.group_of_prefix(0, prefix).is_none();
+        let has_leaderless_keys = view.keyspaces.has_leaderless_keys() && definition.prefixes.iter().any(is_leaderless);
+        let groups = Selection::with_prefixes(cluster, Some(0), &definition.prefixes);
+        Ok(Self { cluster, definition, groups, has_leaderless_keys })
+    }
+
+    pub(crate) async fn status(&self) -> Result<Status, ErrorText> {
+        let mut total = Status::default();
+        for reply in self.ask_once(&self.request(Task::Describe)).await? {
+            if let Reply::Status(status) | Reply::NotReady(status) = reply {
+                total.add(status);
+            }
+        }
+        Ok(total)
+    }
+
+    /// Runs a query everywhere. Scores need the statistics of all stores first.
+    pub(crate) async fn run(&self, verb: Verb, args: &[Bytes], uses_scores: bool) -> Result<Vec<Reply>, ErrorText> {
+        let router = self.cluster.router;
+        let is_one_store = match self.has_leaderless_keys {
+            true => self.groups.len() == 0 && router.has_one_store(&router.view.load()),
+            false => self.groups.len() == 1,
+        };
+        let mut spread = if is_one_store { Spread::OneStore } else { Spread::Stores(None) };
+        if uses_scores && let Spread::Stores(total) = &mut spread {
+            let total = total.insert(Corpus::default());
+            for reply in self.ask(Task::Count(verb, args.to_vec())).await? {
+                if let Reply::Corpus(corpus) = reply {
+                    total.add(corpus);
+                }
+            }
+        }
+        self.ask(Task::Run(verb, args.to_vec(), spread)).await
+    }
+
+    fn request(&self, task: Task) -> Arc<Request> {
+        Arc::new(Request { revision: self.definition.revision, task })
+    }
+
+    /// Waits until every index is complete.
+    async fn ask(&self, task: Task) -> Result<Vec<Reply>, ErrorText> {
+        let (request, clock, mut pause) = (self.request(task), self.cluster.router.clock, Duration::from_millis(1));
+        loop {
+            let replies = self.ask_once(&request).await?;
+            let mut unready =
+                replies.iter().filter_map(|it| if let Reply::NotReady(status) = it { Some(status) } else { None });
+            let Some(status) = unready.next() else { return Ok(replies) };
+            if clock.is_due_within(self.cluster.options.deadline, ATTEMPT_MIN) {
+                let percent = (100.0 * status.progress.unwrap_or(1.0)).min(99.0).floor();
+                return Err(match status.lacks_memory {
+                    true => "OOM the index is incomplete, and the node has no memory for more of it".into(),
+                    false => format!("LOADING the index is being built, {percent}% done").into(),
+                });
+            }
+            tokio::time::sleep(pause).await;
+            pause = POLL_INTERVAL_MAX.min(2 * pause);
+        }
+    }
+
+    async fn ask_once(&self, request: &Arc<Request>) -> Result<Vec<Reply>, ErrorText> {
+        let (router, mut replies) = (self.cluster.router, Vec::new());
+        if self.groups.len() > 0 {
+            let task = KeysTask::Query(encode_payload(&**request).into());
+            replies = Box::pin(self.groups.ask(task)).await.map_err(OwnedError::from)?;
+        }
+        if self.has_leaderless_keys && router.view.load().is_standalone() {
+            replies.extend(search_stores(router, request, PartitionSet::FULL).await.map_err(|_| STOPPING)?);
+        } else if self.has_leaderless_keys {
+            let found = Box::pin(self.cluster.ask(PartitionSet::FULL, &Query::Search(request.clone()))).await;
+            replies.extend(found.map_err(OwnedError::from)?.into_iter().flat_map(|found| found.replies));
+        }
+        match replies.iter().find_map(|reply| if let Reply::Failed(line) = reply { Some(line) } else { None }) {
+            Some(line) => Err(ErrorText(line.clone())),
+            None => Ok(replies),
+        }
+    }
+}
+
+/// Answers a peer for partitions that this node serves. The error is a reply line.
+pub(in crate::actors::router) async fn answer_peer(
+    router: &RouterContext,
+    body: &[u8],
+) -> Result<Vec<u8>, &'static str> {
+    let (partitions, request): (PartitionSet, Request) =
+        decode_payload(body).map_err(|_| "ERR invalid search request")?;
+    let view = router.view.load_full();
+    router.refresh(&view, router.clock.monotonic());
+    // The sender's view may be older, and name a node that has dropped a partition.
+    let is_served = |route: &Route| route.serving.contains(&view.me) && !view.standby.yields(view.me, route);
+    if !partitions.iter().all(|partition| is_served(view.route(partition))) {
+        return Err(CATCHING_UP);
+    }
+    Ok(encode_payload(&search_stores(router, &Arc::new(request), partitions).await.map_err(|_| STOPPING)?))
+}

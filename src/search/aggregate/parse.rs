@@ -1,0 +1,235 @@
+//! Builds a pipeline from the steps of `FT.AGGREGATE`, and gives each property a position in the rows.
+
+use bytes::Bytes;
+
+use super::reducer::{Function, Reducer};
+use super::{Arrangement, End, Input, Pipeline, Stage, Step};
+use crate::base::error::ErrorText;
+use crate::search::args::{Args, bad, keyword, shown, unsupported};
+use crate::search::definition::Definition;
+use crate::search::document::{Column, Form};
+use crate::search::expression::Expression;
+use crate::types::collection::CollectionType;
+
+/// The steps, and the values in a row.
+const STEPS_MAX: usize = 1_024;
+const WIDTH_MAX: usize = 4_096;
+const SCORE: &str = "__score";
+
+pub(in crate::search) struct Builder<'a> {
+    definition: &'a Definition,
+    pipeline: Pipeline,
+    /// Those of the stage that is being built.
+    steps: Vec<Step>,
+    count: usize,
+    /// After `GROUPBY`, the documents are out of reach.
+    is_grouped: bool,
+    /// The stage that `SORTBY` and `LIMIT` share until the next `GROUPBY`, as in Redis.
+    arranged: Option<usize>,
+}
+
+fn without_at(name: &Bytes) -> Bytes {
+    name.slice(usize::from(name.starts_with(b"@"))..)
+}
+
+impl<'a> Builder<'a> {
+    pub(in crate::search) fn new(definition: &'a Definition) -> Self {
+        let pipeline = Pipeline { inputs: Vec::new(), stages: Vec::new(), names: Vec::new() };
+        Self { definition, pipeline, steps: Vec::new(), count: 0, is_grouped: false, arranged: None }
+    }
+
+    /// Returns false if `option` is no step.
+    pub(in crate::search) fn add(&mut self, option: &str, args: &mut Args<'_>) -> Result<bool, ErrorText> {
+        match option {
+            "LOAD" if self.is_grouped => return Err("LOAD cannot be applied after GROUPBY".into()),
+            "LOAD" if args.take_if("*") => _ = self.load(None, Input::Everything)?,
+            "LOAD" => {
+                let names = &mut Args(args.list("LOAD")?);
+                while let Some(name) = names.take().map(without_at) {
+                    let column = Column::named(self.definition, &name);
+                    self.load(Some(names.alias()?.cloned().unwrap_or(name)), Input::Column(column))?;
+                }
+            }
+            "ADDSCORES" if !self.is_grouped => _ = self.load(Some(SCORE.into()), Input::Score)?,
+            "APPLY" => {
+                let text = args.value("APPLY")?;
+                let expression = Expression::parse(text, &mut |name| self.property(name))?;
+                let at = self.position(Some(args.alias()?.unwrap_or(text).clone()))?;
+                self.steps.push(Step::Apply(expression, at));
+            }
+            "FILTER" => {
+                let condition = Expression::parse(args.value("FILTER")?, &mut |name| self.property(name))?;
+                self.steps.push(Step::Filter(condition));
+            }
+            "SORTBY" => self.sort(args)?,
+            "LIMIT" => self.arrangement().limit = Some(args.limit()?),
+            "GROUPBY" => self.group(args)?,
+            _ => return Ok(false),
+        }
+        self.count += 1;
+        if self.count > STEPS_MAX {
+            Err(format!("ERR a pipeline may have at most {STEPS_MAX} steps").into())
+        } else {
+            Ok(true)
+        }
+    }
+
+    /// With `in_arrays`, a JSON path gives all its values.
+    pub(in crate::search) fn finish(mut self, in_arrays: bool) -> Pipeline {
+        if self.arranged.is_none() || !self.steps.is_empty() {
+            self.end_stage(End::Arrange(Arrangement::default()));
+        }
+        // A later `LOAD` may have widened the rows of the stages that come before it.
+        let width = self.pipeline.inputs.iter().map(|(at, _)| at + 1).max().unwrap_or(0);
+        for stage in &mut self.pipeline.stages {
+            stage.width = stage.width.max(width);
+            if matches!(stage.end, End::Group(..)) {
+                break;
+            }
+        }
+        for (_, input) in &mut self.pipeline.inputs {
+            if let Input::Column(Column::Value(_, form @ Form::Stored)) = input
+                && in_arrays
+                && self.definition.key_type == CollectionType::Json
+            {
+                *form = Form::Array;
+            }
+        }
+        self.pipeline
+    }
+
+    /// The position of a name, which is added if it is new.
+    fn position(&mut self, name: Option<Bytes>) -> Result<usize, ErrorText> {
+        let names = &mut self.pipeline.names;
+        let at = names.iter().position(|known| *known == name).unwrap_or(names.len());
+        if at == WIDTH_MAX {
+            return Err(format!("ERR a row may have at most {WIDTH_MAX} properties").into());
+        } else if at == names.len() {
+            names.push(name);
+        }
+        Ok(at)
+    }
+
+    fn load(&mut self, name: Option<Bytes>, input: Input) -> Result<usize, ErrorText> {
+        let at = self.position(name)?;
+        self.pipeline.inputs.retain(|(other, _)| *other != at);
+        self.pipeline.inputs.push((at, input));
+        Ok(at)
+    }
+
+    /// The position of a property that a step reads. A field of the index is loaded without being asked for.
+    fn property(&mut self, name: Bytes) -> Result<usize, ErrorText> {
+        let names = &self.pipeline.names;
+        if let Some(at) = names.iter().position(|known| known.as_ref() == Some(&name)) {
+            return Ok(at);
+        }
+        let loads_all = names.contains(&None);
+        let input = match self.definition.field(&name) {
+            _ if self.is_grouped => return Err(format!("No such property `{}`", shown(&name)).into()),
+            Some((_, field)) if !loads_all => Input::Column(Column::sortable(self.definition, field)),
+            _ if name == SCORE => Input::Score,
+            _ if loads_all || name == "__key" => Input::Column(Column::named(self.definition, &name)),
+            _ => return Err(format!("Property `{}` not loaded nor in schema", shown(&name)).into()),
+        };
+        self.load(Some(name), input)
+    }
+
+    fn end_stage(&mut self, end: End) {
+        let (steps, width) = (std::mem::take(&mut self.steps), self.pipeline.names.len());
+        self.pipeline.stages.push(Stage { steps, width, end });
+    }
+
+    fn arrangement(&mut self) -> &mut Arrangement {
+        if self.arranged.is_none() {
+            self.end_stage(End::Arrange(Arrangement::default()));
+        }
+        let stages = &mut self.pipeline.stages;
+        let at = *self.arranged.get_or_insert(stages.len() - 1);
+        match &mut stages[at].end {
+            End::Arrange(arrangement) => arrangement,
+            End::Group(..) => unreachable!("`arranged` is reset by GROUPBY"),
+        }
+    }
+
+    fn sort(&mut self, args: &mut Args<'_>) -> Result<(), ErrorText> {
+        let (names, mut keys) = (&mut Args(args.list("SORTBY")?), Vec::new());
+        while let Some(name) = names.take() {
+            keys.push((self.property(without_at(name))?, !names.take_if("ASC") && names.take_if("DESC")));
+        }
+        let mut limit = None;
+        if let Some(at) = self.arranged
+            && let End::Arrange(earlier) = &mut self.pipeline.stages[at].end
+        {
+            // A limit applies after the sort, wherever it stands. The keys may come from steps after that limit.
+            if earlier.keys.is_empty() {
+                limit = earlier.limit.take();
+            }
+            self.arranged = None;
+        }
+        if args.take_if("MAX") {
+            limit = Some((0, args.count("MAX")?)).filter(|(_, count)| *count > 0).or(limit);
+        }
+        *self.arrangement() = Arrangement { keys, limit };
+        Ok(())
+    }
+
+    fn group(&mut self, args: &mut Args<'_>) -> Result<(), ErrorText> {
+        let (mut keys, mut reducers, mut names) = (Vec::new(), Vec::new(), Vec::new());
+        for name in args.list("GROUPBY")? {
+            if !name.starts_with(b"@") {
+                return Err(bad("GROUPBY", &format!("Unknown property `{0}`. Did you mean `@{0}`?", shown(name))));
+            }
+            keys.push(self.property(without_at(name))?);
+            names.push(Some(without_at(name)));
+        }
+        while args.take_if("REDUCE") {
+            let (function, operands) = (args.value("REDUCE")?, args.list("REDUCE")?);
+            reducers.push(self.reducer(function, &mut Args(operands))?);
+            let operands = Vec::from_iter(operands.iter().map(without_at)).join(&b","[..]);
+            let generated = [b"__generated_alias", &function[..], &operands].concat().to_ascii_lowercase();
+            names.push(Some(args.alias()?.cloned().unwrap_or(generated.into())));
+        }
+        if names.len() > WIDTH_MAX {
+            return Err(format!("ERR a row may have at most {WIDTH_MAX} properties").into());
+        }
+        self.end_stage(End::Group(keys, reducers));
+        (self.pipeline.names, self.is_grouped, self.arranged) = (names, true, None);
+        Ok(())
+    }
+
+    fn reducer(&mut self, name: &[u8], operands: &mut Args<'_>) -> Result<Reducer, ErrorText> {
+        let word = keyword(name);
+        let mut function = match &*word {
+            "COUNT" => Function::Count,
+            "SUM" => Function::Sum,
+            "MIN" => Function::Min,
+            "MAX" => Function::Max,
+            "AVG" => Function::Average,
+            "STDDEV" => Function::Deviation,
+            "QUANTILE" => Function::Quantile(0.0),
+            "COUNT_DISTINCT" | "COUNT_DISTINCTISH" => Function::CountDistinct,
+            "TOLIST" => Function::ToList,
+            "FIRST_VALUE" => Function::First(None),
+            "RANDOM_SAMPLE" => Function::Sample(0),
+            "COLLECT" | "HLL" | "HLL_SUM" => return Err(unsupported(&format!("the reducer {word}"))),
+            _ => return Err(format!("No such reducer: {}", shown(name)).into()),
+        };
+        let mut property = |operands: &mut Args<'_>| self.property(without_at(operands.value(&word)?));
+        let input = if matches!(function, Function::Count) { None } else { Some(property(operands)?) };
+        match &mut function {
+            Function::Quantile(share) => *share = operands.number(&word)?,
+            Function::Sample(size) => *size = operands.count(&word)?,
+            Function::First(by) if operands.take_if("BY") => {
+                *by = Some((property(operands)?, !operands.take_if("ASC") && operands.take_if("DESC")));
+            }
+            _ => {}
+        }
+        match function {
+            Function::Quantile(share) if !(0.0..=1.0).contains(&share) => {
+                Err(bad(&word, "Expected a number from 0 to 1"))
+            }
+            _ if !operands.0.is_empty() => Err(bad(&word, "Too many arguments")),
+            _ => Ok(Reducer { function, input }),
+        }
+    }
+}

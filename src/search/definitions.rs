@@ -1,0 +1,185 @@
+//! All definitions in the catalog, and the commands that change them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+
+use super::args::{Args, shown, unsupported};
+use super::definition::{Definition, Stored};
+use super::limits::{INDEXES_MAX, NAME_BYTES_MAX};
+use crate::base::error::ErrorText;
+use crate::protocol::catalog::{Catalog, Change, Section};
+use crate::protocol::record;
+
+/// A node's current definitions, which its stores follow.
+pub(crate) type SharedDefinitions = Arc<ArcSwap<Definitions>>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Definitions {
+    /// That of the catalog's section.
+    pub(crate) revision: u64,
+    by_name: BTreeMap<String, Arc<Definition>>,
+    by_alias: BTreeMap<String, Arc<Definition>>,
+    /// The names of the definitions that this release cannot read. They stay in the catalog.
+    pub(crate) unreadable: Vec<String>,
+}
+
+impl Definitions {
+    /// The definitions in `catalog`. Those that have not changed are shared with `self`.
+    pub(crate) fn updated(&self, catalog: &Catalog) -> Self {
+        let mut all = Self { revision: catalog.revision(Section::Indexes), ..Self::default() };
+        for (name, value) in catalog.iter(Section::Indexes) {
+            let parse = |stored: Stored| match self.by_name.get(name) {
+                Some(known) if known.stored == stored => Some(known.clone()),
+                _ => Definition::new(name, stored).ok().map(Arc::new),
+            };
+            let Some(definition) = record::decode(value).and_then(parse) else {
+                all.unreadable.push(name.to_owned());
+                continue;
+            };
+            for alias in &definition.stored.aliases {
+                all.by_alias.insert(alias.clone(), definition.clone());
+            }
+            all.by_name.insert(name.to_owned(), definition);
+        }
+        all
+    }
+
+    /// One index named `index`, from the arguments of `FT.CREATE` and of each `FT.ALTER`, split at spaces.
+    #[cfg(any(test, feature = "fuzzing"))]
+    pub(crate) fn single(id: u64, commands: &[&str]) -> Self {
+        let split = |line: &&str| line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+        let stored = Stored { id, commands: commands.iter().map(split).collect(), aliases: Vec::new() };
+        let definition = Arc::new(Definition::new("index", stored).expect("the definition is valid"));
+        Self { revision: definition.revision, by_name: [("index".into(), definition)].into(), ..Self::default() }
+    }
+
+    /// Finds an index by its name or an alias.
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&Arc<Definition>> {
+        let name = str::from_utf8(name).ok()?;
+        self.by_name.get(name).or_else(|| self.by_alias.get(name))
+    }
+
+    /// In the order of their names.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Definition>> {
+        self.by_name.values()
+    }
+
+    /// Libraries recognize these texts.
+    pub(crate) fn not_found(command: &str, name: &[u8]) -> ErrorText {
+        match command {
+            "ft.search" | "ft.aggregate" | "ft.cursor" => format!("{}: no such index", shown(name)).into(),
+            "ft.dropindex" => "Unknown Index name".into(),
+            _ => "Unknown index name".into(),
+        }
+    }
+}
+
+/// A command that changes the definitions.
+#[derive(Debug)]
+pub(crate) enum Edit {
+    Create(Definition),
+    Alter {
+        index: Bytes,
+        fields: Vec<Bytes>,
+    },
+    Drop(Bytes),
+    /// `FLUSHALL`.
+    DropAll,
+    SetAlias {
+        alias: String,
+        index: Bytes,
+        may_move: bool,
+    },
+    DeleteAlias(String),
+}
+
+fn valid_name(name: &[u8]) -> Result<String, ErrorText> {
+    let name = str::from_utf8(name).ok().filter(|name| name.len() <= NAME_BYTES_MAX);
+    Ok(name.ok_or_else(|| format!("ERR a name must be UTF-8, and have at most {NAME_BYTES_MAX} bytes"))?.to_owned())
+}
+
+/// Copies the arguments out of the connection's buffer.
+fn owned(args: &[Bytes]) -> Vec<Bytes> {
+    args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect()
+}
+
+fn change(name: &str, stored: Option<&Stored>) -> Change {
+    Change { section: Section::Indexes, name: name.to_owned(), value: stored.map(|it| record::encode(it).into()) }
+}
+
+impl Edit {
+    /// `args` follow the command's name, and match its arity. `id` is a random number.
+    pub(crate) fn parse(command: &str, args: &[Bytes], id: u64) -> Result<Self, ErrorText> {
+        let (first, mut rest) = (&args[0], Args(&args[1..]));
+        Ok(match command {
+            "ft.create" => {
+                let stored = Stored { id, commands: vec![owned(rest.0)], aliases: Vec::new() };
+                Self::Create(Definition::new(&valid_name(first)?, stored)?)
+            }
+            "ft.alter" if rest.take_if("SKIPINITIALSCAN") => return Err(unsupported("SKIPINITIALSCAN")),
+            "ft.alter" if rest.take_if("SCHEMA") && rest.take_if("ADD") => {
+                Self::Alter { index: first.clone(), fields: owned(rest.0) }
+            }
+            "ft.alter" => return Err("ALTER must be followed by SCHEMA ADD".into()),
+            "ft.dropindex" => Self::Drop(first.clone()),
+            "ft.aliasdel" => Self::DeleteAlias(valid_name(first)?),
+            _ => {
+                Self::SetAlias { alias: valid_name(first)?, index: args[1].clone(), may_move: command != "ft.aliasadd" }
+            }
+        })
+    }
+
+    /// The changes to a catalog that has these definitions. `authorize` must accept every index that they concern.
+    pub(crate) fn changes(
+        &self,
+        current: &Definitions,
+        authorize: &dyn Fn(&Definition) -> Result<(), ErrorText>,
+    ) -> Result<Vec<Change>, ErrorText> {
+        let find = |command, name: &[u8]| {
+            let found = current.get(name).ok_or_else(|| Definitions::not_found(command, name))?;
+            authorize(found).map(|()| (&found.name, found.stored.clone()))
+        };
+        let without_alias = |alias: &str| -> Result<Change, ErrorText> {
+            let owner = current.by_alias.get(alias).ok_or("Alias does not exist")?;
+            let (name, mut stored) = find("", owner.name.as_bytes())?;
+            stored.aliases.retain(|other| other != alias);
+            Ok(change(name, Some(&stored)))
+        };
+        Ok(match self {
+            Self::Create(new) => match current.get(new.name.as_bytes()) {
+                // An earlier attempt has succeeded.
+                Some(known) if known.id() == new.id() => Vec::new(),
+                None if current.by_name.len() >= INDEXES_MAX => {
+                    return Err(format!("ERR a cluster may have at most {INDEXES_MAX} indexes").into());
+                }
+                None if !current.unreadable.contains(&new.name) => {
+                    authorize(new)?;
+                    vec![change(&new.name, Some(&new.stored))]
+                }
+                _ => return Err("Index already exists".into()),
+            },
+            Self::Alter { index, fields } => {
+                let (name, mut stored) = find("ft.alter", index)?;
+                stored.commands.push(fields.clone());
+                vec![change(name, Some(&Definition::new(name, stored)?.stored))]
+            }
+            Self::Drop(index) => vec![change(find("ft.dropindex", index)?.0, None)],
+            Self::DropAll => current.by_name.keys().map(|name| change(name, None)).collect(),
+            Self::SetAlias { alias, index, may_move } => {
+                let (name, mut stored) = find("ft.aliasadd", index)?;
+                let is_taken = current.by_alias.contains_key(alias);
+                if is_taken && !may_move || current.by_name.contains_key(alias) {
+                    return Err("Alias already exists".into());
+                } else if !stored.aliases.contains(alias) {
+                    stored.aliases.push(alias.clone());
+                }
+                let removal = is_taken.then(|| without_alias(alias)).transpose()?;
+                removal.into_iter().chain([change(name, Some(&stored))]).collect()
+            }
+            Self::DeleteAlias(alias) => vec![without_alias(alias)?],
+        })
+    }
+}

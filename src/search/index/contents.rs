@@ -1,0 +1,59 @@
+//! Describes an index without its internal numbers, so that tests can compare two indexes.
+
+use std::collections::BTreeMap;
+
+use super::{Dictionary, DocumentId, FieldIndex, Index, Position};
+use crate::base::hlc::UnixMs;
+
+impl Index {
+    /// What the index has for each key that is live at `now`. Panics if its structures disagree.
+    pub(crate) fn contents(&self, now: UnixMs) -> BTreeMap<Vec<u8>, Vec<String>> {
+        let mut all: BTreeMap<DocumentId, Vec<String>> = self.ids().map(|id| (id, self.describe(id))).collect();
+        let mut add = |id, line| all.get_mut(&id).expect("a posting has a document").push(line);
+        list_postings(&self.text, &mut add);
+        for field in &self.fields {
+            match field {
+                FieldIndex::Text => {}
+                FieldIndex::Tags(tags) => list_postings(tags, &mut add),
+                FieldIndex::Numbers(list) => {
+                    let entries = list.slices_from(Position::default()).flatten();
+                    entries.for_each(|[high, low, id]| add(*id, format!("number {high} {low}")));
+                }
+            }
+        }
+        let status = self.status(&|_| true);
+        assert_eq!((status.documents, status.length), self.totals(None));
+        assert_eq!(self.length, self.ids().map(|id| u64::from(self.record(id).length)).sum::<u64>());
+        let live = all.into_iter().map(|(id, lines)| (self.record(id), lines)).filter(|(it, _)| it.deadline > now);
+        live.map(|(record, lines)| (record.key().to_vec(), lines)).collect()
+    }
+
+    fn describe(&self, id: DocumentId) -> Vec<String> {
+        let record = self.record(id);
+        assert!(self.contains(record.part.into(), record.key()));
+        let numbers = (record.part, record.time, record.deadline, record.score, record.length, record.frequency_max);
+        let mut lines = vec![format!("{numbers:?} {:?}", self.field_expiry_of.get(&id))];
+        for run in record.runs() {
+            let words = |of: &Dictionary| Vec::from_iter(run.terms().map(|it| of.term(it).text.clone()));
+            lines.push(match &self.fields[run.field] {
+                FieldIndex::Text => format!("{} {:?}", run.field, words(&self.text)),
+                // The order of tags is that of their numbers.
+                FieldIndex::Tags(tags) => format!("{} {}", run.field, words(tags).len()),
+                FieldIndex::Numbers(_) => format!("{} {:?}", run.field, Vec::from_iter(run.numbers())),
+            });
+        }
+        lines
+    }
+}
+
+fn list_postings(dictionary: &Dictionary, add: &mut dyn FnMut(DocumentId, String)) {
+    for id in dictionary.with_prefix(b"") {
+        let term = dictionary.term(id);
+        let postings = Vec::from_iter(term.postings.slices_from(Position::default()).flatten());
+        assert!(dictionary.find(&term.text) == Some(id) && postings.len() == term.documents as usize);
+        assert!(postings.is_sorted_by(|a, b| a.document < b.document));
+        for it in postings {
+            add(it.document, format!("{} {} {}", term.text.escape_ascii(), it.frequency, it.fields));
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Finds and scores the documents that match a query.
+//!
+//! The most selective part of a query lists *candidates*, and the whole query then tests each of them. Candidates are
+//! tested in ascending order, so each list is read forwards.
+
+mod compile;
+mod positions;
+
+use std::cell::Cell;
+use std::ops::RangeInclusive;
+
+pub(super) use self::compile::{Compiler, Frequencies};
+use super::index::{DocumentId, Index, NumberEntry, Position, Posting, Record, SortedList, Term, TermId, ordered};
+use super::limits::Budget;
+use super::query::{Proximity, TextFields};
+use super::score::Scoring;
+use crate::base::error::ErrorText;
+use crate::types::geo::Point;
+use crate::types::geo::search::Area;
+
+/// What all parts of a query need.
+pub(super) struct Scope<'a> {
+    pub(super) index: &'a Index,
+    pub(super) scoring: Scoring,
+    pub(super) budget: &'a Budget<'a>,
+}
+
+/// A query's node, bound to one index.
+pub(super) enum Matcher<'a> {
+    All,
+    Term(TermMatcher<'a>),
+    Terms(Expansion),
+    Numbers(NumberMatcher<'a>),
+    Missing(usize),
+    And(Vec<Matcher<'a>>, Proximity),
+    Or(Vec<Matcher<'a>>),
+    Not(Box<Matcher<'a>>),
+    Optional(Box<Matcher<'a>>),
+    Weighted(f64, Box<Matcher<'a>>),
+}
+
+pub(super) struct TermMatcher<'a> {
+    id: TermId,
+    term: &'a Term,
+    /// `None` for a tag.
+    fields: Option<TextFields>,
+    rarity: f64,
+    at: Cell<Position>,
+}
+
+/// Many terms, whose lists have been merged.
+pub(super) struct Expansion {
+    /// Sorted. Tags have none.
+    words: Vec<TermId>,
+    fields: TextFields,
+    /// By document.
+    scores: Vec<(DocumentId, f64)>,
+}
+
+pub(super) struct NumberMatcher<'a> {
+    field: usize,
+    list: &'a SortedList<NumberEntry>,
+    ranges: Vec<RangeInclusive<f64>>,
+    /// For positions, whose ranges cover more than this.
+    area: Option<Area>,
+    /// All candidates come from these ranges, so they need no test.
+    is_implied: Cell<bool>,
+}
+
+impl TermMatcher<'_> {
+    #[inline]
+    fn posting(&self, id: DocumentId) -> Option<Posting> {
+        self.at.set(self.term.postings.seek(self.at.get(), |posting| posting.document < id));
+        self.term.postings.get(self.at.get()).filter(|posting| posting.document == id)
+    }
+
+    /// Returns true if the term is in one of the wanted fields.
+    #[inline]
+    fn accepts(&self, posting: Posting, scope: &Scope<'_>) -> bool {
+        const LAST: u32 = u16::BITS - 1;
+        let Some(fields) = self.fields.filter(|fields| *fields != TextFields::MAX) else { return true };
+        posting.fields & fields as u16 & !(1 << LAST) != 0
+            || posting.fields >> LAST == 1 && fields >> LAST != 0 && self.occurs_in(posting.document, scope)
+    }
+}
+
+impl Expansion {
+    fn score(&self, id: DocumentId) -> Option<f64> {
+        self.scores.binary_search_by_key(&id, |(document, _)| *document).ok().map(|at| self.scores[at].1)
+    }
+}
+
+impl NumberMatcher<'_> {
+    fn bounds(&self, range: &RangeInclusive<f64>) -> (Position, [u32; 2]) {
+        let min = ordered(*range.start());
+        (self.list.find(|[high, low, _]| [high, low] < min), ordered(*range.end()))
+    }
+
+    fn accepts(&self, number: f64) -> bool {
+        match self.area {
+            Some(area) => area.meters_if_inside(Point::of_score(number)).is_some(),
+            None => self.ranges[0].contains(&number),
+        }
+    }
+}
+
+impl Matcher<'_> {
+    /// About the number of candidates. `None` if every document is one.
+    fn estimate(&self) -> Option<usize> {
+        match self {
+            Self::Term(matcher) => Some(matcher.term.documents as usize),
+            Self::Terms(expansion) => Some(expansion.scores.len()),
+            Self::Numbers(matcher) => {
+                let count = |(from, max): (Position, [u32; 2])| {
+                    SortedList::<NumberEntry>::distance(from, matcher.list.find(|[high, low, _]| [high, low] <= max))
+                };
+                Some(matcher.ranges.iter().map(|range| count(matcher.bounds(range))).sum())
+            }
+            Self::And(parts, _) => parts.iter().filter_map(Self::estimate).min(),
+            Self::Or(parts) => parts.iter().map(Self::estimate).sum(),
+            Self::Weighted(_, inner) => inner.estimate(),
+            Self::All | Self::Missing(_) | Self::Not(_) | Self::Optional(_) => None,
+        }
+    }
+
+    /// Needs an [`Self::estimate`]. With `is_only_source`, no other part of the query adds candidates.
+    fn add_candidates(&self, is_only_source: bool, out: &mut Vec<DocumentId>) {
+        match self {
+            Self::Term(matcher) => {
+                for postings in matcher.term.postings.slices_from(Position::default()) {
+                    out.extend(postings.iter().map(|posting| posting.document));
+                }
+            }
+            Self::Terms(expansion) => out.extend(expansion.scores.iter().map(|(document, _)| document)),
+            Self::Numbers(matcher) => {
+                matcher.is_implied.set(is_only_source && matcher.area.is_none());
+                for (from, max) in matcher.ranges.iter().map(|range| matcher.bounds(range)) {
+                    let entries = matcher.list.slices_from(from).flatten();
+                    out.extend(entries.take_while(|[high, low, _]| [*high, *low] <= max).map(|entry| entry[2]));
+                }
+            }
+            Self::And(parts, _) => {
+                let best = parts.iter().min_by_key(|part| part.estimate().unwrap_or(usize::MAX));
+                best.into_iter().for_each(|best| best.add_candidates(is_only_source, out));
+            }
+            Self::Or(parts) => parts.iter().for_each(|part| part.add_candidates(false, out)),
+            Self::Weighted(_, inner) => inner.add_candidates(is_only_source, out),
+            Self::All | Self::Missing(_) | Self::Not(_) | Self::Optional(_) => {}
+        }
+    }
+
+    /// The IDs must not decrease from call to call.
+    fn matches(&self, id: DocumentId, scope: &Scope<'_>) -> bool {
+        scope.budget.note(1);
+        match self {
+            Self::All | Self::Optional(_) => true,
+            Self::Term(matcher) => matcher.posting(id).is_some_and(|posting| matcher.accepts(posting, scope)),
+            Self::Terms(expansion) => expansion.score(id).is_some(),
+            Self::Numbers(matcher) => {
+                matcher.is_implied.get() || scope.index.record(id).numbers(matcher.field).any(|it| matcher.accepts(it))
+            }
+            Self::Missing(field) => scope.index.record(id).runs().all(|run| run.field != *field),
+            Self::And(parts, proximity) => {
+                parts.iter().all(|part| part.matches(id, scope))
+                    && (*proximity == Proximity::default() || positions::are_close(parts, *proximity, id, scope))
+            }
+            Self::Or(parts) => parts.iter().any(|part| part.matches(id, scope)),
+            Self::Not(inner) => !inner.matches(id, scope),
+            Self::Weighted(_, inner) => inner.matches(id, scope),
+        }
+    }
+
+    /// The sum over the terms of a document that matches.
+    fn sum(&self, id: DocumentId, record: &Record, scope: &Scope<'_>) -> f64 {
+        let scoring = &scope.scoring;
+        let if_matched = |part: &Self| if part.matches(id, scope) { part.sum(id, record, scope) } else { 0.0 };
+        match self {
+            Self::All => scoring.term(1.0, 1, record),
+            Self::Term(matcher) => {
+                matcher.posting(id).map_or(0.0, |it| scoring.term(matcher.rarity, it.frequency, record))
+            }
+            Self::Terms(expansion) => expansion.score(id).unwrap_or(0.0),
+            Self::Numbers(_) => scoring.number(record),
+            Self::Missing(_) | Self::Not(_) => 0.0,
+            Self::And(parts, _) => parts.iter().fold(0.0, |sum, part| sum + part.sum(id, record, scope)),
+            Self::Or(parts) => parts.iter().fold(0.0, |sum, part| scoring.either(sum, if_matched(part))),
+            Self::Optional(inner) => if_matched(inner),
+            Self::Weighted(weight, inner) => weight * inner.sum(id, record, scope),
+        }
+    }
+
+    /// The score of the document that was matched last.
+    #[inline]
+    pub(super) fn score(&self, id: DocumentId, record: &Record, scope: &Scope<'_>) -> f64 {
+        let distance = if scope.scoring.scorer.uses_distance() { positions::distance(self, id, scope) } else { 1.0 };
+        scope.scoring.total(self.sum(id, record, scope), distance, record)
+    }
+
+    /// Visits the matching documents of all parts, even if they have expired.
+    pub(super) fn for_each(
+        &self,
+        scope: &Scope<'_>,
+        visit: &mut dyn FnMut(DocumentId) -> Result<(), ErrorText>,
+    ) -> Result<(), ErrorText> {
+        let mut test = |id| {
+            let is_match = self.matches(id, scope);
+            scope.budget.spend(0)?;
+            if is_match { visit(id) } else { Ok(()) }
+        };
+        // Sorting more candidates would take longer than testing every document.
+        let Some(count) = self.estimate().filter(|count| *count <= scope.index.len()) else {
+            return scope.index.ids().try_for_each(test);
+        };
+        let mut candidates = Vec::with_capacity(count);
+        self.add_candidates(true, &mut candidates);
+        candidates.sort_unstable();
+        candidates.dedup();
+        candidates.into_iter().try_for_each(&mut test)
+    }
+}

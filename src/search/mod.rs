@@ -1,0 +1,45 @@
+//! Search over hashes and JSON documents: `FT.CREATE`, `FT.SEARCH` and `FT.AGGREGATE`. See ADR 0052.
+//!
+//! The catalog has the [`Definitions`]. Each store derives an [`Index`] from each of them, and answers a [`Request`]
+//! for its own keys. The node that serves the client merges those replies.
+//!
+//! | Step | Modules |
+//! | --- | --- |
+//! | Define | `definition`, `definitions` |
+//! | Index | `document` reads a value, `text` splits it, and `index` stores the terms |
+//! | Parse | `plan` has a command's options, `query` its query, and `aggregate` its steps and expressions |
+//! | Match | `matcher` finds documents, `score` ranks them, and `execute` builds a store's reply |
+//! | Answer | `reply`, `info` and `cursors` |
+
+mod aggregate;
+mod args;
+mod cursors;
+mod datum;
+mod definition;
+mod definitions;
+mod document;
+mod exchange;
+mod execute;
+mod expression;
+mod index;
+mod info;
+mod limits;
+mod matcher;
+mod plan;
+mod query;
+mod reply;
+mod score;
+mod text;
+mod top;
+
+pub(crate) use self::cursors::{CursorCommand, CursorLimits, Cursors, Page};
+pub(crate) use self::definition::Definition;
+pub(crate) use self::definitions::{Definitions, Edit, SharedDefinitions};
+pub(crate) use self::document::Source;
+pub(crate) use self::exchange::{Corpus, Reply, Request, Spread, Status, Task, Verb};
+pub(crate) use self::execute::Context;
+pub(crate) use self::index::{Index, Stamp};
+pub(crate) use self::info::describe;
+pub(crate) use self::limits::{Budget, result_bytes_max};
+pub(crate) use self::plan::{CursorOptions, Plan};
+pub(crate) use self::reply::{Merged, keys_in, page_reply};

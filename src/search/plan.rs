@@ -1,0 +1,270 @@
+//! The options of `FT.SEARCH` and `FT.AGGREGATE`. The node that serves the client parses them, and so does each store.
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::aggregate::{Builder, Input, Pipeline};
+use super::args::{Args, bad, keyword, shown, unsupported};
+use super::definition::{Definition, Flag, Kind};
+use super::document::{Column, Form};
+use super::exchange::{Rank, Verb};
+use super::limits::{HITS_MAX, QUERY_BYTES_MAX, TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX};
+use super::query::{self, Node, Proximity, Syntax};
+use super::score::Scorer;
+use super::text::Language;
+use crate::base::error::ErrorText;
+use crate::types::collection::CollectionType;
+
+const HITS_DEFAULT: usize = 10;
+const CURSOR_ROWS_DEFAULT: usize = 1_000;
+const CURSOR_IDLE_MS_MAX: usize = 300_000;
+
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(super) query: Node,
+    /// The number of leading fields of the index that must be complete.
+    pub(crate) fields_needed: usize,
+    pub(crate) timeout_ms: u64,
+    pub(super) language: Language,
+    pub(super) scorer: Scorer,
+    /// A JSON path gives all its values, as dialect 3 asks.
+    pub(super) in_arrays: bool,
+    /// `INKEYS`.
+    pub(super) keys: Option<BTreeSet<Bytes>>,
+    pub(super) output: Output,
+}
+
+#[derive(Debug)]
+pub(super) enum Output {
+    Hits(Listing),
+    Rows(Pipeline, Option<CursorOptions>),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CursorOptions {
+    pub(super) rows: usize,
+    pub(crate) idle_ms: u64,
+}
+
+/// What `FT.SEARCH` returns.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    pub(super) offset: usize,
+    pub(super) count: usize,
+    pub(super) sort: Option<SortKey>,
+    pub(super) descends: bool,
+    /// The fields and their names. `None` is all of them.
+    pub(super) returned: Option<Vec<(Bytes, Column)>>,
+    pub(super) omits_content: bool,
+    pub(super) has_scores: bool,
+    /// No document has a payload.
+    pub(super) has_payloads: bool,
+    pub(super) has_sort_keys: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum SortKey {
+    /// The position of a numeric field, whose values the index has.
+    Number(usize),
+    Stored(Column),
+}
+
+impl Listing {
+    /// Results that rank the same are in the order of their writes, as in Redis.
+    #[inline]
+    pub(super) fn order<'a>(&self, a: &Rank, b: &Rank, keys: impl FnOnce() -> (&'a [u8], &'a [u8])) -> Ordering {
+        let ranked = match self.sort {
+            Some(_) => a.sort_key.sort_order(&b.sort_key, self.descends),
+            None => b.score.total_cmp(&a.score),
+        };
+        ranked.then_with(|| {
+            let older = a.time.cmp(&b.time).then_with(|| {
+                let (a, b) = keys();
+                a.cmp(b)
+            });
+            if self.descends { older.reverse() } else { older }
+        })
+    }
+}
+
+/// The state while the options are read.
+struct Parser<'a> {
+    definition: &'a Definition,
+    plan: Plan,
+    syntax: Syntax,
+    listing: Listing,
+    /// `FILTER` and `GEOFILTER`.
+    filters: Vec<Node>,
+    cursor: Option<CursorOptions>,
+}
+
+impl Plan {
+    /// `args` start with the query.
+    pub(crate) fn parse(definition: &Definition, verb: Verb, args: &[Bytes]) -> Result<Self, ErrorText> {
+        if args.iter().map(|arg| 1 + arg.len()).sum::<usize>() > QUERY_BYTES_MAX {
+            return Err(format!("ERR a query and its options may have at most {QUERY_BYTES_MAX} bytes").into());
+        }
+        let plan = Self {
+            query: Node::NOTHING,
+            fields_needed: 1,
+            timeout_ms: TIMEOUT_MS_DEFAULT,
+            language: definition.language,
+            scorer: Scorer::default(),
+            in_arrays: false,
+            keys: None,
+            output: Output::Hits(Listing::default()),
+        };
+        let listing = Listing { count: HITS_DEFAULT, ..Listing::default() };
+        let mut parser =
+            Parser { definition, plan, syntax: Syntax::default(), listing, filters: Vec::new(), cursor: None };
+        let (mut rest, mut builder) = (Args(args), Builder::new(definition));
+        let text = rest.value("the query")?;
+        while let Some(arg) = rest.take() {
+            let (option, position) = (keyword(arg), args.len() - rest.0.len() - 1);
+            let is_known = match verb {
+                Verb::Search => parser.search_option(&option, &mut rest)?,
+                Verb::Aggregate => builder.add(&option, &mut rest)? || parser.cursor_option(&option, &mut rest)?,
+            };
+            if !is_known && !parser.common_option(&option, &mut rest)? {
+                return Err(format!("Unknown argument `{}` at position {position} for <main>", shown(arg)).into());
+            }
+        }
+        let Parser { mut plan, syntax, mut listing, mut filters, cursor, .. } = parser;
+        let (query, fields_named) = query::parse(text, definition, &syntax)?;
+        plan.fields_needed = plan.fields_needed.max(fields_named);
+        plan.in_arrays = syntax.dialect > 2 && definition.key_type == CollectionType::Json;
+        plan.query = if filters.is_empty() {
+            query
+        } else {
+            filters.insert(0, query);
+            Node::And(filters, Proximity::default())
+        };
+        for (_, column) in listing.returned.iter_mut().flatten() {
+            *column = std::mem::replace(column, Column::Nothing).in_form(if plan.in_arrays {
+                Form::Array
+            } else {
+                Form::Stored
+            });
+        }
+        plan.output = match verb {
+            Verb::Search => Output::Hits(listing),
+            Verb::Aggregate => Output::Rows(builder.finish(plan.in_arrays), cursor),
+        };
+        Ok(plan)
+    }
+
+    pub(crate) fn uses_scores(&self) -> bool {
+        match &self.output {
+            Output::Hits(listing) => listing.count > 0 && (listing.sort.is_none() || listing.has_scores),
+            Output::Rows(pipeline, _) => pipeline.inputs.iter().any(|(_, input)| matches!(input, Input::Score)),
+        }
+    }
+}
+
+/// Each method for options returns false if it does not know the option.
+impl Parser<'_> {
+    fn common_option(&mut self, option: &str, args: &mut Args<'_>) -> Result<bool, ErrorText> {
+        let Self { plan, syntax, .. } = self;
+        match option {
+            "DIALECT" => match args.count(option)? {
+                dialect @ 1..=4 => syntax.dialect = dialect,
+                _ => return Err("DIALECT requires a non negative integer >=1 and <= 4".into()),
+            },
+            "PARAMS" => match args.list(option)? {
+                pairs if pairs.len() % 2 == 0 => syntax.parameters = pairs.to_vec(),
+                _ => return Err("Parameters must be specified in PARAM VALUE pairs".into()),
+            },
+            "TIMEOUT" => {
+                let asked = args.count(option)? as u64;
+                plan.timeout_ms = if asked == 0 { TIMEOUT_MS_MAX } else { asked.min(TIMEOUT_MS_MAX) };
+            }
+            "VERBATIM" => syntax.is_verbatim = true,
+            "NOSTOPWORDS" => syntax.keeps_stop_words = true,
+            "SLOP" => syntax.proximity.slop = Some(args.number(option)?).filter(|it| *it >= 0.0).map(|it| it as usize),
+            "INORDER" => syntax.proximity.is_in_order = true,
+            "LANGUAGE" => plan.language = Language::parse(args.value(option)?)?,
+            "SCORER" => plan.scorer = Scorer::parse(args.value(option)?)?,
+            "WITHCOUNT" | "WITHOUTCOUNT" => {}
+            "FORMAT" if args.take_if("STRING") => {}
+            "FORMAT" | "SUMMARIZE" | "HIGHLIGHT" | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD" | "WITHSCHEMA" => {
+                return Err(unsupported(option));
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn cursor_option(&mut self, option: &str, args: &mut Args<'_>) -> Result<bool, ErrorText> {
+        if option == "WITHCURSOR" {
+            let (mut rows, mut idle_ms) = (0, 0);
+            while let Some((name, value)) =
+                [("COUNT", &mut rows), ("MAXIDLE", &mut idle_ms)].into_iter().find(|(name, _)| args.take_if(name))
+            {
+                *value = args.count(name)?;
+            }
+            let idle_ms = if idle_ms == 0 { CURSOR_IDLE_MS_MAX } else { idle_ms.min(CURSOR_IDLE_MS_MAX) } as u64;
+            self.cursor = Some(CursorOptions { rows: if rows == 0 { CURSOR_ROWS_DEFAULT } else { rows }, idle_ms });
+        }
+        Ok(option == "WITHCURSOR")
+    }
+
+    fn search_option(&mut self, option: &str, args: &mut Args<'_>) -> Result<bool, ErrorText> {
+        let (definition, listing) = (self.definition, &mut self.listing);
+        match option {
+            "NOCONTENT" => listing.omits_content = true,
+            "WITHSCORES" => listing.has_scores = true,
+            "WITHPAYLOADS" => listing.has_payloads = true,
+            "WITHSORTKEYS" => listing.has_sort_keys = true,
+            "LIMIT" => match args.limit()? {
+                limit @ (..=HITS_MAX, ..=HITS_MAX) => (listing.offset, listing.count) = limit,
+                _ => return Err(format!("LIMIT exceeds maximum of {HITS_MAX}").into()),
+            },
+            "RETURN" => {
+                let names = &mut Args(args.list(option)?);
+                listing.omits_content |= names.0.is_empty();
+                while let Some(name) = names.take() {
+                    let column = Column::named(definition, name);
+                    listing.returned.get_or_insert_default().push((names.alias()?.unwrap_or(name).clone(), column));
+                }
+            }
+            "SORTBY" => {
+                let name = args.value(option)?;
+                let found = definition.field(name).or_else(|| definition.field(name.strip_prefix(b"@")?));
+                let (at, field) =
+                    found.ok_or_else(|| format!("Property `{}` not loaded nor in schema", shown(name)))?;
+                listing.sort = Some(if field.kind == Kind::Numeric {
+                    self.plan.fields_needed = self.plan.fields_needed.max(at + 1);
+                    SortKey::Number(at)
+                } else {
+                    SortKey::Stored(Column::sortable(definition, field))
+                });
+                listing.descends = !args.take_if("ASC") && args.take_if("DESC");
+            }
+            "INKEYS" => self.plan.keys = Some(args.list(option)?.iter().cloned().collect()),
+            "INFIELDS" => {
+                let kinds = args.list(option)?.iter().filter_map(|name| Some(definition.field(name)?.1.kind));
+                let bit = |kind| if let Kind::Text { ordinal, .. } = kind { 1 << ordinal } else { 0 };
+                self.syntax.fields = kinds.fold(0, |fields, kind| fields | bit(kind));
+            }
+            "FILTER" | "GEOFILTER" => self.filter(option, args)?,
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn filter(&mut self, option: &str, args: &mut Args<'_>) -> Result<(), ErrorText> {
+        let kind = if option == "FILTER" { Kind::Numeric } else { Kind::Geo };
+        let field =
+            self.definition.field(args.value(option)?).filter(|(_, it)| it.kind == kind && !it.has(Flag::NoIndex));
+        let (field, mut next) = (field.map(|(at, _)| at), || args.value(option).map(|arg| &arg[..]));
+        let node = match kind {
+            Kind::Numeric => query::range(field, next()?, next()?),
+            _ => query::circle(field, [next()?, next()?, next()?, next()?]),
+        };
+        self.filters.push(node.ok_or_else(|| bad(option, "Could not convert argument to expected type"))?);
+        self.plan.fields_needed = self.plan.fields_needed.max(field.map_or(0, |at| at + 1));
+        Ok(())
+    }
+}

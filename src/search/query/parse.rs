@@ -1,0 +1,421 @@
+//! Parses a query in dialect 1 or 2.
+//!
+//! In dialect 2, `@field:`, `-` and `~` take one operand, and a space binds tighter than `|`. In dialect 1, a run of
+//! plain words is one operand, `|` binds tighter than any other space, `@field:` takes a union, and `-` and `~` take
+//! everything up to the closing parenthesis.
+
+use bytes::Bytes;
+
+use super::scanner::{Scanner, unescaped};
+use super::{Node, Proximity, TextFields, Word};
+use crate::base::error::ErrorText;
+use crate::search::args::{keyword, shown, unsupported};
+use crate::search::definition::{Definition, Field, Flag, Kind};
+use crate::search::limits::NESTING_MAX;
+use crate::search::text::{Pattern, for_each_word, lowercase};
+use crate::types::double;
+use crate::types::geo::Point;
+use crate::types::geo::search::{Area, Shape};
+
+/// A shorter prefix or suffix matches nothing, as in Redis.
+const AFFIX_CHARS_MIN: usize = 2;
+const FUZZY_EDITS_MAX: usize = 3;
+const NO_EMPTY: &str = "Use `INDEXEMPTY` in field creation in order to index and query for empty strings";
+
+/// The options of a command that change the meaning of its query.
+#[derive(Debug)]
+pub(in crate::search) struct Syntax {
+    pub(in crate::search) dialect: usize,
+    /// Names and values in turn.
+    pub(in crate::search) parameters: Vec<Bytes>,
+    pub(in crate::search) is_verbatim: bool,
+    pub(in crate::search) keeps_stop_words: bool,
+    pub(in crate::search) fields: TextFields,
+    pub(in crate::search) proximity: Proximity,
+}
+
+impl Default for Syntax {
+    fn default() -> Self {
+        let (parameters, proximity) = Default::default();
+        Self { dialect: 1, parameters, is_verbatim: false, keeps_stop_words: false, fields: TextFields::MAX, proximity }
+    }
+}
+
+/// Also returns the number of leading fields that the query names.
+pub(in crate::search) fn parse(
+    text: &[u8],
+    definition: &Definition,
+    syntax: &Syntax,
+) -> Result<(Node, usize), ErrorText> {
+    let input = Scanner::new(text, syntax.dialect == 1);
+    let mut parser = Parser { input, definition, syntax, nesting: 0, fields_named: 0 };
+    let node = if parser.input.peek().is_some() { parser.expression(syntax.fields)? } else { None };
+    match parser.input.peek() {
+        Some(_) => Err(parser.input.syntax_error()),
+        None => Ok((node.unwrap_or(Node::NOTHING), parser.fields_named)),
+    }
+}
+
+/// `None` is a part that has only stop words.
+type Parsed = Result<Option<Node>, ErrorText>;
+
+struct Parser<'a> {
+    input: Scanner<'a>,
+    definition: &'a Definition,
+    syntax: &'a Syntax,
+    nesting: usize,
+    fields_named: usize,
+}
+
+fn combined(mut nodes: Vec<Node>, combine: &dyn Fn(Vec<Node>) -> Node) -> Option<Node> {
+    if nodes.len() > 1 { Some(combine(nodes)) } else { nodes.pop() }
+}
+
+impl<'a> Parser<'a> {
+    fn expression(&mut self, fields: TextFields) -> Parsed {
+        if self.input.is_first_dialect { self.intersection(fields) } else { self.union(fields) }
+    }
+
+    fn union(&mut self, fields: TextFields) -> Parsed {
+        let mut nodes = Vec::new();
+        loop {
+            nodes.extend(if self.input.is_first_dialect { self.operand(fields) } else { self.intersection(fields) }?);
+            if !self.input.take("|") {
+                return Ok(combined(nodes, &Node::Or));
+            }
+        }
+    }
+
+    fn intersection(&mut self, fields: TextFields) -> Parsed {
+        let mut nodes = Vec::new();
+        loop {
+            nodes.extend(if self.input.is_first_dialect { self.union(fields) } else { self.operand(fields) }?);
+            if matches!(self.input.peek(), None | Some(b')' | b'|')) {
+                return Ok(combined(nodes, &|nodes| Node::And(nodes, self.syntax.proximity)));
+            }
+        }
+    }
+
+    fn operand(&mut self, fields: TextFields) -> Parsed {
+        self.nesting += 1;
+        if self.nesting > NESTING_MAX {
+            return Err(self.input.error(&format!("Syntax error: more than {NESTING_MAX} levels")));
+        }
+        let mut node = match self.input.peek() {
+            Some(sign @ (b'-' | b'~')) if !self.input.is_at_number() => {
+                let (token, wrap): (_, fn(_) -> _) =
+                    if sign == b'-' { ("-", Node::Not) } else { ("~", Node::Optional) };
+                self.input.take(token);
+                let inner = if self.input.is_first_dialect { self.intersection(fields) } else { self.operand(fields) };
+                inner?.map(Box::new).map(wrap)
+            }
+            _ if self.input.take("(") => {
+                let inner = self.expression(fields)?;
+                self.input.expect(")")?;
+                inner
+            }
+            _ if self.input.take("@") => self.in_fields(fields)?,
+            _ => self.text(fields)?,
+        };
+        if self.input.take("=>") {
+            node = self.attributes(node)?;
+        }
+        self.nesting -= 1;
+        Ok(node)
+    }
+
+    /// The field whose name is next. Only dialect 1 accepts an unknown one, which no document has.
+    fn field(&mut self) -> Result<Option<(usize, &'a Field)>, ErrorText> {
+        let start = self.input;
+        let found = self.definition.field(&self.input.word().ok_or_else(|| start.syntax_error())?);
+        self.fields_named = self.fields_named.max(found.map_or(0, |(position, _)| position + 1));
+        if found.is_some() || self.input.is_first_dialect { Ok(found) } else { Err(start.error("Unknown field")) }
+    }
+
+    /// What follows `@`.
+    fn in_fields(&mut self, outer: TextFields) -> Parsed {
+        let (start, mut named) = (self.input, vec![self.field()?]);
+        while self.input.take_adjacent("|") {
+            named.push(self.field()?);
+        }
+        let with_type = |kind: &str| match named[..] {
+            [Some((position, field))] if field.kind.name() == kind => Ok(Some((position, field))),
+            [_] if start.is_first_dialect => Ok(None),
+            _ => Err(start.error(&format!("Expected a {kind} field"))),
+        };
+        let indexed = |field: Option<(usize, &Field)>| field.filter(|it| !it.1.has(Flag::NoIndex)).map(|it| it.0);
+        if let Some(sign) = ["==", "!=", "<=", ">=", "<", ">"]
+            .into_iter()
+            .find(|it| !start.is_first_dialect && self.input.take_sign(it))
+        {
+            return self.comparison(indexed(with_type("NUMERIC")?), sign).map(Some);
+        }
+        self.input.expect(":")?;
+        if self.input.take("{") {
+            return self.tags(with_type("TAG")?).map(Some);
+        } else if self.input.take("[") {
+            let (at, mut operands) = (self.input, Vec::new());
+            while operands.len() < 4
+                && let Some(operand) = self.operand_value()?
+            {
+                operands.push(operand);
+            }
+            self.input.expect("]")?;
+            let node = match &operands[..] {
+                [value] if !at.is_first_dialect => range(indexed(with_type("NUMERIC")?), value, value),
+                [min, max] => range(indexed(with_type("NUMERIC")?), min, max),
+                [longitude, latitude, radius, unit] => {
+                    circle(indexed(with_type("GEO")?), [longitude, latitude, radius, unit])
+                }
+                _ => None,
+            };
+            return node.map(Some).ok_or_else(|| at.syntax_error());
+        }
+        let mut fields = 0;
+        for (_, field) in named.into_iter().flatten() {
+            match field.kind {
+                Kind::Text { ordinal, .. } => fields |= 1 << ordinal,
+                _ if start.is_first_dialect => {}
+                _ => return Err(start.error("Expected a TEXT field")),
+            }
+        }
+        if start.is_first_dialect { self.union(outer & fields) } else { self.operand(outer & fields) }
+    }
+
+    fn comparison(&mut self, field: Option<usize>, sign: &str) -> Result<Node, ErrorText> {
+        let (at, value) = (self.input, self.operand_value()?.unwrap_or_default());
+        let excluded = [b"(", &value[..]].concat();
+        let node = match sign {
+            "<" => range(field, b"-inf", &excluded),
+            "<=" => range(field, b"-inf", &value),
+            ">" => range(field, &excluded, b"inf"),
+            ">=" => range(field, &value, b"inf"),
+            "==" => range(field, &value, &value),
+            _ => range(field, &value, &value).map(|equal| Node::Not(Box::new(equal))),
+        };
+        node.ok_or_else(|| at.syntax_error())
+    }
+
+    /// An operand of a range or an attribute, with its parameter replaced.
+    fn operand_value(&mut self) -> Result<Option<Vec<u8>>, ErrorText> {
+        let Some(operand) = self.input.operand() else { return Ok(None) };
+        let Some(at) = memchr::memchr(b'$', operand) else { return Ok(Some(operand.to_vec())) };
+        let value = [&operand[..at], self.parameter(&operand[at + 1..])?].concat();
+        Ok(Some(value))
+    }
+
+    fn parameter(&self, name: &[u8]) -> Result<&'a [u8], ErrorText> {
+        let found = self.syntax.parameters.as_chunks().0.iter().find(|[known, _]| known == name);
+        match found {
+            Some([_, value]) if !self.input.is_first_dialect => Ok(value),
+            Some(_) => Err(self.input.error("Syntax error: parameters need DIALECT 2,")),
+            None => Err(format!("No such parameter `{}`", shown(name)).into()),
+        }
+    }
+
+    /// A word or a parameter that starts right here.
+    fn plain_word(&mut self) -> Result<Option<Vec<u8>>, ErrorText> {
+        if !self.input.take_adjacent("$") {
+            return Ok(self.input.word());
+        }
+        let name = self.input.word().ok_or_else(|| self.input.syntax_error())?;
+        Ok(Some(self.parameter(&name)?.to_vec()))
+    }
+
+    /// A word with its stars, or a wildcard pattern. A lone star is an empty suffix.
+    fn word(&mut self) -> Result<Word, ErrorText> {
+        if !self.input.is_first_dialect && self.input.take("w'") {
+            let text = match self.input.quoted(b'\'')? {
+                [b'$', name @ ..] => self.parameter(name)?,
+                text => text,
+            };
+            let literal = |byte: &u8| if *byte == b'[' { b"\\[".to_vec() } else { vec![*byte] };
+            return Ok(Word { text: text.iter().flat_map(literal).collect(), pattern: Pattern::Wildcard });
+        }
+        let has_start = !self.input.take("*");
+        let Some(text) = self.plain_word()? else {
+            return if has_start {
+                Err(self.input.syntax_error())
+            } else {
+                Ok(Word { text: Vec::new(), pattern: Pattern::Suffix })
+            };
+        };
+        Ok(Word { text, pattern: affix(has_start, !self.input.take_adjacent("*")) })
+    }
+
+    /// The text between quotes, if they are next.
+    fn quoted(&mut self) -> Result<Option<&'a [u8]>, ErrorText> {
+        match self.input.peek() {
+            Some(b'"') if self.input.take("\"") => self.input.quoted(b'"').map(Some),
+            Some(b'\'') if self.input.take("'") => self.input.quoted(b'\'').map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    fn text_node(&self, word: &[u8], pattern: Pattern, fields: TextFields, has_forms: bool) -> Option<Node> {
+        let word = Word { text: lowercase(word), pattern };
+        if pattern == Pattern::Exact && !self.syntax.keeps_stop_words && self.definition.stop_words.contains(&word.text)
+        {
+            return None;
+        }
+        let has_forms = has_forms
+            && pattern == Pattern::Exact
+            && !self.syntax.is_verbatim
+            && self.any_field(fields, Flag::NoStem, false);
+        Some(if is_too_short(&word) { Node::NOTHING } else { Node::Text { word, fields, has_forms } })
+    }
+
+    /// Returns true if one of the text fields has the flag, or lacks it.
+    fn any_field(&self, fields: TextFields, flag: Flag, is_set: bool) -> bool {
+        let is_named = |field: &&Field| matches!(field.kind, Kind::Text { ordinal, .. } if fields >> ordinal & 1 == 1);
+        self.definition.fields.iter().filter(is_named).any(|field| field.has(flag) == is_set)
+    }
+
+    fn text(&mut self, fields: TextFields) -> Parsed {
+        if let Some(text) = self.quoted()? {
+            return self.phrase(text, fields);
+        } else if self.input.take("%") {
+            let edits = 1 + (1..FUZZY_EDITS_MAX).take_while(|_| self.input.take_adjacent("%")).count();
+            let word = self.plain_word()?.ok_or_else(|| self.input.syntax_error())?;
+            (0..edits).try_for_each(|_| self.input.expect("%"))?;
+            return Ok(self.text_node(&word, Pattern::Fuzzy(edits), fields, false));
+        } else if !self.input.is_first_dialect && self.input.take("ismissing(") {
+            self.input.expect("@")?;
+            let field = self.field()?.filter(|(_, field)| field.has(Flag::IndexMissing));
+            let (position, _) = field.ok_or("'ismissing' requires field to be defined with 'INDEXMISSING'")?;
+            return self.input.expect(")").map(|()| Some(Node::Missing(position)));
+        }
+        let Word { text, pattern } = self.word()?;
+        if text.is_empty() && pattern == Pattern::Suffix {
+            return Ok(Some(Node::All));
+        }
+        let mut nodes = Vec::from_iter(self.text_node(&text, pattern, fields, true));
+        while self.input.is_first_dialect && pattern == Pattern::Exact {
+            let mut ahead = self.input;
+            ahead.peek();
+            let Some(word) = ahead.word().filter(|_| !ahead.take_adjacent("*")) else { break };
+            nodes.extend(self.text_node(&word, Pattern::Exact, fields, true));
+            self.input = ahead;
+        }
+        Ok(combined(nodes, &|nodes| Node::And(nodes, self.syntax.proximity)))
+    }
+
+    fn phrase(&mut self, text: &[u8], fields: TextFields) -> Parsed {
+        if text.is_empty() {
+            let is_indexed = self.any_field(fields, Flag::IndexEmpty, true);
+            return if is_indexed {
+                Ok(self.text_node(b"", Pattern::Exact, fields, false))
+            } else {
+                Err(NO_EMPTY.into())
+            };
+        } else if self.input.take_adjacent("*") {
+            return Ok(self.text_node(&unescaped(text), Pattern::Prefix, fields, false));
+        }
+        let mut nodes = Vec::new();
+        for_each_word(text, &mut |word| nodes.extend(self.text_node(word, Pattern::Exact, fields, false)));
+        Ok(combined(nodes, &|nodes| Node::And(nodes, Proximity { slop: Some(0), is_in_order: true })))
+    }
+
+    /// What follows `{`.
+    fn tags(&mut self, field: Option<(usize, &Field)>) -> Result<Node, ErrorText> {
+        let mut tags = vec![self.tag()?];
+        while self.input.take("|") {
+            tags.push(self.tag()?);
+        }
+        self.input.expect("}")?;
+        let Some((position, field)) = field else { return Ok(Node::NOTHING) };
+        if !field.has(Flag::IndexEmpty) && tags.iter().any(|tag| tag.text.is_empty() && tag.pattern == Pattern::Exact) {
+            return Err(NO_EMPTY.into());
+        } else if !field.has(Flag::CaseSensitive) {
+            tags.iter_mut().for_each(|tag| tag.text = lowercase(&tag.text));
+        }
+        tags.retain(|tag| !is_too_short(tag));
+        Ok(Node::Tags(position, tags))
+    }
+
+    /// Several words are one tag, with one space between them.
+    fn tag(&mut self) -> Result<Word, ErrorText> {
+        let before = self.input;
+        let has_start = !self.input.take("*");
+        if !self.input.is_first_dialect
+            && let Some(text) = self.quoted()?
+        {
+            return Ok(Word { text: unescaped(text), pattern: affix(has_start, !self.input.take_adjacent("*")) });
+        }
+        self.input = before;
+        let mut tag = self.word()?;
+        while matches!(tag.pattern, Pattern::Exact) && !matches!(self.input.peek(), None | Some(b'|' | b'}')) {
+            let next = self.word()?;
+            tag = Word { text: [&tag.text[..], b" ", &next.text].concat(), pattern: next.pattern };
+        }
+        Ok(tag)
+    }
+
+    /// What follows `=>`.
+    fn attributes(&mut self, mut node: Option<Node>) -> Parsed {
+        if self.input.take("[") {
+            return Err(unsupported("a vector query"));
+        }
+        self.input.expect("{")?;
+        let mut weight = None;
+        while !self.input.take("}") {
+            self.input.expect("$")?;
+            let name = self.input.word().unwrap_or_default();
+            self.input.expect(":")?;
+            let (at, value) = (self.input, self.operand_value()?.unwrap_or_default());
+            let number = double::parse(&value).filter(|number| number.is_finite());
+            let truth = ["FALSE", "TRUE"].iter().position(|word| *word == keyword(&value)).map(|n| n as f64).or(number);
+            let mut unused = Proximity::default();
+            let proximity = if let Some(Node::And(_, proximity)) = &mut node { proximity } else { &mut unused };
+            match (&*keyword(&name), number, truth) {
+                ("WEIGHT", Some(0.0..), _) => weight = number,
+                ("SLOP", Some(slop), _) => proximity.slop = (slop >= 0.0).then_some(slop as usize),
+                ("INORDER", _, Some(truth)) => proximity.is_in_order = truth != 0.0,
+                ("PHONETIC", _, Some(0.0)) => {}
+                ("WEIGHT" | "SLOP" | "INORDER", ..) => return Err(at.syntax_error()),
+                _ => return Err(unsupported(&format!("the attribute ${}", shown(&name)))),
+            }
+            self.input.take(";");
+        }
+        Ok(node.map(|node| if let Some(weight) = weight { Node::Weighted(weight, Box::new(node)) } else { node }))
+    }
+}
+
+/// The pattern of a word that has a star at neither end, or at one or both.
+fn affix(has_start: bool, has_end: bool) -> Pattern {
+    match (has_start, has_end) {
+        (true, true) => Pattern::Exact,
+        (true, false) => Pattern::Prefix,
+        (false, true) => Pattern::Suffix,
+        (false, false) => Pattern::Infix,
+    }
+}
+
+fn is_too_short(word: &Word) -> bool {
+    matches!(word.pattern, Pattern::Prefix | Pattern::Suffix | Pattern::Infix)
+        && String::from_utf8_lossy(&word.text).chars().count() < AFFIX_CHARS_MIN
+}
+
+/// A bound after `(` is excluded. Returns `None` unless both are numbers. Without a field, nothing matches.
+pub(in crate::search) fn range(field: Option<usize>, min: &[u8], max: &[u8]) -> Option<Node> {
+    let bound = |text: &[u8], inward: fn(f64) -> f64| {
+        let number = |text: &[u8]| match text.trim_ascii_start() {
+            // The minus before a parameter whose value is negative.
+            [b'-', b'-', rest @ ..] => double::parse(rest),
+            text => double::parse(text),
+        };
+        text.strip_prefix(b"(").map_or_else(|| number(text), |text| number(text).map(inward))
+    };
+    let (min, max) = (bound(min, f64::next_up)?, bound(max, f64::next_down)?);
+    Some(field.map_or(Node::NOTHING, |field| Node::Range(field, min, max)))
+}
+
+/// Returns `None` unless the operands are a longitude, a latitude, a radius and a unit.
+pub(in crate::search) fn circle(field: Option<usize>, [longitude, latitude, radius, unit]: [&[u8]; 4]) -> Option<Node> {
+    let center = Point { longitude: double::parse(longitude)?, latitude: double::parse(latitude)? };
+    let radius = double::parse(radius).filter(|radius| *radius >= 0.0 && radius.is_finite() && center.is_valid())?;
+    let units = [("M", 1.0), ("KM", 1_000.0), ("FT", 0.3048), ("MI", 1_609.34)];
+    let (_, unit_meters) = units.into_iter().find(|(name, _)| *name == keyword(unit))?;
+    let area = Area { center, shape: Shape::Circle { radius }, unit_meters };
+    Some(field.map_or(Node::NOTHING, |field| Node::Circle(field, area)))
+}

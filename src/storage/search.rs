@@ -1,0 +1,253 @@
+//! Builds a store's search indexes in steps, and answers queries from them. The write path keeps them current.
+
+use std::cell::RefCell;
+
+use bytes::Bytes;
+
+use super::observers::Maintained;
+pub(crate) use super::state::SearchSetup;
+use super::store::Store;
+use super::table::collection_of;
+use crate::base::error::ErrorText;
+use crate::base::hlc::UnixMs;
+use crate::base::memory::NodeMemory;
+use crate::base::slot::{PARTITIONS, Partition};
+use crate::search::{Budget, Context, Plan, Reply, Request, Status, Task, result_bytes_max};
+
+/// The work of one step, which takes a few milliseconds. A unit is a byte of a document.
+const STEP_WORK: usize = 256 << 10;
+const WORK_PER_DOCUMENT: usize = 256;
+const WORK_PER_WALK: usize = STEP_WORK / 4;
+/// The pages of dropped indexes that a step frees.
+const FREED_PER_STEP: usize = 16;
+/// Existing keys are indexed only while the node exceeds its memory limit by less than the limit divided by this.
+const OVERSHOOT_DIVISOR: usize = 4;
+const UNREAD_KEYS_MAX: usize = 256;
+const UNREAD_BYTES_MAX: usize = 256 << 10;
+
+pub(crate) enum Searched {
+    Reply(Reply),
+    /// The query needs these offloaded values. Load them, and repeat it.
+    NeedsValues(Vec<Bytes>),
+    /// It has passed the caller's time, but not its own timeout.
+    Interrupted,
+}
+
+impl Store {
+    fn follow_definitions(&mut self, now: UnixMs) {
+        let indexes = &mut self.data.search;
+        indexes.now = indexes.now.max(now);
+        if let Some(definitions) = self.search_setup.as_ref().map(|setup| setup.definitions.load())
+            && definitions.revision != indexes.revision
+        {
+            indexes.follow(&definitions, self.hash.of(b"search").hash);
+            self.data.count_search_bytes();
+        }
+    }
+
+    fn has_room_to_index(&self) -> bool {
+        let fits = |memory: &NodeMemory| {
+            memory.limit().is_none_or(|max| memory.total().bytes <= max + max / OVERSHOOT_DIVISOR)
+        };
+        self.search_setup.as_ref().is_none_or(|setup| fits(&setup.memory))
+    }
+
+    fn has_index_work(&self, maintained: &Maintained) -> bool {
+        maintained.index.has_cleared()
+            || maintained.index.outdated_key(self.data.search.now).is_some()
+            || maintained.is_building() && self.has_room_to_index()
+    }
+
+    /// Does a bounded amount of work on the indexes. Returns true if more remains.
+    pub(crate) fn maintain_indexes(&mut self, now: UnixMs) -> bool {
+        self.follow_definitions(now);
+        let is_freeing = (0..FREED_PER_STEP).all(|_| self.data.search.free_dropped());
+        let all = self.data.search.all();
+        // Small jobs come first. Indexes whose walks are at the same place then share them.
+        let pending = (0..all.len()).filter(|at| self.has_index_work(&all[*at]));
+        let next = pending.min_by_key(|at| (all[*at].is_building(), all[*at].queue.is_empty(), all[*at].walk));
+        next.into_iter().for_each(|position| self.advance_index(position));
+        self.data.count_search_bytes();
+        is_freeing || next.is_some()
+    }
+
+    fn advance_index(&mut self, position: usize) {
+        let mut work = 0;
+        while work < STEP_WORK && self.has_index_work(&self.data.search.all()[position]) {
+            work += self.index_next(position).unwrap_or_else(|| self.continue_walk(position));
+        }
+        let is_behind = self.has_index_work(&self.data.search.all()[position]);
+        self.data.search.change(position, &mut |maintained| maintained.is_behind = is_behind);
+        self.data.count_search_bytes();
+    }
+
+    /// Removes or indexes one document, if any is waiting, and returns the work that this took.
+    fn index_next(&mut self, position: usize) -> Option<usize> {
+        let (now, mut removed, mut next) = (self.data.search.now, None, None);
+        self.data.search.change(position, &mut |maintained| {
+            removed = maintained.index.remove_cleared();
+            if removed.is_none() {
+                next =
+                    maintained.index.outdated_key(now).map(Bytes::copy_from_slice).or_else(|| maintained.queue.pop());
+            }
+        });
+        let Some(key) = next else { return removed.map(|bytes| WORK_PER_DOCUMENT + bytes) };
+        let (table, key) = self.find(&key);
+        let entry = self.data.tables[table].peek(key);
+        self.data.search.change(position, &mut |maintained| {
+            // An offloaded value stays in the index for the fields from before `FT.ALTER`.
+            let is_outdated = maintained.index.outdated_key(now) == Some(key.bytes);
+            if is_outdated || entry.is_some_and(|entry| !entry.is_cold()) {
+                maintained.index.remove(table, key.bytes);
+            }
+            entry.into_iter().for_each(|entry| maintained.add(table, entry, now));
+        });
+        Some(WORK_PER_DOCUMENT + entry.map_or(0, |entry| entry.memory()))
+    }
+
+    /// Finds more existing keys for an index, and for the others that have got equally far.
+    fn continue_walk(&mut self, position: usize) -> usize {
+        let all = self.data.search.all();
+        let Some(from) = all[position].walk else { return WORK_PER_WALK };
+        let mut found =
+            Vec::from_iter((0..all.len()).filter(|at| all[*at].walk == Some(from)).map(|at| (at, Vec::new())));
+        let next = self.walk(
+            |_| true,
+            from,
+            |entry, is_live| {
+                let Some(kind) = entry.collection_type().filter(|_| is_live) else { return };
+                for (at, keys) in &mut found {
+                    let (maintained, key) = (&all[*at], entry.key());
+                    // A write may have indexed the key already, though perhaps before `FT.ALTER`.
+                    let is_done =
+                        || !maintained.index.is_extended() && maintained.index.contains(self.find(key).0, key);
+                    if maintained.index.definition.key_type == kind && maintained.covers(key) && !is_done() {
+                        keys.push(Bytes::copy_from_slice(key));
+                    }
+                }
+            },
+        );
+        for (at, mut keys) in found {
+            self.data.search.change(at, &mut |maintained| {
+                maintained.walk = next;
+                maintained.queue.append(&mut keys);
+            });
+        }
+        WORK_PER_WALK
+    }
+
+    /// Panics unless each complete index equals one that is built from the stored values. Returns their number.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn verify_indexes(&self) -> usize {
+        let (now, mut count) = (self.data.search.now, 0);
+        for own in self.data.search.all().iter().filter(|it| !it.is_building() && !self.has_index_work(it)) {
+            let mut rebuilt = Maintained::new(own.index.definition.clone(), 0);
+            for (number, table) in self.data.tables.iter().enumerate().filter(|(_, table)| !table.is_empty()) {
+                let entries = table.segments().iter().flat_map(|segment| segment.iter());
+                entries.filter(|entry| own.covers(entry.key())).for_each(|entry| rebuilt.add(number, entry, now));
+            }
+            let mut contents = own.index.contents(now);
+            contents.retain(|key, _| !rebuilt.unread.contains(&key[..]));
+            assert_eq!(contents, rebuilt.index.contents(now), "the index differs from its data");
+            count += 1;
+        }
+        count
+    }
+
+    /// Some offloaded values that an index waits for. Loading them indexes them.
+    pub(crate) fn unread_keys(&mut self) -> Vec<Bytes> {
+        let all = self.data.search.all();
+        let Some(position) = all.iter().position(|it| !it.unread.is_empty()).filter(|_| self.has_room_to_index())
+        else {
+            return Vec::new();
+        };
+        let first = Vec::from_iter(all[position].unread.iter().take(UNREAD_KEYS_MAX).cloned());
+        let (mut keys, flushed): (Vec<_>, Vec<_>) = first.into_iter().partition(|key| self.is_cold(key).is_some());
+        self.data.search.change(position, &mut |it| flushed.iter().for_each(|key| _ = it.unread.remove(key)));
+        keys.truncate(self.fitting(&keys, UNREAD_BYTES_MAX));
+        keys
+    }
+
+    /// Answers for the partitions that `among` selects, or for all. Stops early once the store's clock passes `pause_at`.
+    pub(crate) fn search_index(
+        &mut self,
+        request: &Request,
+        among: Option<&dyn Fn(Partition) -> bool>,
+        now: UnixMs,
+        pause_at: UnixMs,
+    ) -> Searched {
+        self.follow_definitions(now);
+        let Some(position) = self.data.search.position(request.revision) else {
+            return Searched::Reply(Reply::NotReady(Status::unstarted()));
+        };
+        let maintained = &self.data.search.all()[position];
+        if !maintained.is_behind && self.has_index_work(maintained) {
+            self.advance_index(position);
+        }
+        self.data.search.change(position, &mut |maintained| {
+            if !maintained.is_building() && maintained.unread.is_empty() {
+                maintained.complete_fields = maintained.index.definition.field_count();
+                maintained.queue = Vec::new();
+            }
+        });
+        let includes = among.map(|among| {
+            let (shard, shards) = (self.shard, self.shards);
+            move |table: usize| among(Partition(shard + table as u16 * shards))
+        });
+        let includes = includes.as_ref().map(|includes| includes as &dyn Fn(usize) -> bool);
+        self.answer(&self.data.search.all()[position], &request.task, includes, now, pause_at)
+            .unwrap_or_else(|error| Searched::Reply(Reply::Failed(error.0)))
+    }
+
+    fn index_status(&self, maintained: &Maintained, includes: Option<&dyn Fn(usize) -> bool>) -> Status {
+        let mut status = maintained.index.status(includes.unwrap_or(&|_| true));
+        if maintained.is_building() || !maintained.unread.is_empty() {
+            let done = maintained.walk.map_or(PARTITIONS - 1, |(partition, _)| partition.0);
+            (status.progress, status.lacks_memory) =
+                (Some(f64::from(done) / f64::from(PARTITIONS)), !self.has_room_to_index());
+        }
+        status
+    }
+
+    fn answer(
+        &self,
+        maintained: &Maintained,
+        task: &Task,
+        includes: Option<&dyn Fn(usize) -> bool>,
+        now: UnixMs,
+        pause_at: UnixMs,
+    ) -> Result<Searched, ErrorText> {
+        let index = &maintained.index;
+        let (Task::Count(verb, args) | Task::Run(verb, args, _)) = task else {
+            return Ok(Searched::Reply(Reply::Status(self.index_status(maintained, includes))));
+        };
+        let plan = Plan::parse(&index.definition, *verb, args)?;
+        let is_extending = (1..index.definition.field_count()).contains(&maintained.complete_fields);
+        if plan.fields_needed > maintained.complete_fields
+            || !maintained.unread.is_empty() && !is_extending
+            || index.has_cleared()
+            || index.outdated_key(now).is_some()
+        {
+            return Ok(Searched::Reply(Reply::NotReady(self.index_status(maintained, includes))));
+        }
+        let clock = || self.scripts.clock.as_ref().map_or(0, |clock| clock() / 1_000);
+        let (deadline, cold) = (clock() + plan.timeout_ms, RefCell::new(Vec::new()));
+        let value = |table: usize, key: &[u8]| {
+            let entry = self.data.tables[table].peek(self.hash.of(key))?;
+            if entry.is_cold() {
+                cold.borrow_mut().push(Bytes::copy_from_slice(key));
+            }
+            collection_of(entry)
+        };
+        let is_late = || clock() >= deadline.min(pause_at);
+        let budget = Budget::new(&is_late, result_bytes_max(self.memory.spare_bytes()));
+        let includes = includes.filter(|includes| !index.is_covered_by(includes));
+        let context = Context { index, includes, value: &value, now, budget: &budget };
+        let reply = if let Task::Run(.., spread) = task { context.run(&plan, spread) } else { context.count(&plan) };
+        match cold.take() {
+            _ if budget.has_timed_out() && pause_at < deadline => Ok(Searched::Interrupted),
+            keys if !keys.is_empty() && !budget.has_timed_out() => Ok(Searched::NeedsValues(keys)),
+            _ => reply.map(Searched::Reply),
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Queries with known results. Their texts are also the seeds of the fuzz target.
+
+use super::*;
+
+const SCHEMA: &str = "SCHEMA t TEXT INDEXEMPTY u TEXT NOSTEM SORTABLE g TAG INDEXMISSING n NUMERIC p GEO";
+
+fn documents(stores: u32) -> Stores {
+    let mut stores = Stores::new(stores, SCHEMA);
+    for line in [
+        "HSET\ta\tt\thello running world\tu\tZebra\tg\tx, A.b\tn\t1\tp\t13.4,52.5",
+        "HSET\tb\tt\tthe world runs; Hello\tu\tapple cats\tg\ty\tn\t2.5\tp\t2.35,48.85",
+        "HSET\tc\tt\tone\\.word Änderung\tn\t-3",
+        "HSET\td\tt\t\tg\tx\tn\t4",
+        "HSET\tinvalid\tt\thello\tn\tmany",
+        "SET\tstring\thello",
+    ] {
+        stores.run(&split(line));
+    }
+    stores
+}
+
+#[track_caller]
+fn check(verb: Verb, suffix: &str, cases: &[(&str, &str)]) {
+    for mut stores in [1, 3].map(documents) {
+        let found = cases.iter().map(|(query, _)| (query, stores.query(verb, &split(&format!("{query}{suffix}")))));
+        let wrong = Vec::from_iter(found.zip(cases).filter(|((_, reply), (_, expected))| reply != expected));
+        assert!(wrong.is_empty(), "{wrong:#?}");
+    }
+}
+
+#[test]
+fn queries_select_what_redis_selects() {
+    check(
+        Verb::Search,
+        "\tNOCONTENT\tSORTBY\tn",
+        &[
+            ("*", "[4 c a b d]"),
+            ("run", "[2 a b]"),
+            ("run\tVERBATIM", "[0]"),
+            ("@u:cat", "[0]"),
+            ("the", "[0]"),
+            ("\"hello running\"", "[1 a]"),
+            ("hello world\tSLOP\t1\tINORDER", "[1 a]"),
+            ("(hello world)=>{$slop:0}", "[0]"),
+            ("@t:one\\.word ÄNDERUNG", "[1 c]"),
+            ("@t:(\"one\\.word\")\tDIALECT\t2", "[1 c]"),
+            ("wor* *llo", "[2 a b]"),
+            ("%zebre%|w'ap?l*'\tDIALECT\t2", "[2 a b]"),
+            ("@t:\"\"\tDIALECT\t2", "[1 d]"),
+            ("@g:{a\\.B|y}", "[2 a b]"),
+            ("@g:{$tag}\tPARAMS\t2\ttag\ta.b\tDIALECT\t2", "[1 a]"),
+            ("ismissing(@g)\tDIALECT\t2", "[1 c]"),
+            ("@n:[(1 +inf]", "[2 b d]"),
+            ("@n<=1\tDIALECT\t2", "[2 c a]"),
+            ("@p:[13 52 100 km]", "[1 a]"),
+            ("*\tFILTER\tn\t0\t3\tINKEYS\t2\tb\td", "[1 b]"),
+            ("-@g:{x} @n:[0 3]", "[3 c b d]"),
+            ("-@g:{x} @n:[0 3]\tDIALECT\t2", "[1 b]"),
+            ("hello ~zebra", "[2 a b]"),
+            ("@none:x", "[0]"),
+            ("@none:x\tDIALECT\t2", "Unknown field at offset 1 near none:x"),
+            ("hello (world", "Syntax error at offset 12 near the end"),
+            ("@n:[1 x]", "Syntax error at offset 4 near 1"),
+            ("*\tHIGHLIGHT", "ERR HIGHLIGHT is not supported"),
+        ],
+    );
+}
+
+#[test]
+fn results_are_sorted_scored_and_loaded() {
+    // BM25: 1 of 4 documents has the word. It has 4 of all 11 words.
+    let score = (1.0 + 3.5 / 1.5_f64).ln() * 2.2 / (1.0 + 1.2 * (0.25 + 0.75 * 4.0 / 2.75));
+    check(
+        Verb::Search,
+        "",
+        &[
+            ("zebra\tWITHSCORES\tNOCONTENT", &format!("[1 a {score:.6}]")),
+            ("zebra=>{$weight:2}\tWITHSCORES\tNOCONTENT", &format!("[1 a {:.6}]", 2.0 * score)),
+            ("hello\tNOCONTENT", "[2 a b]"),
+            ("*\tSORTBY\tu\tRETURN\t1\tu\tLIMIT\t0\t3", "[4 b {u=apple cats} a {u=Zebra} c {}]"),
+            ("*\tSORTBY\tn\tDESC\tWITHSORTKEYS\tRETURN\t3\tn\tAS\tm\tLIMIT\t1\t1", "[4 b #2.5 {m=2.5}]"),
+            ("@n:[4 4]", "[1 d {g=x n=4 t=}]"),
+            ("*\tLIMIT\t0\t0", "[4]"),
+        ],
+    );
+}
+
+#[test]
+fn rows_are_grouped_and_transformed() {
+    check(
+        Verb::Aggregate,
+        "",
+        &[
+            ("*\tGROUPBY\t0\tREDUCE\tSUM\t1\t@n\tAS\ts\tREDUCE\tAVG\t1\t@n\tAS\ta", "[1 {s=4.5 a=1.125}]"),
+            ("*\tGROUPBY\t0\tREDUCE\tQUANTILE\t2\t@n\t0.5\tAS\tq\tREDUCE\tMIN\t1\t@n\tAS\tm", "[1 {q=1 m=-3}]"),
+            (
+                "@g:{x|y}\tAPPLY\tsplit(@g)\tAS\te\tGROUPBY\t1\t@e\tREDUCE\tCOUNT\t0\tAS\tc\tSORTBY\t2\t@c\tDESC\tMAX\t1",
+                "[3 {e=x c=2}]",
+            ),
+            ("*\tLOAD\t1\t@__key\tFILTER\t@n > 0 && !(@n == 4)\tSORTBY\t1\t@n", "[2 {__key=a n=1} {__key=b n=2.5}]"),
+            ("zebra\tAPPLY\t-2 ^ 2 + floor(@n / 3) * 10 % 4\tAS\tv", "[1 {n=1 v=4}]"),
+            ("zebra\tLOAD\t1\tu\tAPPLY\tformat('%s!', upper(substr(@u, 1, 2)))\tAS\tv", "[1 {u=Zebra v=EB!}]"),
+            ("*\tAPPLY\t1 +\tAS\tv", "Syntax error at offset 3 near ''"),
+            ("*\tFILTER\t@none", "Property `none` not loaded nor in schema"),
+        ],
+    );
+}
+
+#[test]
+fn json_paths_give_arrays_and_booleans() {
+    let mut stores = Stores::new(1, "ON JSON SCHEMA $.tags AS g TAG $.rows[*].n AS n NUMERIC $.is AS is TAG");
+    stores.run(&split("JSON.SET\ta\t$\t{\"tags\":[\"x,y\",null],\"rows\":[{\"n\":1},{\"n\":7}],\"is\":true}"));
+    stores.run(&split("JSON.SET\tb\t$\t{\"tags\":\"x\",\"rows\":[{\"n\":\"1\"}]}"));
+    let query = split("@g:{x\\,y} @n:[5 9] @is:{true}\tRETURN\t2\tn\t$.rows[1]");
+    assert_eq!(stores.query(Verb::Search, &query), "[1 a {n=1 $.rows[1]={\"n\":7}}]");
+    assert_eq!(stores.query(Verb::Search, &split("*\tNOCONTENT")), "[1 a]");
+    stores.run(&split("JSON.ARRPOP\ta\t$.rows"));
+    assert_eq!(stores.query(Verb::Search, &query), "[0]");
+}
+
+#[test]
+fn the_deepest_query_fits_the_stack_and_a_deeper_one_is_refused() {
+    let mut stores = documents(1);
+    for (depth, found, rows) in [(250, "[1 a]", "[1]"), (100_000, "more than 256 levels", "at most 256 levels")] {
+        let nested = |open: &str, inner: &str| format!("{}{inner}{}", open.repeat(depth), ")".repeat(depth));
+        let query = format!("{}\tNOCONTENT\tDIALECT\t2", nested("(hello ", "zebra"));
+        assert!(stores.query(Verb::Search, &split(&query)).contains(found));
+        let steps = format!("zebra\tFILTER\t{}\tLIMIT\t0\t0", nested("abs(", "1"));
+        assert!(stores.query(Verb::Aggregate, &split(&steps)).contains(rows));
+    }
+}
+
+#[test]
+fn a_query_ends_at_its_timeout() {
+    let mut stores = Stores::new(1, SCHEMA);
+    (0..3_000).for_each(|n| stores.run(&split(&format!("HSET\t{n}\tn\t{n}"))));
+    let readings = std::sync::atomic::AtomicU64::new(0);
+    let clock = move || readings.fetch_add(10_000, std::sync::atomic::Ordering::Relaxed);
+    stores.all[0].scripts.clock = Some(Box::new(clock));
+    assert_eq!(stores.query(Verb::Search, &split("*\tLIMIT\t0\t0")), "[3000]");
+    assert_eq!(stores.query(Verb::Search, &split("*\tLIMIT\t0\t0\tTIMEOUT\t5")), "Timeout limit was reached");
+}
