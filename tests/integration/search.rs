@@ -107,7 +107,7 @@ fn definitions_are_kept_by_restarts_backups_and_migrations() {
         let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
         let node = start_in(&data, &["--mode", mode]);
         let json =
-            "FT.CREATE docs ON JSON FILTER @a!='x' STOPWORDS 1 x SCHEMA $.a AS a TAG $.b AS b TEXT WEIGHT 2 NOSTEM";
+            "FT.CREATE docs ON JSON FILTER @a!=1 STOPWORDS 1 x SCHEMA $.a AS a TAG $.b AS b TEXT WEIGHT 2 NOSTEM";
         let setup = ["FT.CREATE items PREFIX 1 item: SCHEMA name TEXT", "FT.ALTER items SCHEMA ADD color TAG", json];
         assert_eq!(Client::of(&node.main).pipeline(&setup), ["+OK"; 3]);
         fill(&node, 30);

@@ -9,7 +9,7 @@ use crate::base::error::ErrorText;
 use crate::search::exchange::Corpus;
 use crate::search::index::{Dictionary, FieldIndex, Position, Term, TermId};
 use crate::search::limits::EXPANSIONS_MAX;
-use crate::search::query::{Node, TextFields, Word};
+use crate::search::query::{Node, Proximity, TextFields, Word};
 use crate::search::text::{Language, Pattern, is_stem_term, stem_term};
 use crate::types::geo::search::Area;
 
@@ -34,6 +34,13 @@ pub(in crate::search) struct Compiler<'a, 'b> {
     expansions: usize,
 }
 
+/// Words that may stand for many terms count as one part of the query. Otherwise the distance between the parts, and so
+/// a score, would depend on how many of the terms a store has.
+fn as_one<'a>(words: &[Word], matcher: Matcher<'a>) -> Matcher<'a> {
+    let are_few = words.len() <= SEPARATE_TERMS_MAX && words.iter().all(|word| word.pattern == Pattern::Exact);
+    if are_few { matcher } else { Matcher::And(vec![matcher], Proximity::default()) }
+}
+
 impl<'a, 'b> Compiler<'a, 'b> {
     pub(in crate::search) fn new(scope: &'b Scope<'a>, language: Language, frequencies: Frequencies<'b>) -> Self {
         Self { scope, language, frequencies, expansions: 0 }
@@ -53,14 +60,14 @@ impl<'a, 'b> Compiler<'a, 'b> {
                     terms.extend(index.text.find(&stem_term(&stem)));
                     terms.extend(index.text.find(&stem).filter(|_| *stem != word.text));
                 }
-                self.any_of(&index.text, None, terms, Some(*fields))?
+                as_one(std::slice::from_ref(word), self.any_of(&index.text, None, terms, Some(*fields))?)
             }
             Node::Tags(field, words) => {
                 let (FieldIndex::Tags(tags), mut terms) = (&index.fields[*field], Vec::new()) else {
                     return Ok(Matcher::Or(Vec::new()));
                 };
                 words.iter().try_for_each(|word| self.expand(tags, word, &mut terms))?;
-                self.any_of(tags, Some(*field), terms, None)?
+                as_one(words, self.any_of(tags, Some(*field), terms, None)?)
             }
             Node::Range(field, min, max) => self.numbers(*field, &[[*min, *max]], None),
             Node::Circle(field, area) => self.numbers(*field, &area.score_ranges(), Some(*area)),

@@ -68,8 +68,8 @@ fn queries_select_what_redis_selects() {
 
 #[test]
 fn results_are_sorted_scored_and_loaded() {
-    // BM25: 1 of 4 documents has the word. It has 4 of all 11 words.
-    let score = (1.0 + 3.5 / 1.5_f64).ln() * 2.2 / (1.0 + 1.2 * (0.25 + 0.75 * 4.0 / 2.75));
+    // BM25: 1 of 4 documents has the word. It has 4 of all 12 words.
+    let score = (1.0 + 3.5 / 1.5_f64).ln() * 2.2 / (1.0 + 1.2 * (0.25 + 0.75 * 4.0 / 3.0));
     check(
         Verb::Search,
         "",
@@ -79,7 +79,7 @@ fn results_are_sorted_scored_and_loaded() {
             ("hello\tNOCONTENT", "[2 a b]"),
             ("*\tSORTBY\tu\tRETURN\t1\tu\tLIMIT\t0\t3", "[4 b {u=apple cats} a {u=Zebra} c {}]"),
             ("*\tSORTBY\tn\tDESC\tWITHSORTKEYS\tRETURN\t3\tn\tAS\tm\tLIMIT\t1\t1", "[4 b #2.5 {m=2.5}]"),
-            ("@n:[4 4]", "[1 d {g=x n=4 t=}]"),
+            ("@n:[4 4]", "[1 d {t= g=x n=4}]"),
             ("*\tLIMIT\t0\t0", "[4]"),
         ],
     );
