@@ -13,7 +13,7 @@ use crate::actors::router::DescribeIndex;
 use crate::actors::runtime::task::join_all;
 use crate::base::reply::STOPPING;
 use crate::base::user::User;
-use crate::commands::search::may_describe;
+use crate::commands::access::may_describe_index;
 use crate::search::Definition;
 use crate::types::collection::CollectionType;
 
@@ -24,7 +24,7 @@ pub(super) async fn list(handles: web::Data<Handles>, request: HttpRequest) -> R
     Query::parse(request.query_string(), &[])?;
     let (user, all) = (request.extensions().get::<Arc<User>>().cloned(), handles.catalog().indexes().load_full());
     let is_visible =
-        |it: &&Arc<Definition>| user.as_ref().is_none_or(|user| may_describe(user, (&it.name, &it.prefixes)));
+        |it: &&Arc<Definition>| user.as_ref().is_none_or(|user| may_describe_index(user, (&it.name, &it.prefixes)));
     let visible = Vec::from_iter(all.iter().filter(is_visible));
     let indexes = join_all(visible.iter().take(LISTED_MAX).map(|index| describe(&handles, index))).await;
     let page = json!({ "indexes": indexes, "total": visible.len() });

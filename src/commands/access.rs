@@ -3,12 +3,15 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
+
 use super::action::{PubSubCommand, TransactionCommand};
 pub use super::equivalents::key;
 use super::request::{ClusterOp, MultiKeyCommand, Request};
-use super::{Command, Parsed, equivalents, generic};
+use super::{Command, ErrorText, Parsed, equivalents, generic, search};
 use crate::base::channel::Kind;
 use crate::base::op::Op;
+use crate::base::rules::KeyAccess;
 use crate::base::user::{Denied, Right, User};
 use crate::protocol::key_query::KeyQuery;
 use crate::protocol::memcached::{self, Action, binary};
@@ -128,6 +131,35 @@ pub fn text(denied: Denied, command: &str) -> Cow<'static, str> {
     }
 }
 
+/// Checks that a user may run a command on an index, with this access to every key that the index may cover.
+pub(crate) fn index(
+    user: &User,
+    command: &Command,
+    (index, prefixes): (&str, &[Bytes]),
+    access: KeyAccess,
+) -> Result<(), ErrorText> {
+    let is_allowed = match user.rules() {
+        Some(rules) => rules.selectors().iter().any(|selector| {
+            selector.allows_command(command.name, command.categories, index.as_bytes())
+                && prefixes.iter().all(|prefix| selector.allows_prefix(prefix, access))
+        }),
+        None if command.writes() && user.needs(Right::Write).is_err() => {
+            return Err(text(Denied::Command, command.name).into_owned().into());
+        }
+        None => prefixes.iter().all(|prefix| user.has(prefix)),
+    };
+    if is_allowed {
+        Ok(())
+    } else {
+        Err("NOPERM User does not have the required permissions to query the index".into())
+    }
+}
+
+/// Returns true if a user may run `FT.INFO` on an index.
+pub(crate) fn may_describe_index(user: &User, index: (&str, &[Bytes])) -> bool {
+    self::index(user, &search::INFO, index, KeyAccess::READ).is_ok()
+}
+
 /// Formats a user's permissions for `ACL LIST`, omitting passwords.
 pub fn rules(user: &User) -> String {
     let [commands, keys, channels] = describe(user);
@@ -174,7 +206,6 @@ mod tests {
     use super::*;
     use crate::commands::{COMMANDS, Context, parse};
     use crate::protocol::resp::Args;
-    use bytes::Bytes;
 
     fn user(right: Right, keys: &[&str]) -> User {
         User::new("u", right, keys.iter().map(|key| key.as_bytes().to_vec()).collect()).unwrap()

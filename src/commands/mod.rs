@@ -77,7 +77,7 @@ pub(crate) mod rules;
 mod scope;
 mod script_user;
 pub(crate) mod scripting;
-pub(crate) mod search;
+mod search;
 pub(crate) mod sentinel;
 mod sequence;
 mod server;

@@ -1,20 +1,15 @@
-//! The search commands and their rights. Parsing only wraps their arguments, because they need the node's index definitions.
-
-use bytes::Bytes;
+//! The search commands. Parsing only wraps their arguments, because they need the node's index definitions.
 
 use super::properties::Special;
-use super::{Command, Context, ErrorText, Parsed, access, answer};
-use crate::base::rules::KeyAccess;
-use crate::base::user::{Denied, Right, User};
+use super::{Command, Context, ErrorText, Parsed, answer};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 
 const READS: &str = "readonly module noscript";
 const WRITES: &str = "write denyoom module noscript";
 const REMOVES: &str = "write module noscript";
-const NO_ACCESS: &str = "NOPERM User does not have the required permissions to query the index";
 
-const INFO: Command = command("ft.info", 2, READS, "@search", "Describe an index");
+pub(super) const INFO: Command = command("ft.info", 2, READS, "@search", "Describe an index");
 
 pub(super) const COMMANDS: &[Command] = &[
     command("ft.create", -3, WRITES, "@search", "Create an index on all nodes"),
@@ -46,29 +41,4 @@ const fn command(
 /// The connection reads the arguments with [`super::tracking::arguments`].
 fn wrap(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     answer(Value::Set(args.drain(1..).map(Value::Bulk).collect()))
-}
-
-/// Checks that a user may run a command on an index, with this access to every key that the index may cover.
-pub(crate) fn authorize(
-    user: &User,
-    command: &Command,
-    (index, prefixes): (&str, &[Bytes]),
-    access: KeyAccess,
-) -> Result<(), ErrorText> {
-    let is_allowed = match user.rules() {
-        Some(rules) => rules.selectors().iter().any(|selector| {
-            selector.allows_command(command.name, command.categories, index.as_bytes())
-                && prefixes.iter().all(|prefix| selector.allows_prefix(prefix, access))
-        }),
-        None if command.writes() && user.needs(Right::Write).is_err() => {
-            return Err(access::text(Denied::Command, command.name).into_owned().into());
-        }
-        None => prefixes.iter().all(|prefix| user.has(prefix)),
-    };
-    if is_allowed { Ok(()) } else { Err(NO_ACCESS.into()) }
-}
-
-/// Returns true if a user may run `FT.INFO` on an index.
-pub(crate) fn may_describe(user: &User, index: (&str, &[Bytes])) -> bool {
-    authorize(user, &INFO, index, KeyAccess::READ).is_ok()
 }

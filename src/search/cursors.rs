@@ -83,7 +83,7 @@ impl Cursors {
         }
         let bytes = all.rows.iter().map(|row| size_of::<Fields>() + fields_bytes(row)).sum();
         if self.0.len() >= CURSORS_MAX || self.0.values().fold(bytes, |sum, it| sum + it.bytes) > limits.bytes_max {
-            return Err("OOM the node's cursors hold too much; read them to their end, or use FT.CURSOR DEL".into());
+            return Err("OOM too many open cursors, or they use too much memory; close some with FT.CURSOR DEL".into());
         }
         // Clients in JavaScript read at most 53 bits.
         let cursor = limits.draw >> 12 | 1;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::resp::value::Value;
 use crate::types::double;
+use crate::types::geo::Point;
 
 /// Redis prints a fraction with this many significant digits.
 const DIGITS: usize = 12;
@@ -74,13 +75,13 @@ impl Datum {
             }
     }
 
-    /// The order of `SORTBY`, in which absent values come last in both directions.
+    /// The order of `SORTBY`, in which missing values come last in both directions.
     #[inline]
     pub(super) fn sort_order(&self, other: &Self, is_descending: bool) -> Ordering {
-        match (self.is_absent(), other.is_absent()) {
+        match (matches!(self, Self::Missing), matches!(other, Self::Missing)) {
             (false, false) if is_descending => other.cmp(self),
             (false, false) => self.cmp(other),
-            (is_absent, other_is_absent) => is_absent.cmp(&other_is_absent),
+            (is_missing, other_is_missing) => is_missing.cmp(&other_is_missing),
         }
     }
 
@@ -129,6 +130,13 @@ impl PartialEq for Datum {
 }
 
 impl Eq for Datum {}
+
+/// Parses `longitude,latitude`.
+pub(super) fn parse_point(text: &[u8]) -> Option<Point> {
+    let (longitude, latitude) = text.split_at(text.iter().position(|byte| b", ".contains(byte))?);
+    let (longitude, latitude) = (double::parse(longitude)?, double::parse(latitude[1..].trim_ascii())?);
+    Some(Point { longitude, latitude }).filter(|point| point.is_valid())
+}
 
 /// An integer in full, and any other number as C's `%.12g`.
 pub(super) fn format_number(number: f64) -> String {

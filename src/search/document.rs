@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::args::shown;
-use super::datum::{Datum, Fields};
+use super::datum::{Datum, Fields, parse_point};
 use super::definition::{Definition, Field, Flag, Kind, Path};
 use super::limits::{Budget, DOCUMENT_BYTES_MAX};
 use super::text::{into_bytes, lowercase};
@@ -82,13 +82,6 @@ impl Column {
     pub(super) fn in_form(self, form: Form) -> Self {
         if let Self::Value(path, _) = self { Self::Value(path, form) } else { self }
     }
-}
-
-/// Parses `longitude,latitude`.
-pub(super) fn parse_point(text: &[u8]) -> Option<Point> {
-    let (longitude, latitude) = text.split_at(text.iter().position(|byte| b", ".contains(byte))?);
-    let (longitude, latitude) = (double::parse(longitude)?, double::parse(latitude[1..].trim_ascii())?);
-    Some(Point { longitude, latitude }).filter(|point| point.is_valid())
 }
 
 impl<'a> Source<'a> {

@@ -118,9 +118,12 @@ impl<'a> Context<'a> {
                 _ if count == 0 => return Ok(()),
                 None => Datum::Missing,
                 Some(SortKey::Number(field)) => record.numbers(*field).next().map_or(Datum::Missing, Datum::Number),
-                Some(SortKey::Stored(column)) => {
-                    self.source(record)?.map_or(Ok(Datum::Missing), |it| it.load(column))?
-                }
+                Some(SortKey::Stored(column)) => self
+                    .source(record)?
+                    .map(|it| it.load(column))
+                    .transpose()?
+                    .filter(|it| !it.is_absent())
+                    .unwrap_or_default(),
             };
             let key_bytes = sort_key.bytes();
             match top.offer((Rank { sort_key, score, time: record.time }, record), count, &order) {
@@ -145,6 +148,10 @@ impl<'a> Context<'a> {
                 (None, _) => {}
                 (Some(source), None) => {
                     fields = source.load_all(plan.in_arrays, self.budget)?;
+                    let is_new = |name: &Bytes| !rank.sort_key.is_absent() && fields.iter().all(|it| it.0 != name);
+                    if let Some(name) = listing.sorted_by.clone().filter(is_new) {
+                        fields.insert(0, (name, rank.sort_key.clone()));
+                    }
                     self.note_loaded(&mut bytes, fields_bytes(&fields))?;
                 }
                 (Some(source), Some(columns)) => {

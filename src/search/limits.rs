@@ -80,6 +80,7 @@ impl<'a> Budget<'a> {
         if bytes <= self.bytes_max {
             return Ok(());
         }
-        Err(format!("OOM the result would exceed {} bytes; ask for fewer rows or fields", self.bytes_max).into())
+        let advice = "ask for fewer rows or fields, or give the node more memory";
+        Err(format!("OOM the result would exceed {} bytes; {advice}", self.bytes_max).into())
     }
 }

@@ -54,6 +54,8 @@ pub(super) struct Listing {
     pub(super) offset: usize,
     pub(super) count: usize,
     pub(super) sort: Option<SortKey>,
+    /// The name of the sort key, which Redis adds to a whole document.
+    pub(super) sorted_by: Option<Bytes>,
     pub(super) descends: bool,
     /// The fields and their names. `None` is all of them.
     pub(super) returned: Option<Vec<(Bytes, Column)>>,
@@ -127,7 +129,7 @@ impl Plan {
                 Verb::Search => parser.search_option(&option, &mut rest)?,
                 Verb::Aggregate => builder.add(&option, &mut rest)? || parser.cursor_option(&option, &mut rest)?,
             };
-            if !is_known && !parser.common_option(&option, &mut rest)? {
+            if !is_known && !parser.query_option(&option, &mut rest)? {
                 return Err(format!("Unknown argument `{}` at position {position} for <main>", shown(arg)).into());
             }
         }
@@ -165,7 +167,7 @@ impl Plan {
 
 /// Each method for options returns false if it does not know the option.
 impl Parser<'_> {
-    fn common_option(&mut self, option: &str, args: &mut Args<'_>) -> Result<bool, ErrorText> {
+    fn query_option(&mut self, option: &str, args: &mut Args<'_>) -> Result<bool, ErrorText> {
         let Self { plan, syntax, .. } = self;
         match option {
             "DIALECT" => match args.count(option)? {
@@ -240,6 +242,7 @@ impl Parser<'_> {
                 } else {
                     SortKey::Stored(Column::sortable(definition, field))
                 });
+                listing.sorted_by = Some(field.name.clone());
                 listing.descends = !args.take_if("ASC") && args.take_if("DESC");
             }
             "INKEYS" => self.plan.keys = Some(args.list(option)?.iter().cloned().collect()),

@@ -24,6 +24,7 @@ const FREED_PER_STEP: usize = 16;
 const OVERSHOOT_DIVISOR: usize = 4;
 const UNREAD_KEYS_MAX: usize = 256;
 const UNREAD_BYTES_MAX: usize = 256 << 10;
+const TOO_MUCH_ON_DISK: &str = "OOM the query reads more values from disk than fit in memory; make it match fewer";
 
 pub(crate) enum Searched {
     Reply(Reply),
@@ -184,12 +185,6 @@ impl Store {
         if !maintained.is_behind && self.has_index_work(maintained) {
             self.advance_index(position);
         }
-        self.data.search.change(position, &mut |maintained| {
-            if !maintained.is_building() && maintained.unread.is_empty() {
-                maintained.complete_fields = maintained.index.definition.field_count();
-                maintained.queue = Vec::new();
-            }
-        });
         let includes = among.map(|among| {
             let (shard, shards) = (self.shard, self.shards);
             move |table: usize| among(Partition(shard + table as u16 * shards))
@@ -240,12 +235,16 @@ impl Store {
             collection_of(entry)
         };
         let is_late = || clock() >= deadline.min(pause_at);
-        let budget = Budget::new(&is_late, result_bytes_max(self.memory.spare_bytes()));
+        let bytes_max = result_bytes_max(self.memory.spare_bytes());
+        let budget = Budget::new(&is_late, bytes_max);
         let includes = includes.filter(|includes| !index.is_covered_by(includes));
         let context = Context { index, includes, value: &value, now, budget: &budget };
         let reply = if let Task::Run(.., spread) = task { context.run(&plan, spread) } else { context.count(&plan) };
         match cold.take() {
             _ if budget.has_timed_out() && pause_at < deadline => Ok(Searched::Interrupted),
+            keys if keys.iter().map(|key| self.value_bytes(key)).sum::<usize>() > bytes_max => {
+                Err(TOO_MUCH_ON_DISK.into())
+            }
             keys if !keys.is_empty() && !budget.has_timed_out() => Ok(Searched::NeedsValues(keys)),
             _ => reply.map(Searched::Reply),
         }

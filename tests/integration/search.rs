@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::running::cli::{cli, stdout_of};
+use crate::running::cli::{cli, expect};
 use crate::running::{Client, Node, command, until};
 use crate::strong_mode::{Cluster, run_script};
 
@@ -77,12 +77,32 @@ fn a_query_sees_the_writes_before_it() {
             "redis.call('HSET', 'item:4', 'price', 4) redis.call('HPEXPIRE', 'item:4', 99, 'FIELDS', 1, 'price')",
         );
         until("the field to expire", || (client.ask(all) == "[:0]").then_some(()));
+        let replies = client.pipeline(&["MULTI", "FT.DROPINDEX items DD", "HSET item:5 price 5", "EXEC"]);
+        assert!(replies[3].contains("must come after all writes"), "{replies:?}");
+        assert_eq!(client.pipeline(&["MULTI", "FLUSHALL", CREATE, "EXEC"])[3], "[+OK +OK]");
         assert!(run_script(&mut client, "return redis.call('FT._LIST')").contains("not allowed from script"));
         assert_eq!(
             client.pipeline(&["SELECT 1", "FT.CREATE other SCHEMA a TAG"])[1],
             "-Cannot create index on db != 0"
         );
     }
+}
+
+#[test]
+fn a_query_is_whole_while_its_keys_move_to_a_strong_keyspace() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_in(dir.path(), &[]);
+    fill(&node, 300);
+    assert_eq!(command(&node, CREATE), "+OK");
+    let address = node.main.clone();
+    let conversion = std::thread::spawn(move || {
+        cli(&address, "keyspace create items --prefix item: --mode strong --shards 1 --convert")
+    });
+    while !conversion.is_finished() {
+        assert_eq!(query(&node, "FT.SEARCH items * LIMIT 0 0"), "[:300]");
+    }
+    assert!(conversion.join().unwrap().status.success());
+    assert_eq!(query(&node, "FT.SEARCH items * LIMIT 0 0"), "[:300]");
 }
 
 #[test]
@@ -119,7 +139,7 @@ fn definitions_are_kept_by_restarts_backups_and_migrations() {
         drop(node);
         let (node, restored, migrated) = (start_in(&data, &["--mode", mode]), Node::start(&["0"]), Node::start(&["0"]));
         assert_eq!(describe(&node), expected);
-        assert!(stdout_of(&cli(&node.main, &format!("backup {}", backup.display()))).contains("2 search indexes"));
+        expect(&cli(&node.main, &format!("backup {}", backup.display())), 0, "", "2 search indexes");
         assert!(cli(&restored.main, &format!("restore {}", backup.display())).status.success());
         let output = cli(&migrated.main, &format!("migrate {}", node.main));
         assert!(output.status.success(), "{output:?}");

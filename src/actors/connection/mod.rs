@@ -5,7 +5,6 @@
 //! `Admission` bounds requests in flight. `connections_max` bounds clients across the node; peers have a separate pool.
 //! The limits for each phase of a connection are in `base::limits`.
 
-mod cursors;
 mod failover;
 pub(super) mod flow;
 pub mod handles;

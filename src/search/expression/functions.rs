@@ -9,8 +9,7 @@ use memchr::memmem;
 
 use crate::base::error::ErrorText;
 use crate::search::args::shown;
-use crate::search::datum::Datum;
-use crate::search::document::parse_point;
+use crate::search::datum::{Datum, parse_point};
 use crate::search::limits::Budget;
 use crate::search::text::lowercase;
 use crate::types::geo::Point;

@@ -208,7 +208,7 @@ impl<'a> Parser<'a> {
         let found = self.syntax.parameters.as_chunks().0.iter().find(|[known, _]| known == name);
         match found {
             Some([_, value]) if !self.input.is_first_dialect => Ok(value),
-            Some(_) => Err(self.input.error("Syntax error: parameters need DIALECT 2,")),
+            Some(_) => Err(self.input.error("Syntax error: a parameter without DIALECT 2")),
             None => Err(format!("No such parameter `{}`", shown(name)).into()),
         }
     }
@@ -222,7 +222,7 @@ impl<'a> Parser<'a> {
         Ok(Some(self.parameter(&name)?.to_vec()))
     }
 
-    /// A word with its stars, or a wildcard pattern. A lone star is an empty suffix.
+    /// A word with its stars, or a wildcard pattern.
     fn word(&mut self) -> Result<Word, ErrorText> {
         if !self.input.is_first_dialect && self.input.take("w'") {
             let text = match self.input.quoted(b'\'')? {
@@ -233,13 +233,7 @@ impl<'a> Parser<'a> {
             return Ok(Word { text: text.iter().flat_map(literal).collect(), pattern: Pattern::Wildcard });
         }
         let has_start = !self.input.take("*");
-        let Some(text) = self.plain_word()? else {
-            return if has_start {
-                Err(self.input.syntax_error())
-            } else {
-                Ok(Word { text: Vec::new(), pattern: Pattern::Suffix })
-            };
-        };
+        let text = self.plain_word()?.ok_or_else(|| self.input.syntax_error())?;
         Ok(Word { text, pattern: affix(has_start, !self.input.take_adjacent("*")) })
     }
 
@@ -272,6 +266,16 @@ impl<'a> Parser<'a> {
     }
 
     fn text(&mut self, fields: TextFields) -> Parsed {
+        let is_searched = |it: &Field| matches!(it.kind, Kind::Text { ordinal, .. } if fields >> ordinal & 1 == 1);
+        let (mut ahead, last) = (self.input, self.definition.fields.iter().rposition(is_searched));
+        if ahead.take("*") && !ahead.take_adjacent("$") && ahead.word().is_none() {
+            return if fields == self.syntax.fields {
+                self.input.expect("*").map(|()| Some(Node::All))
+            } else {
+                Err(self.input.syntax_error())
+            };
+        }
+        self.fields_named = self.fields_named.max(last.map_or(0, |position| position + 1));
         if let Some(text) = self.quoted()? {
             return self.phrase(text, fields);
         } else if self.input.take("%") {
@@ -286,9 +290,6 @@ impl<'a> Parser<'a> {
             return self.input.expect(")").map(|()| Some(Node::Missing(position)));
         }
         let Word { text, pattern } = self.word()?;
-        if text.is_empty() && pattern == Pattern::Suffix {
-            return Ok(Some(Node::All));
-        }
         let mut nodes = Vec::from_iter(self.text_node(&text, pattern, fields, true));
         while self.input.is_first_dialect && pattern == Pattern::Exact {
             let mut ahead = self.input;

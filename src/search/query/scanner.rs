@@ -4,9 +4,8 @@ use crate::base::error::ErrorText;
 use crate::search::args::shown;
 use crate::search::text::is_separator;
 
-/// The punctuation that has a meaning in both dialects, and that which dialect 2 adds. Any other is like a space.
+/// The punctuation that has a meaning. Any other is like a space, except for single quotes in pairs in dialect 2.
 const OPERATORS: &[u8] = b"(){}[]|-~:;*%@\"$";
-const LATER_OPERATORS: &[u8] = b"'";
 /// The bytes of the query that an error quotes.
 const NEAR_BYTES_MAX: usize = 32;
 
@@ -42,7 +41,8 @@ impl<'a> Scanner<'a> {
     pub(super) fn peek(&mut self) -> Option<u8> {
         loop {
             let &byte = self.rest().first()?;
-            let is_operator = OPERATORS.contains(&byte) || !self.is_first_dialect && LATER_OPERATORS.contains(&byte);
+            let is_operator = OPERATORS.contains(&byte)
+                || !self.is_first_dialect && byte == b'\'' && self.rest()[1..].contains(&byte);
             if is_operator || word_unit(self.rest()) > 0 || self.rest().starts_with(b"=>") {
                 return Some(byte);
             }

@@ -112,6 +112,9 @@ impl SearchIndexes {
         self.bytes -= maintained.index.bytes();
         change(maintained);
         self.bytes += maintained.index.bytes();
+        if !maintained.is_building() && maintained.unread.is_empty() {
+            (maintained.complete_fields, maintained.queue) = (maintained.index.definition.field_count(), Vec::new());
+        }
     }
 
     /// Adds, extends and drops indexes. `seed` is that of their hash tables.

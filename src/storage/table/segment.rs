@@ -43,7 +43,12 @@ pub(in crate::storage) struct Usage {
 
 impl Usage {
     pub(crate) fn unevictable_bytes(&self) -> usize {
-        self.system_bytes + self.index_bytes + self.protected_bytes + self.protected_tombstone_bytes
+        // Evicting a document also frees its part of the indexes.
+        let indexed = match self.index_bytes {
+            0 => 0,
+            bytes => (bytes as f64 * self.protected_bytes as f64 / self.live_bytes.max(1) as f64) as usize,
+        };
+        self.system_bytes + indexed + self.protected_bytes + self.protected_tombstone_bytes
     }
 
     pub(crate) fn evictable_keys(&self) -> usize {

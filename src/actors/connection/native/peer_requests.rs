@@ -1,7 +1,8 @@
 //! Passes each [`PeerRequest`] to its handler.
 
 use super::{backup, blob_requests};
-use crate::actors::connection::{ConnectionContext, ConnectionState, cursors, failover, sentinel};
+use crate::actors::connection::redis::cursors;
+use crate::actors::connection::{ConnectionContext, ConnectionState, failover, sentinel};
 use crate::protocol::native::{Answer, PeerRequest, encode_payload};
 
 pub(super) async fn answer(

@@ -3,6 +3,7 @@
 mod acl;
 mod batch;
 mod blocking;
+pub(super) mod cursors;
 pub(super) mod database;
 pub(super) mod execute;
 mod fast_path;

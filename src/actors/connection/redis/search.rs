@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::functions;
+use super::{cursors, functions};
 use crate::actors::connection::flow::order;
-use crate::actors::connection::{ConnectionContext, ConnectionState, cursors};
+use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::actors::router::{Batch, Sources};
 use crate::actors::runtime::task::spawn_blocking;
 use crate::actors::store::shards::remix;
@@ -16,11 +16,10 @@ use crate::base::rules::KeyAccess;
 use crate::commands::properties::Special;
 use crate::commands::request::Request;
 use crate::commands::scripting::may_write;
-use crate::commands::search::authorize;
 use crate::commands::session::SessionCommand;
-use crate::commands::session::transaction::ReadyTransaction;
+use crate::commands::session::transaction::{Queued, ReadyTransaction};
 use crate::commands::tracking::arguments;
-use crate::commands::{Command, ErrorText, Parsed};
+use crate::commands::{Command, ErrorText, Parsed, access};
 use crate::protocol::resp::value::Value;
 use crate::search::{self, Budget, CursorCommand, Definition, Definitions, Edit, Merged, Plan, Verb};
 
@@ -31,6 +30,11 @@ const FOUND_KEYS_MAX: &str = "20000";
 const DELETED_KEYS_MAX: usize = 1_000;
 const BETWEEN_WRITES: &str =
     "EXECABORT Transaction discarded because of: a search must come before or after all writes of its transaction";
+const DELETES_LATE: &str =
+    "EXECABORT Transaction discarded because of: FT.DROPINDEX with DD must come after all writes of its transaction";
+/// A query starts again if its index is altered, or if its keys move to a strong keyspace.
+const ATTEMPTS_MAX: usize = 4;
+const UNSETTLED: &str = "BUSY the index keeps changing, applied: no";
 
 /// One command of one client.
 struct Call<'a> {
@@ -80,7 +84,15 @@ pub(super) async fn resolve_queued(
     let writes_keys = |command: &Command| may_write(command) && command.special != Special::Search;
     let last = taken.queue.iter().rposition(|queued| writes_keys(queued.command)).unwrap_or(0);
     let first = taken.queue.iter().position(|queued| may_write(queued.command)).unwrap_or(0);
-    if taken.queue[first.min(last)..last].iter().any(|queued| is_query(queued.command)) {
+    let deletes_keys = |queued: &Queued| match &queued.parsed {
+        Ok(Parsed::Session(action)) if queued.command.name == "ft.dropindex" => {
+            arguments(action)[1..].iter().any(|it| !it.is_empty())
+        }
+        _ => false,
+    };
+    if taken.queue[..last].iter().any(deletes_keys) {
+        return Err(DELETES_LATE);
+    } else if taken.queue[first.min(last)..last].iter().any(|queued| is_query(queued.command)) {
         return Err(BETWEEN_WRITES);
     }
     for queued in taken.queue[..first.min(last)].iter_mut().filter(|queued| is_query(queued.command)) {
@@ -95,7 +107,7 @@ pub(super) async fn resolve_queued(
 impl Call<'_> {
     fn authorize(&self, definition: &Definition, access: KeyAccess) -> Result<(), ErrorText> {
         let (session, index) = (self.entry.session.borrow(), (&*definition.name, &*definition.prefixes));
-        session.login().user().map_or(Ok(()), |user| authorize(&user, self.command, index, access))
+        session.login().user().map_or(Ok(()), |user| access::index(&user, self.command, index, access))
     }
 
     /// An index that the user may read.
@@ -126,10 +138,23 @@ impl Call<'_> {
         remix(remix(node ^ handles.clock.unix_us()) ^ handles.services().next_ticket())
     }
 
+    /// Returns the stores' replies. `args` start with the name of the index.
+    async fn run(&self, verb: Verb, args: &[Bytes]) -> Result<(Arc<Definition>, Plan, Vec<search::Reply>), ErrorText> {
+        for _ in 0..ATTEMPTS_MAX {
+            let (definition, all) = (self.find(&args[0]).await?, self.context.handles.catalog().indexes());
+            let is_current = || all.load().get(&args[0]).is_some_and(|it| it.revision == definition.revision);
+            let plan = Plan::parse(&definition, verb, &args[1..])?;
+            let replies = self.sources(&definition)?.run(verb, &args[1..], plan.uses_scores(), &is_current).await?;
+            if let Some(replies) = replies {
+                return Ok((definition, plan, replies));
+            }
+        }
+        Err(UNSETTLED.into())
+    }
+
     async fn query(&self, verb: Verb, args: &[Bytes]) -> Result<Value, ErrorText> {
-        let (definition, handles, wire) = (self.find(&args[0]).await?, &self.context.handles, self.wire);
-        let plan = Plan::parse(&definition, verb, &args[1..])?;
-        let replies = self.sources(&definition)?.run(verb, &args[1..], plan.uses_scores()).await?;
+        let ((definition, plan, replies), handles, wire) =
+            (self.run(verb, args).await?, &self.context.handles, self.wire);
         let is_large = replies.iter().map(search::Reply::len).sum::<usize>() > INLINE_RESULTS_MAX;
         let (clock, bytes_max) = (handles.clock, search::result_bytes_max(handles.live.memory.spare_bytes()));
         let merge = move || {
@@ -161,13 +186,13 @@ impl Call<'_> {
     }
 
     /// Deletes as many keys as the index has now, or all that it has then.
-    async fn delete_documents(&self, name: &[u8]) -> Result<(), ErrorText> {
+    async fn delete_documents(&self, name: &Bytes) -> Result<(), ErrorText> {
         let definition = self.find(name).await?;
         self.authorize(&definition, KeyAccess::READ_WRITE)?;
-        let (query, mut left) =
-            (["*", "NOCONTENT", "SCORER", "DOCSCORE", "LIMIT", "0", FOUND_KEYS_MAX].map(Bytes::from), u64::MAX);
+        let query = ["*", "NOCONTENT", "LIMIT", "0", FOUND_KEYS_MAX].map(Bytes::from);
+        let (query, mut left) = ([std::slice::from_ref(name), &query].concat(), u64::MAX);
         while left > 0 {
-            let (total, keys) = search::keys_in(self.sources(&definition)?.run(Verb::Search, &query, false).await?);
+            let (total, keys) = search::keys_in(self.run(Verb::Search, &query).await?.2);
             left = left.min(total).saturating_sub(keys.len() as u64);
             for keys in keys.chunks(DELETED_KEYS_MAX) {
                 let deletes = keys.iter().map(|key| Request::One(Op::new(key.clone(), OpKind::Delete))).collect();

@@ -299,7 +299,15 @@ async fn execute_atomic(
         }
     }
     let mut replies = ReplyBuf::new(entry.session.borrow().wire());
+    // In a Raft group, the batch cannot tell a flush from other operations.
+    let is_flush = |it: &&crate::commands::Command| {
+        it.name == "flushall" || it.name == "flushdb" && entry.session.borrow().database() == 0
+    };
+    let flush_at = run.commands.iter().rev().position(is_flush).map(|later| run.requests.len() - 1 - later);
     batch::flush(context, entry, &mut run, &mut replies).await;
+    if flush_at.is_some_and(|at| replies.kind(at) == Some(ReplyKind::Value)) {
+        Box::pin(context.handles.drop_indexes()).await;
+    }
     (replies, local_commands)
 }
 

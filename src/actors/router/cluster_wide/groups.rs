@@ -47,8 +47,8 @@ impl<'a> Selection<'a> {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.groups.len()
+    pub(super) fn ids(&self) -> &[GroupId] {
+        &self.groups
     }
 
     /// Returns each group's reply.

@@ -28,6 +28,8 @@ pub(crate) struct Sources<'a> {
     definition: &'a Definition,
     groups: Selection<'a>,
     has_leaderless_keys: bool,
+    /// A pending keyspace overlaps the index, so some keys are in neither place.
+    is_moving: bool,
 }
 
 impl<'a> Sources<'a> {
@@ -41,7 +43,20 @@ impl<'a> Sources<'a> {
         let is_leaderless = |prefix: &Bytes| view.keyspaces.group_of_prefix(0, prefix).is_none();
         let has_leaderless_keys = view.keyspaces.has_leaderless_keys() && definition.prefixes.iter().any(is_leaderless);
         let groups = Selection::with_prefixes(cluster, Some(0), &definition.prefixes);
-        Ok(Self { cluster, definition, groups, has_leaderless_keys })
+        let overlaps =
+            |prefix: &[u8]| definition.prefixes.iter().any(|it| it.starts_with(prefix) || prefix.starts_with(it));
+        let is_moving = view
+            .keyspaces
+            .iter()
+            .any(|it| !it.is_active && it.shards > 0 && it.has_database(0) && overlaps(&it.prefix));
+        Ok(Self { cluster, definition, groups, has_leaderless_keys, is_moving })
+    }
+
+    /// Returns true if a change of keyspaces has made these the wrong places.
+    fn have_moved(&self) -> Result<bool, ErrorText> {
+        let now = Self::new(self.cluster, self.definition)?;
+        Ok((now.groups.ids(), now.has_leaderless_keys, now.is_moving)
+            != (self.groups.ids(), self.has_leaderless_keys, self.is_moving))
     }
 
     pub(crate) async fn status(&self) -> Result<Status, ErrorText> {
@@ -54,23 +69,31 @@ impl<'a> Sources<'a> {
         Ok(total)
     }
 
-    /// Runs a query everywhere. Scores need the statistics of all stores first.
-    pub(crate) async fn run(&self, verb: Verb, args: &[Bytes], uses_scores: bool) -> Result<Vec<Reply>, ErrorText> {
+    /// Runs a query everywhere. Scores need the statistics of all stores first. Returns `None` if the places have changed,
+    /// or if `is_current` says that the definition has.
+    pub(crate) async fn run(
+        &self,
+        verb: Verb,
+        args: &[Bytes],
+        uses_scores: bool,
+        is_current: &dyn Fn() -> bool,
+    ) -> Result<Option<Vec<Reply>>, ErrorText> {
         let router = self.cluster.router;
         let is_one_store = match self.has_leaderless_keys {
-            true => self.groups.len() == 0 && router.has_one_store(&router.view.load()),
-            false => self.groups.len() == 1,
+            true => self.groups.ids().is_empty() && router.has_one_store(&router.view.load()),
+            false => self.groups.ids().len() == 1,
         };
         let mut spread = if is_one_store { Spread::OneStore } else { Spread::Stores(None) };
         if uses_scores && let Spread::Stores(total) = &mut spread {
             let total = total.insert(Corpus::default());
-            for reply in self.ask(Task::Count(verb, args.to_vec())).await? {
+            let Some(replies) = self.ask(Task::Count(verb, args.to_vec()), is_current).await? else { return Ok(None) };
+            for reply in replies {
                 if let Reply::Corpus(corpus) = reply {
                     total.add(corpus);
                 }
             }
         }
-        self.ask(Task::Run(verb, args.to_vec(), spread)).await
+        self.ask(Task::Run(verb, args.to_vec(), spread), is_current).await
     }
 
     fn request(&self, task: Task) -> Arc<Request> {
@@ -78,16 +101,22 @@ impl<'a> Sources<'a> {
     }
 
     /// Waits until every index is complete.
-    async fn ask(&self, task: Task) -> Result<Vec<Reply>, ErrorText> {
+    async fn ask(&self, task: Task, is_current: &dyn Fn() -> bool) -> Result<Option<Vec<Reply>>, ErrorText> {
         let (request, clock, mut pause) = (self.request(task), self.cluster.router.clock, Duration::from_millis(1));
         loop {
             let replies = self.ask_once(&request).await?;
+            if self.have_moved()? {
+                return Ok(None);
+            }
             let mut unready =
                 replies.iter().filter_map(|it| if let Reply::NotReady(status) = it { Some(status) } else { None });
-            let Some(status) = unready.next() else { return Ok(replies) };
-            if clock.is_due_within(self.cluster.options.deadline, ATTEMPT_MIN) {
+            let Some(status) = unready.next() else { return Ok(Some(replies)) };
+            if !is_current() {
+                return Ok(None);
+            } else if clock.is_due_within(self.cluster.options.deadline, ATTEMPT_MIN) {
                 let percent = (100.0 * status.progress.unwrap_or(1.0)).min(99.0).floor();
                 return Err(match status.lacks_memory {
+                    _ if self.is_moving => "LOADING the keys of the index are moving to a strong keyspace".into(),
                     true => "OOM the index is incomplete, and the node has no memory for more of it".into(),
                     false => format!("LOADING the index is being built, {percent}% done").into(),
                 });
@@ -99,7 +128,10 @@ impl<'a> Sources<'a> {
 
     async fn ask_once(&self, request: &Arc<Request>) -> Result<Vec<Reply>, ErrorText> {
         let (router, mut replies) = (self.cluster.router, Vec::new());
-        if self.groups.len() > 0 {
+        if self.is_moving {
+            return Ok(vec![Reply::NotReady(Status::unstarted())]);
+        }
+        if !self.groups.ids().is_empty() {
             let task = KeysTask::Query(encode_payload(&**request).into());
             replies = Box::pin(self.groups.ask(task)).await.map_err(OwnedError::from)?;
         }

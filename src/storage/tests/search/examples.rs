@@ -56,6 +56,9 @@ fn queries_select_what_redis_selects() {
             ("*\tFILTER\tn\t0\t3\tINKEYS\t2\tb\td", "[1 b]"),
             ("-@g:{x} @n:[0 3]", "[3 c b d]"),
             ("-@g:{x} @n:[0 3]\tDIALECT\t2", "[1 b]"),
+            ("hello' world\tDIALECT\t2", "[2 a b]"),
+            ("@t:*", "Syntax error at offset 3 near *"),
+            ("@g:{*}", "Syntax error at offset 5 near }"),
             ("hello ~zebra", "[2 a b]"),
             ("@none:x", "[0]"),
             ("@none:x\tDIALECT\t2", "Unknown field at offset 1 near none:x"),
@@ -100,6 +103,7 @@ fn rows_are_grouped_and_transformed() {
             ("*\tLOAD\t1\t@__key\tFILTER\t@n > 0 && !(@n == 4)\tSORTBY\t1\t@n", "[2 {__key=a n=1} {__key=b n=2.5}]"),
             ("zebra\tAPPLY\t-2 ^ 2 + floor(@n / 3) * 10 % 4\tAS\tv", "[1 {n=1 v=4}]"),
             ("zebra\tLOAD\t1\tu\tAPPLY\tformat('%s!', upper(substr(@u, 1, 2)))\tAS\tv", "[1 {u=Zebra v=EB!}]"),
+            ("*\tGROUPBY\t1\t@g\tSORTBY\t1\t@g\tMAX\t2", "[4 {g=nil} {g=x}]"),
             ("*\tAPPLY\t1 +\tAS\tv", "Syntax error at offset 3 near ''"),
             ("*\tFILTER\t@none", "Property `none` not loaded nor in schema"),
         ],
@@ -114,6 +118,7 @@ fn json_paths_give_arrays_and_booleans() {
     let query = split("@g:{x\\,y} @n:[5 9] @is:{true}\tRETURN\t2\tn\t$.rows[1]");
     assert_eq!(stores.query(Verb::Search, &query), "[1 a {n=1 $.rows[1]={\"n\":7}}]");
     assert_eq!(stores.query(Verb::Search, &split("*\tNOCONTENT")), "[1 a]");
+    assert!(stores.query(Verb::Search, &split("*\tSORTBY\tn")).starts_with("[1 a {n=1 $={"));
     stores.run(&split("JSON.ARRPOP\ta\t$.rows"));
     assert_eq!(stores.query(Verb::Search, &query), "[0]");
 }
@@ -139,4 +144,33 @@ fn a_query_ends_at_its_timeout() {
     stores.all[0].scripts.clock = Some(Box::new(clock));
     assert_eq!(stores.query(Verb::Search, &split("*\tLIMIT\t0\t0")), "[3000]");
     assert_eq!(stores.query(Verb::Search, &split("*\tLIMIT\t0\t0\tTIMEOUT\t5")), "Timeout limit was reached");
+}
+
+#[test]
+fn only_queries_that_need_an_added_field_wait_for_it() {
+    let mut stores = Stores::new(1, "SCHEMA t TEXT");
+    (0..3_000).for_each(|n| stores.run(&split(&format!("HSET\t{n}\tt\told\tu\tnew"))));
+    while stores.all[0].maintain_indexes(T0) {}
+    define(&mut stores.all[0], 1, &["SCHEMA t TEXT", "u TEXT"]);
+    let revision = Definitions::single(1, &["SCHEMA t TEXT", "u TEXT"]).revision;
+    for (query, waits) in [("new", true), ("@u:new", true), ("@t:old", false), ("*", false)] {
+        let request = Request { revision, task: Task::Run(Verb::Search, split(query), Spread::OneStore) };
+        let reply = stores.all[0].search_index(&request, None, T0, UnixMs::MAX);
+        assert_eq!(matches!(reply, Searched::Reply(Reply::NotReady(_))), waits, "{query}");
+    }
+}
+
+#[test]
+fn a_cache_evicts_documents_whose_index_fills_it() {
+    let mut stores = Stores::new(1, "SCHEMA t TEXT");
+    stores.all[0].set_budget(1_000_000, Eviction::Lru);
+    stores.query(Verb::Search, &split("*"));
+    for n in 0..400 {
+        stores.run(&split(&format!(
+            "HSET\t{n}\tt\t{}",
+            Vec::from_iter((0..20).map(|word| format!("w{n}x{word}"))).join(" ")
+        )));
+    }
+    assert!(stores.all[0].data.search.bytes > 600_000);
+    assert_eq!(run(&mut stores.all[0], &op("large", plain_set(), &"x".repeat(500_000)), T0 + 500).0, "+OK");
 }

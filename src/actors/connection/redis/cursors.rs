@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::handles::Handles;
+use crate::actors::connection::handles::Handles;
 use crate::actors::replication::call_peer;
 use crate::actors::runtime::task::{join_all, spawn};
 use crate::base::error::ErrorText;
@@ -57,6 +57,6 @@ pub(super) async fn execute(handles: &Handles, command: CursorCommand) -> Option
 }
 
 /// The error is a reply line.
-pub(super) fn answer_peer(handles: &Handles, body: &[u8]) -> Result<Vec<u8>, &'static str> {
+pub(in crate::actors::connection) fn answer_peer(handles: &Handles, body: &[u8]) -> Result<Vec<u8>, &'static str> {
     Ok(encode_payload(&execute_here(handles, decode_payload(body).map_err(|_| "ERR invalid cursor request")?)))
 }
