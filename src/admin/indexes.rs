@@ -44,7 +44,7 @@ async fn describe(handles: &Handles, index: &Arc<Definition>) -> Json {
             json["status"] = json!({
                 "documents": status.documents,
                 "bytes": status.bytes,
-                "progress": status.progress.unwrap_or(1.0),
+                "progress": status.share_done().unwrap_or(1.0),
                 "lacks_memory": status.lacks_memory,
                 "failures": status.failures,
                 "last_failure": status.last_failure.map(|it| json!({ "key": text(&it.key), "reason": it.reason })),

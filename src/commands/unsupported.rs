@@ -21,7 +21,10 @@ const ALTERNATIVES: &[(&str, &str)] = &[
     ("ft.tagvals", "use FT.AGGREGATE with GROUPBY"),
     ("ft.config", "search has no settings; pass DIALECT and TIMEOUT with each query"),
     ("ft.drop ft.add ft.del ft.get ft.mget", "use FT.DROPINDEX, and the commands of hashes"),
-    ("vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim", NO_MODULE),
+    (
+        "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim",
+        "vector sets are unsupported; use FT.CREATE with a VECTOR field",
+    ),
 ];
 /// The commands of the other modules that come with Redis 8 and Valkey have one of these before a dot.
 const MODULE_PREFIXES: &str = "cf cms tdigest topk ts";

@@ -9,7 +9,8 @@ use crate::base::reply::Wire;
 use crate::search::{Budget, Definitions, Edit, Plan, Request, Spread, Task, Verb};
 use crate::storage::search::{SearchSetup, Searched};
 
-const SCHEMA: &str = "SCHEMA t TEXT INDEXEMPTY u TEXT NOSTEM SORTABLE g TAG INDEXMISSING n NUMERIC p GEO";
+const SCHEMA: &str = "SCHEMA t TEXT INDEXEMPTY u TEXT NOSTEM SORTABLE g TAG INDEXMISSING n NUMERIC p GEO \
+                      v VECTOR HNSW 6 TYPE FLOAT16 DIM 2 DISTANCE_METRIC COSINE";
 const RESULT_BYTES_MAX: usize = 1 << 20;
 
 /// Each line of the input is an argument.
@@ -18,9 +19,13 @@ pub(super) fn search(input: &[u8]) {
     _ = Edit::parse("ft.create", &args, 1);
     let (mut store, definitions) = (OneKey::new(), Arc::new(Definitions::single(1, &[SCHEMA])));
     let definition = definitions.get(b"index").expect("it is defined").clone();
-    store.0.search_setup = Some(SearchSetup { definitions: Arc::new(definitions.into()), memory: Arc::default() });
+    store.0.search_setup = Some(SearchSetup {
+        definitions: Arc::new(definitions.into()),
+        memory: Arc::default(),
+        linker: Default::default(),
+    });
     while store.0.maintain_indexes(NOW) {}
-    store.call("HSET k u aa g x,y n 1.5 p 1,2 t", &[b"hello running worlds"]);
+    store.call("HSET k u aa g x,y n 1.5 p 1,2 v AAAB t", &[b"hello running worlds"]);
     for verb in [Verb::Search, Verb::Aggregate] {
         let Ok(plan) = Plan::parse(&definition, verb, &args) else { continue };
         let request = Request { revision: definition.revision, task: Task::Run(verb, args.clone(), Spread::OneStore) };

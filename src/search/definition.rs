@@ -8,6 +8,7 @@ use super::args::{Args, bad, keyword, shown, unsupported};
 use super::expression::Expression;
 use super::limits::{FIELDS_MAX, PREFIXES_MAX, TEXT_FIELDS_MAX};
 use super::text::{Language, StopWords};
+use super::vector::Spec;
 use crate::base::error::ErrorText;
 use crate::protocol::record;
 use crate::types::collection::CollectionType;
@@ -91,6 +92,7 @@ pub(super) enum Kind {
     },
     Numeric,
     Geo,
+    Vector(Spec),
 }
 
 impl Kind {
@@ -100,6 +102,7 @@ impl Kind {
             Self::Tag { .. } => "TAG",
             Self::Numeric => "NUMERIC",
             Self::Geo => "GEO",
+            Self::Vector(_) => "VECTOR",
         }
     }
 }
@@ -127,7 +130,7 @@ const FLAGS: [(Flag, &str, &str); 8] = [
     (Flag::NoIndex, "NOINDEX", "TEXT TAG NUMERIC GEO"),
     (Flag::SuffixTrie, "WITHSUFFIXTRIE", "TEXT TAG"),
     (Flag::IndexEmpty, "INDEXEMPTY", "TEXT TAG"),
-    (Flag::IndexMissing, "INDEXMISSING", "TEXT TAG NUMERIC GEO"),
+    (Flag::IndexMissing, "INDEXMISSING", "TEXT TAG NUMERIC GEO VECTOR"),
 ];
 
 impl Field {
@@ -246,7 +249,8 @@ impl Definition {
             "TAG" => Kind::Tag { separator: (!is_json).then_some(b',') },
             "NUMERIC" => Kind::Numeric,
             "GEO" => Kind::Geo,
-            kind @ ("VECTOR" | "GEOSHAPE") => return Err(unsupported(&format!("the field type {kind}"))),
+            "VECTOR" => Kind::Vector(Spec::parse(args)?),
+            "GEOSHAPE" => return Err(unsupported("the field type GEOSHAPE")),
             _ => return Err(format!("Invalid field type for field `{}`", shown(&name)).into()),
         };
         if self.field(&name).is_some() {

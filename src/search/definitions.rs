@@ -80,7 +80,7 @@ impl Definitions {
 /// A command that changes the definitions.
 #[derive(Debug)]
 pub(crate) enum Edit {
-    Create(Definition),
+    Create(Box<Definition>),
     Alter {
         index: Bytes,
         fields: Vec<Bytes>,
@@ -117,7 +117,7 @@ impl Edit {
         Ok(match command {
             "ft.create" => {
                 let stored = Stored { id, commands: vec![owned(rest.0)], aliases: Vec::new() };
-                Self::Create(Definition::new(&valid_name(first)?, stored)?)
+                Self::Create(Box::new(Definition::new(&valid_name(first)?, stored)?))
             }
             "ft.alter" if rest.take_if("SKIPINITIALSCAN") => return Err(unsupported("SKIPINITIALSCAN")),
             "ft.alter" if rest.take_if("SCHEMA") && rest.take_if("ADD") => {

@@ -9,6 +9,7 @@ use super::datum::{Datum, Fields, parse_point};
 use super::definition::{Definition, Field, Flag, Kind, Path};
 use super::limits::{Budget, DOCUMENT_BYTES_MAX};
 use super::text::{into_bytes, lowercase};
+use super::vector::Spec;
 use crate::base::error::ErrorText;
 use crate::base::hlc::UnixMs;
 use crate::types::collection::{CollectionRef, CollectionType};
@@ -36,6 +37,7 @@ pub(crate) struct Source<'a> {
 pub(super) enum Values<'a> {
     Strings(Vec<Cow<'a, [u8]>>),
     Numbers(Vec<f64>),
+    Vectors(Vec<Vec<f64>>),
 }
 
 /// Something to load from each document.
@@ -165,12 +167,37 @@ impl<'a> Source<'a> {
     pub(super) fn values(self, definition: &Definition) -> Result<Vec<(usize, Values<'a>)>, String> {
         let (mut all, mut bytes) = (Vec::with_capacity(definition.fields.len()), 0);
         for (position, field) in definition.fields.iter().enumerate() {
-            let values =
-                if self.is_json() { self.json_values(field, &mut bytes) } else { self.hash_values(field, &mut bytes) };
+            let values = self.field_values(field, &mut bytes);
             let values = values.map_err(|reason| format!("{reason} (field `{}`)", shown(&field.name)))?;
             all.extend(values.map(|values| (position, values)));
         }
         Ok(all)
+    }
+
+    /// The vectors of an indexed document.
+    pub(super) fn vectors(self, field: &Field) -> Vec<Vec<f64>> {
+        if let Ok(Some(Values::Vectors(vectors))) = self.field_values(field, &mut 0) { vectors } else { Vec::new() }
+    }
+
+    fn field_values(self, field: &Field, bytes: &mut usize) -> Result<Option<Values<'a>>, String> {
+        if self.is_json() { self.json_values(field, bytes) } else { self.hash_values(field, bytes) }
+    }
+
+    fn json_vector(self, spec: Spec, array: &'a [u8], bytes: &mut usize) -> Result<Vec<f64>, String> {
+        if JsonKind::of(array) != JsonKind::Array {
+            return Err(format!("Invalid JSON type: {:?} type cannot represent a VECTOR field", JsonKind::of(array)));
+        }
+        let mut vector = Vec::with_capacity(spec.dimensions);
+        for value in Document(self.value).members(array).map(|member| member.value) {
+            count_bytes(bytes, value)?;
+            let number = if JsonKind::of(value) == JsonKind::Number { Number::of(value) } else { None };
+            let number = number.ok_or_else(|| format!("Invalid vector element at index {}", vector.len()))?;
+            vector.push(spec.round(number.to_float()));
+        }
+        match vector.len() {
+            length if length == spec.dimensions => Ok(vector),
+            length => Err(format!("Invalid vector length. Expected {}, got {length}", spec.dimensions)),
+        }
     }
 
     fn hash_values(self, field: &Field, bytes: &mut usize) -> Result<Option<Values<'a>>, String> {
@@ -183,11 +210,21 @@ impl<'a> Source<'a> {
                 None => return Err(format!("Invalid numeric value: '{}'", shown(value))),
             },
             Kind::Geo => Values::Numbers(vec![position_of(value)?]),
+            Kind::Vector(spec) => Values::Vectors(vec![spec.decode(value).ok_or_else(|| {
+                format!("Could not add vector with blob size {} (expected size {})", value.len(), spec.blob_bytes())
+            })?]),
         }))
     }
 
     fn json_values(self, field: &Field, bytes: &mut usize) -> Result<Option<Values<'a>>, String> {
         let found = self.select(&field.path).map_err(|_| "The path takes too long for this document")?;
+        if let (Kind::Vector(spec), [_, ..]) = (field.kind, &found[..]) {
+            let mut vectors = Vec::new();
+            for array in found.into_iter().filter(|value| JsonKind::of(value) != JsonKind::Null) {
+                vectors.push(self.json_vector(spec, array, bytes)?);
+            }
+            return Ok(Some(Values::Vectors(vectors)));
+        }
         let (mut strings, mut numbers) = (Vec::new(), Vec::new());
         let mut add = |value: &'a [u8]| {
             count_bytes(bytes, value)?;

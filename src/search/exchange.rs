@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::aggregate::Partial;
 use super::datum::{Datum, Fields};
 
+/// Constant writes keep fewer vectors waiting, and must not make an index look incomplete.
+const BACKLOG_MIN: u64 = 1_000;
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
     /// The [`Definition::revision`](super::Definition::revision) of the index.
@@ -94,6 +97,8 @@ pub(super) struct Rank {
     pub(super) sort_key: Datum,
     pub(super) score: f64,
     pub(super) time: u64,
+    /// One for each vector clause.
+    pub(super) distances: Vec<Datum>,
 }
 
 /// Why a document is not in an index. Failures sort by their time.
@@ -113,6 +118,10 @@ pub(crate) struct Status {
     /// All memory, and the part that is not for terms or numbers.
     pub(crate) bytes: u64,
     pub(super) document_bytes: u64,
+    pub(super) vector_bytes: u64,
+    /// All vectors, and those that are not in their graph yet.
+    pub(super) vectors: u64,
+    pub(super) waiting_vectors: u64,
     pub(crate) failures: u64,
     pub(crate) last_failure: Option<Failure>,
     /// While existing keys are being indexed, the share of them that is done.
@@ -127,6 +136,13 @@ impl Status {
         Self { progress: Some(0.0), ..Self::default() }
     }
 
+    /// The share that is indexed, unless that is all. Graphs count if they are far behind, although queries work.
+    pub(crate) fn share_done(&self) -> Option<f64> {
+        let linked =
+            (self.waiting_vectors > BACKLOG_MIN).then(|| 1.0 - self.waiting_vectors as f64 / self.vectors as f64);
+        self.progress.into_iter().chain(linked).reduce(|keys, vectors| keys * vectors)
+    }
+
     pub(crate) fn add(&mut self, other: Self) {
         self.documents += other.documents;
         self.length += other.length;
@@ -135,6 +151,9 @@ impl Status {
         self.postings += other.postings;
         self.bytes += other.bytes;
         self.document_bytes += other.document_bytes;
+        self.vector_bytes += other.vector_bytes;
+        self.vectors += other.vectors;
+        self.waiting_vectors += other.waiting_vectors;
         self.failures += other.failures;
         self.last_failure = self.last_failure.take().max(other.last_failure);
         self.progress = self.progress.into_iter().chain(other.progress).reduce(f64::min);

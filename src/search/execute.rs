@@ -4,53 +4,39 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::aggregate::{Input, Partial, Pipeline, Row};
+use super::context::Context;
 use super::datum::{Datum, Fields, fields_bytes};
-use super::document::{Column, Source};
+use super::document::Column;
 use super::exchange::{Corpus, Hit, Rank, Reply, Spread};
-use super::index::{Index, Record};
-use super::limits::Budget;
+use super::index::{DocumentId, Record};
 use super::matcher::{Compiler, Frequencies, Scope};
 use super::plan::{Listing, Output, Plan, SortKey};
 use super::score::Scoring;
 use super::top::{Offer, Top};
 use crate::base::error::ErrorText;
-use crate::base::hlc::UnixMs;
-use crate::types::collection::CollectionRef;
 
-/// Loading a value takes one unit of work for this many bytes, and the lookup of its key takes a few more.
+/// Loading a value takes one unit of work for this many bytes.
 const LOADED_BYTES_PER_UNIT: usize = 256;
-const LOOKUP_WORK: usize = 4;
-
-/// What a store provides for a query.
-pub(crate) struct Context<'a> {
-    pub(crate) index: &'a Index,
-    /// The parts to search. `None` is all.
-    pub(crate) includes: Option<&'a dyn Fn(usize) -> bool>,
-    /// The value of a key in a part. If it is not in memory, the store discards the reply and runs the query again.
-    pub(crate) value: &'a dyn Fn(usize, &[u8]) -> Option<CollectionRef<'a>>,
-    pub(crate) now: UnixMs,
-    pub(crate) budget: &'a Budget<'a>,
-}
 
 /// A matching document.
 type Candidate<'a> = (Rank, &'a Record);
 
 impl<'a> Context<'a> {
-    fn scope(&self, plan: &Plan, (documents, length): (u64, u64)) -> Scope<'a> {
+    fn scope<'b>(&'b self, plan: &Plan, (documents, length): (u64, u64), ranges: &'b [Vec<DocumentId>]) -> Scope<'b> {
         let scoring = Scoring {
             scorer: plan.scorer,
             documents: documents as f64,
             average_length: length as f64 / documents.max(1) as f64,
             ignores_frequencies: self.index.definition.options.contains(&"NOFREQS"),
         };
-        Scope { index: self.index, scoring, budget: self.budget }
+        Scope { index: self.index, ranges, scoring, budget: self.budget }
     }
 
     /// This store's share of the statistics for the query's scores.
     pub(crate) fn count(&self, plan: &Plan) -> Result<Reply, ErrorText> {
         let (documents, length) = self.index.totals(self.includes);
         let (scope, mut corpus) =
-            (self.scope(plan, (documents, length)), Corpus { documents, length, ..Corpus::default() });
+            (self.scope(plan, (documents, length), &[]), Corpus { documents, length, ..Corpus::default() });
         Compiler::new(&scope, plan.language, Frequencies::Counted(&mut corpus, self.includes)).compile(&plan.query)?;
         Ok(Reply::Corpus(corpus))
     }
@@ -65,34 +51,33 @@ impl<'a> Context<'a> {
         reply
     }
 
-    /// Visits the live documents that match, each with its score if the plan uses that.
+    /// Visits the live documents that match. A rank has its score if the plan uses that, but no sort key.
     fn for_each_match(
         &self,
         plan: &Plan,
         corpus: Option<&Corpus>,
-        visit: &mut dyn FnMut(&'a Record, f64) -> Result<(), ErrorText>,
+        visit: &mut dyn FnMut(Candidate<'a>) -> Result<(), ErrorText>,
     ) -> Result<(), ErrorText> {
-        let scope = self.scope(plan, corpus.map_or_else(|| self.index.totals(None), |it| (it.documents, it.length)));
+        let ranges = self.ranges(plan)?;
+        let scope =
+            self.scope(plan, corpus.map_or_else(|| self.index.totals(None), |it| (it.documents, it.length)), &ranges);
         let frequencies = corpus.map_or(Frequencies::Own, Frequencies::Given);
         let (matcher, uses_scores) =
             (Compiler::new(&scope, plan.language, frequencies).compile(&plan.query)?, plan.uses_scores());
-        matcher.for_each(&scope, &mut |id| {
+        let mut visit = |id, distance: Option<f64>| {
             let record = self.index.record(id);
-            let is_wanted = record.deadline > self.now
-                && self.includes.is_none_or(|includes| includes(record.part.into()))
-                && plan.keys.as_ref().is_none_or(|keys| keys.contains(record.key()));
-            if is_wanted {
-                visit(record, if uses_scores { matcher.score(id, record, &scope) } else { 0.0 })
-            } else {
-                Ok(())
+            if !self.is_wanted(plan, record) {
+                return Ok(());
             }
-        })
-    }
-
-    fn source(&self, record: &'a Record) -> Result<Option<Source<'a>>, ErrorText> {
-        let value = (self.value)(record.part.into(), record.key());
-        self.budget.spend(LOOKUP_WORK)?;
-        Ok(value.map(|value| Source { key: record.key(), value, now: self.now }))
+            let mut distances = if ranges.is_empty() { Vec::new() } else { self.range_distances(plan, &ranges, id)? };
+            distances.extend(distance.map(Datum::Number));
+            let score = if uses_scores { matcher.score(id, record, &scope) } else { 0.0 };
+            visit((Rank { sort_key: Datum::Missing, score, time: record.time, distances }, record))
+        };
+        let Some(count) = plan.nearest() else { return matcher.for_each(&scope, &mut |id| visit(id, None)) };
+        self.nearest(plan, count, &matcher, &scope)?
+            .into_iter()
+            .try_for_each(|(id, distance)| visit(id, Some(distance)))
     }
 
     /// Counts the work and the memory for something that was loaded.
@@ -112,12 +97,13 @@ impl<'a> Context<'a> {
     ) -> Result<(u64, Vec<Candidate<'a>>), ErrorText> {
         let order = |a: &Candidate<'_>, b: &Candidate<'_>| listing.order(&a.0, &b.0, || (a.1.key(), b.1.key()));
         let (mut total, mut top, mut bytes) = (0, Top::default(), 0);
-        self.for_each_match(plan, corpus, &mut |record, score| {
+        self.for_each_match(plan, corpus, &mut |(mut rank, record)| {
             total += 1;
-            let sort_key = match &listing.sort {
+            rank.sort_key = match &listing.sort {
                 _ if count == 0 => return Ok(()),
                 None => Datum::Missing,
                 Some(SortKey::Number(field)) => record.numbers(*field).next().map_or(Datum::Missing, Datum::Number),
+                Some(SortKey::Distance(clause)) => rank.distances[*clause].clone(),
                 Some(SortKey::Stored(column)) => self
                     .source(record)?
                     .map(|it| it.load(column))
@@ -125,8 +111,8 @@ impl<'a> Context<'a> {
                     .filter(|it| !it.is_absent())
                     .unwrap_or_default(),
             };
-            let key_bytes = sort_key.bytes();
-            match top.offer((Rank { sort_key, score, time: record.time }, record), count, &order) {
+            let key_bytes = rank.sort_key.bytes();
+            match top.offer((rank, record), count, &order) {
                 Offer::Refused => self.budget.note(key_bytes / LOADED_BYTES_PER_UNIT),
                 Offer::Added => self.note_loaded(&mut bytes, key_bytes)?,
                 Offer::Cut => bytes = top.items.iter().map(|(rank, _)| rank.sort_key.bytes()).sum(),
@@ -137,9 +123,16 @@ impl<'a> Context<'a> {
     }
 
     fn hits(&self, plan: &Plan, spread: &Spread, listing: &Listing) -> Result<Reply, ErrorText> {
-        let (total, best) = self.best(plan, spread.corpus(), listing, listing.offset + listing.count)?;
-        // Which results the offset skips is known here only if no other store has any.
-        let skipped = if matches!(spread, Spread::OneStore) { listing.offset } else { 0 };
+        let is_by_knn = matches!(listing.sort, Some(SortKey::Distance(clause)) if clause + 1 == plan.vectors.len());
+        let shows_nearest = is_by_knn && !listing.descends || listing.count == 0;
+        // Which results are skipped, or are not among the nearest, is known here only if no other store has any.
+        let (skipped, end) = match spread {
+            Spread::OneStore => (listing.offset, listing.offset + listing.count),
+            Spread::Stores(_) => {
+                (0, plan.nearest().filter(|_| !shows_nearest).unwrap_or(listing.offset + listing.count))
+            }
+        };
+        let (total, best) = self.best(plan, spread.corpus(), listing, end)?;
         let (mut hits, mut bytes) = (Vec::with_capacity(best.len().saturating_sub(skipped)), 0);
         for (rank, record) in best.into_iter().skip(skipped) {
             let source = if listing.omits_content { None } else { self.source(record)? };
@@ -152,11 +145,18 @@ impl<'a> Context<'a> {
                     if let Some(name) = listing.sorted_by.clone().filter(is_new) {
                         fields.insert(0, (name, rank.sort_key.clone()));
                     }
+                    for (clause, distance) in plan.vectors.iter().zip(&rank.distances).rev() {
+                        if let Some(name) = clause.name.as_ref().filter(|_| !distance.is_absent()) {
+                            fields.retain(|(other, _)| other != name);
+                            fields.insert(0, (name.clone(), distance.clone()));
+                        }
+                    }
                     self.note_loaded(&mut bytes, fields_bytes(&fields))?;
                 }
                 (Some(source), Some(columns)) => {
                     for (name, column) in columns {
-                        let value = source.load(column)?;
+                        let distance = plan.clause_named(name).map(|clause| Ok(rank.distances[clause].clone()));
+                        let value = distance.unwrap_or_else(|| source.load(column))?;
                         self.note_loaded(&mut bytes, name.len() + value.bytes())?;
                         if !matches!(value, Datum::Missing) {
                             fields.push((name.clone(), value));
@@ -172,12 +172,11 @@ impl<'a> Context<'a> {
 
     fn rows(&self, plan: &Plan, corpus: Option<&Corpus>, pipeline: &Pipeline) -> Result<Reply, ErrorText> {
         let mut partial = Partial::default();
-        let mut push =
-            |record, score| pipeline.push(self.row(plan, pipeline, record, score)?, &mut partial, self.budget);
+        let mut push = |candidate| pipeline.push(self.row(plan, pipeline, candidate)?, &mut partial, self.budget);
         match pipeline.documents_needed().filter(|_| !plan.uses_scores()) {
             Some(count) => {
                 let (total, oldest) = self.best(plan, corpus, &Listing::default(), count)?;
-                oldest.into_iter().try_for_each(|(_, record)| push(record, 0.0))?;
+                oldest.into_iter().try_for_each(&mut push)?;
                 partial.count = total;
             }
             None => self.for_each_match(plan, corpus, &mut push)?,
@@ -185,14 +184,17 @@ impl<'a> Context<'a> {
         Ok(Reply::Rows(partial))
     }
 
-    fn row(&self, plan: &Plan, pipeline: &Pipeline, record: &'a Record, score: f64) -> Result<Row, ErrorText> {
-        let needs_value =
-            pipeline.inputs.iter().any(|(_, input)| !matches!(input, Input::Score | Input::Column(Column::Key)));
+    fn row(&self, plan: &Plan, pipeline: &Pipeline, (rank, record): Candidate<'a>) -> Result<Row, ErrorText> {
+        let needs_value = pipeline
+            .inputs
+            .iter()
+            .any(|(_, input)| !matches!(input, Input::Score | Input::Distance(_) | Input::Column(Column::Key)));
         let source = if needs_value { self.source(record)? } else { None };
         let (mut values, mut bytes) = (vec![Datum::Missing; pipeline.width()], 0);
         for (at, input) in &pipeline.inputs {
             values[*at] = match (input, source) {
-                (Input::Score, _) => Datum::Number(score),
+                (Input::Score, _) => Datum::Number(rank.score),
+                (Input::Distance(clause), _) => rank.distances[*clause].clone(),
                 (Input::Column(Column::Key), _) => Datum::text(record.key()),
                 (_, None) => continue,
                 (Input::Column(column), Some(source)) => source.load(column)?,

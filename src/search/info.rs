@@ -43,6 +43,16 @@ fn attribute(field: &Field, wire: Wire) -> Value {
     match field.kind {
         Kind::Text { weight, .. } => entries.push(("WEIGHT", Value::Double(weight))),
         Kind::Tag { separator } => entries.push(("SEPARATOR", text(separator.as_slice()))),
+        Kind::Vector(spec) => {
+            let ([algorithm, element, metric], int) =
+                (spec.names().map(Value::simple), |n: usize| Value::Int(n as i64));
+            entries.extend([("algorithm", algorithm), ("data_type", element), ("dim", int(spec.dimensions))]);
+            entries.push(("distance_metric", metric));
+            if let Some(graph) = spec.graph {
+                entries.extend([("M", int(graph.degree)), ("ef_construction", int(graph.build_width))]);
+                entries.push(("ef_runtime", int(graph.search_width)));
+            }
+        }
         Kind::Numeric | Kind::Geo => {}
     }
     let flags = words(&field.flag_names());
@@ -59,7 +69,8 @@ pub(crate) fn describe(definition: &Definition, status: &Status, wire: Wire) -> 
     let count = |count: u64| Value::Int(count as i64);
     let ratio = |part: u64, whole: u64| Value::Double(part as f64 / whole.max(1) as f64);
     let megabytes = |bytes: u64| Value::Double(bytes as f64 / MIB);
-    let (term_bytes, failure) = (status.bytes - status.document_bytes, status.last_failure.as_ref());
+    let (term_bytes, failure) =
+        (status.bytes - status.document_bytes - status.vector_bytes, status.last_failure.as_ref());
     let mut entries = vec![
         ("index_name", text(definition.name.as_bytes())),
         ("index_options", Value::Array(words(&definition.options))),
@@ -71,16 +82,18 @@ pub(crate) fn describe(definition: &Definition, status: &Status, wire: Wire) -> 
         ("num_terms", count(status.terms)),
         ("num_records", count(status.postings)),
         ("inverted_sz_mb", megabytes(term_bytes)),
+        ("vector_index_sz_mb", megabytes(status.vector_bytes)),
         ("doc_table_size_mb", megabytes(status.document_bytes)),
         ("total_index_memory_sz_mb", megabytes(status.bytes)),
         ("records_per_doc_avg", ratio(status.postings, status.documents)),
         ("bytes_per_record_avg", ratio(term_bytes, status.postings)),
         ("hash_indexing_failures", count(status.failures)),
-        ("indexing", count(status.progress.is_some().into())),
-        ("percent_indexed", Value::Double(status.progress.unwrap_or(1.0))),
+        ("indexing", count(status.share_done().is_some().into())),
+        ("percent_indexed", Value::Double(status.share_done().unwrap_or(1.0))),
+        ("vectors_waiting", count(status.waiting_vectors)),
     ];
     // Libraries expect these, but they describe structures that only Redis has.
-    let absent = "vector_index_sz_mb offset_vectors_sz_mb sortable_values_size_mb key_table_size_mb \
+    let absent = "offset_vectors_sz_mb sortable_values_size_mb key_table_size_mb \
                   offsets_per_term_avg offset_bits_per_record_avg";
     entries.extend(absent.split_ascii_whitespace().map(|name| (name, Value::Double(0.0))));
     if !definition.stop_words.are_default {

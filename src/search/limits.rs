@@ -17,8 +17,14 @@ pub(super) const QUERY_BYTES_MAX: usize = 1 << 20;
 pub(super) const NESTING_MAX: usize = 256;
 /// The terms that the patterns of one query may stand for.
 pub(super) const EXPANSIONS_MAX: usize = 100_000;
-/// The offset, and the count, of `LIMIT` in `FT.SEARCH`.
+/// The offset, and the count, of `LIMIT` in `FT.SEARCH`. Also `k` and `EF_RUNTIME`.
 pub(super) const HITS_MAX: usize = 1_000_000;
+/// `DIM`, `M` and `EF_CONSTRUCTION`.
+pub(super) const DIMENSIONS_MAX: usize = 32_768;
+pub(super) const DEGREE_MAX: usize = 512;
+pub(super) const BUILD_WIDTH_MAX: usize = 4_096;
+/// The vector clauses of a query.
+pub(super) const CLAUSES_MAX: usize = 256;
 pub(super) const TIMEOUT_MS_DEFAULT: u64 = 2_000;
 /// Below the timeout of a request between nodes.
 pub(super) const TIMEOUT_MS_MAX: u64 = 4_000;

@@ -11,9 +11,10 @@ use super::definition::{Definition, Flag, Kind};
 use super::document::{Column, Form};
 use super::exchange::{Rank, Verb};
 use super::limits::{HITS_MAX, QUERY_BYTES_MAX, TIMEOUT_MS_DEFAULT, TIMEOUT_MS_MAX};
-use super::query::{self, Node, Proximity, Syntax};
+use super::query::{self, Node, Proximity, Query, Syntax};
 use super::score::Scorer;
 use super::text::Language;
+use super::vector::{Goal, VectorQuery};
 use crate::base::error::ErrorText;
 use crate::types::collection::CollectionType;
 
@@ -24,6 +25,8 @@ const CURSOR_IDLE_MS_MAX: usize = 300_000;
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(super) query: Node,
+    /// Its ranges, and then its `KNN`.
+    pub(super) vectors: Vec<VectorQuery>,
     /// The number of leading fields of the index that must be complete.
     pub(crate) fields_needed: usize,
     pub(crate) timeout_ms: u64,
@@ -71,6 +74,8 @@ pub(super) enum SortKey {
     /// The position of a numeric field, whose values the index has.
     Number(usize),
     Stored(Column),
+    /// The position of a vector clause.
+    Distance(usize),
 }
 
 impl Listing {
@@ -110,6 +115,7 @@ impl Plan {
         }
         let plan = Self {
             query: Node::NOTHING,
+            vectors: Vec::new(),
             fields_needed: 1,
             timeout_ms: TIMEOUT_MS_DEFAULT,
             language: definition.language,
@@ -134,8 +140,9 @@ impl Plan {
             }
         }
         let Parser { mut plan, syntax, mut listing, mut filters, cursor, .. } = parser;
-        let (query, fields_named) = query::parse(text, definition, &syntax)?;
-        plan.fields_needed = plan.fields_needed.max(fields_named);
+        let Query { root: query, fields_named, vectors } = query::parse(text, definition, &syntax)?;
+        (plan.fields_needed, plan.vectors) = (plan.fields_needed.max(fields_named), vectors);
+        listing.sort = listing.sorted_by.as_mut().map(|name| plan.sort_key(definition, name)).transpose()?;
         plan.in_arrays = syntax.dialect > 2 && definition.key_type == CollectionType::Json;
         plan.query = if filters.is_empty() {
             query
@@ -152,13 +159,40 @@ impl Plan {
         }
         plan.output = match verb {
             Verb::Search => Output::Hits(listing),
-            Verb::Aggregate => Output::Rows(builder.finish(plan.in_arrays), cursor),
+            Verb::Aggregate => Output::Rows(builder.finish(plan.in_arrays, &plan.vectors)?, cursor),
         };
         Ok(plan)
     }
 
+    /// Removes any `@` before the name.
+    fn sort_key(&mut self, definition: &Definition, name: &mut Bytes) -> Result<SortKey, ErrorText> {
+        if name.starts_with(b"@") && definition.field(name).is_none() {
+            *name = name.slice(1..);
+        }
+        match definition.field(name) {
+            Some((at, field)) if field.kind == Kind::Numeric => {
+                self.fields_needed = self.fields_needed.max(at + 1);
+                Ok(SortKey::Number(at))
+            }
+            Some((_, field)) => Ok(SortKey::Stored(Column::sortable(definition, field))),
+            None if let Some(clause) = self.clause_named(name) => Ok(SortKey::Distance(clause)),
+            None => Err(format!("Property `{}` not loaded nor in schema", shown(name)).into()),
+        }
+    }
+
+    /// The position of the vector clause whose distance has this name.
+    pub(super) fn clause_named(&self, name: &[u8]) -> Option<usize> {
+        self.vectors.iter().position(|clause| clause.name.as_deref() == Some(name))
+    }
+
+    /// The `k` of its `KNN`.
+    pub(super) fn nearest(&self) -> Option<usize> {
+        if let Goal::Nearest(count) = self.vectors.last()?.goal { Some(count) } else { None }
+    }
+
     pub(crate) fn uses_scores(&self) -> bool {
         match &self.output {
+            _ if !self.vectors.is_empty() && matches!(self.query, Node::All | Node::Near(_)) => false,
             Output::Hits(listing) => listing.count > 0 && (listing.sort.is_none() || listing.has_scores),
             Output::Rows(pipeline, _) => pipeline.inputs.iter().any(|(_, input)| matches!(input, Input::Score)),
         }
@@ -232,17 +266,7 @@ impl Parser<'_> {
                 }
             }
             "SORTBY" => {
-                let name = args.value(option)?;
-                let found = definition.field(name).or_else(|| definition.field(name.strip_prefix(b"@")?));
-                let (at, field) =
-                    found.ok_or_else(|| format!("Property `{}` not loaded nor in schema", shown(name)))?;
-                listing.sort = Some(if field.kind == Kind::Numeric {
-                    self.plan.fields_needed = self.plan.fields_needed.max(at + 1);
-                    SortKey::Number(at)
-                } else {
-                    SortKey::Stored(Column::sortable(definition, field))
-                });
-                listing.sorted_by = Some(field.name.clone());
+                listing.sorted_by = Some(args.value(option)?.clone());
                 listing.descends = !args.take_if("ASC") && args.take_if("DESC");
             }
             "INKEYS" => self.plan.keys = Some(args.list(option)?.iter().cloned().collect()),

@@ -33,7 +33,7 @@ impl Plan {
     pub(crate) fn merge(&self, replies: Vec<Reply>, wire: Wire, budget: &Budget<'_>) -> Result<Merged, ErrorText> {
         match &self.output {
             Output::Hits(listing) => {
-                let (total, hits) = merge_hits(listing, replies);
+                let (total, hits) = merge_hits(listing, self.nearest(), replies);
                 Ok(Merged::Reply(hits_reply(listing, total, hits, wire)))
             }
             Output::Rows(pipeline, cursor) => {
@@ -51,17 +51,21 @@ impl Plan {
 
 /// The keys in the replies to `FT.SEARCH`, and the number of all matches.
 pub(crate) fn keys_in(replies: Vec<Reply>) -> (u64, Vec<Bytes>) {
-    let (total, hits) = merge_hits(&Listing { count: usize::MAX, ..Listing::default() }, replies);
+    let (total, hits) = merge_hits(&Listing { count: usize::MAX, ..Listing::default() }, None, replies);
     (total, hits.into_iter().map(|hit| hit.key).collect())
 }
 
-fn merge_hits(listing: &Listing, replies: Vec<Reply>) -> (u64, Vec<Hit>) {
+fn merge_hits(listing: &Listing, nearest: Option<usize>, replies: Vec<Reply>) -> (u64, Vec<Hit>) {
     let (mut all, mut top, mut offset) = (0, Top::default(), listing.offset);
     for reply in replies {
         if let Reply::Hits { total, skipped, mut hits } = reply {
             (all, offset) = (all + total, offset.saturating_sub(skipped));
             top.items.append(&mut hits);
         }
+    }
+    if let Some(count) = nearest.filter(|count| all > *count as u64) {
+        let place = |hit: &Hit| (hit.rank.distances.last().cloned(), hit.rank.time, hit.key.clone());
+        (all, top.items) = (count as u64, std::mem::take(&mut top).into_sorted(count, &|a, b| place(a).cmp(&place(b))));
     }
     let order = |a: &Hit, b: &Hit| listing.order(&a.rank, &b.rank, || (&a.key, &b.key));
     let mut hits = top.into_sorted(offset + listing.count, &order);

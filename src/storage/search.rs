@@ -12,7 +12,7 @@ use crate::base::error::ErrorText;
 use crate::base::hlc::UnixMs;
 use crate::base::memory::NodeMemory;
 use crate::base::slot::{PARTITIONS, Partition};
-use crate::search::{Budget, Context, Plan, Reply, Request, Status, Task, result_bytes_max};
+use crate::search::{Budget, Context, Linking, Plan, Reply, Request, Status, Task, result_bytes_max};
 
 /// The work of one step, which takes a few milliseconds. A unit is a byte of a document.
 const STEP_WORK: usize = 256 << 10;
@@ -62,7 +62,8 @@ impl Store {
     /// Does a bounded amount of work on the indexes. Returns true if more remains.
     pub(crate) fn maintain_indexes(&mut self, now: UnixMs) -> bool {
         self.follow_definitions(now);
-        let is_freeing = (0..FREED_PER_STEP).all(|_| self.data.search.free_dropped());
+        let Some(SearchSetup { linker, .. }) = &self.search_setup else { return false };
+        let is_freeing = (0..FREED_PER_STEP).all(|_| self.data.search.free_dropped(linker));
         let all = self.data.search.all();
         // Small jobs come first. Indexes whose walks are at the same place then share them.
         let pending = (0..all.len()).filter(|at| self.has_index_work(&all[*at]));
@@ -70,6 +71,13 @@ impl Store {
         next.into_iter().for_each(|position| self.advance_index(position));
         self.data.count_search_bytes();
         is_freeing || next.is_some()
+    }
+
+    /// Returns the work on the graphs of vectors, which is for another thread.
+    pub(crate) fn start_linking(&mut self, threads_max: usize) -> Option<Linking> {
+        let linker = &self.search_setup.as_ref()?.linker;
+        self.data.search.maintain_graphs(linker);
+        linker.start(threads_max)
     }
 
     fn advance_index(&mut self, position: usize) {

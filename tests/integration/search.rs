@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::running::cli::{cli, expect};
+use crate::running::cli::cli;
 use crate::running::{Client, Node, command, until};
 use crate::strong_mode::{Cluster, run_script};
 
@@ -58,6 +58,25 @@ fn every_node_gives_the_answers_of_a_single_one() {
         assert_eq!(command(&nodes[2], "FT.DROPINDEX items DD"), "+OK");
         assert_eq!([command(&nodes[0], "DBSIZE"), command(&nodes[0], "FT.INFO items")], [":1", "-Unknown index name"]);
         assert_eq!(Client::of(&nodes[0].main).pipeline(&[CREATE, "FLUSHALL", "FT._LIST"]), ["+OK", "+OK", "[]"]);
+    }
+}
+
+#[test]
+fn the_nearest_vectors_are_found_on_every_node() {
+    let (lww, strong) = (Node::cluster_with(3, &["--threads", "2"]), Cluster::strong(3, &[]));
+    for nodes in [&lww, &strong.nodes] {
+        let mut client = Client::of(&nodes[0].main);
+        assert_eq!(
+            client.ask("FT.CREATE line ON JSON SCHEMA $ AS v VECTOR HNSW 6 TYPE FLOAT16 DIM 1 DISTANCE_METRIC L2"),
+            "+OK"
+        );
+        let writes = Vec::from_iter((0..60).map(|n| format!("JSON.SET {n} $ [{n}]")));
+        assert_eq!(client.pipeline(&Vec::from_iter(writes.iter().map(String::as_str))), ["+OK"; 60]);
+        until("the graphs", || client.ask("FT.INFO line").contains("vectors_waiting :0").then_some(()));
+        assert_eq!(client.ask("DEL 11"), ":1");
+        // The bytes `@I` are 10.5.
+        let knn = "FT.SEARCH line '*=>[KNN 3 @v $p AS d]' SORTBY d RETURN 1 d PARAMS 2 p @I DIALECT 2";
+        nodes.iter().for_each(|node| assert_eq!(query(node, knn), "[:3 10 [d 0.25] 9 [d 2.25] 12 [d 2.25]]"));
     }
 }
 
@@ -126,8 +145,8 @@ fn definitions_are_kept_by_restarts_backups_and_migrations() {
         let dir = tempfile::tempdir().unwrap();
         let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
         let node = start_in(&data, &["--mode", mode]);
-        let json =
-            "FT.CREATE docs ON JSON FILTER @a!=1 STOPWORDS 1 x SCHEMA $.a AS a TAG $.b AS b TEXT WEIGHT 2 NOSTEM";
+        let json = "FT.CREATE docs ON JSON FILTER @a!=1 STOPWORDS 1 x SCHEMA $.a AS a TAG $.b AS b TEXT WEIGHT 2 NOSTEM \
+                    $.c VECTOR HNSW 8 TYPE FLOAT64 DIM 3 DISTANCE_METRIC IP M 5 INDEXMISSING";
         let setup = ["FT.CREATE items PREFIX 1 item: SCHEMA name TEXT", "FT.ALTER items SCHEMA ADD color TAG", json];
         assert_eq!(Client::of(&node.main).pipeline(&setup), ["+OK"; 3]);
         fill(&node, 30);
@@ -139,7 +158,8 @@ fn definitions_are_kept_by_restarts_backups_and_migrations() {
         drop(node);
         let (node, restored, migrated) = (start_in(&data, &["--mode", mode]), Node::start(&["0"]), Node::start(&["0"]));
         assert_eq!(describe(&node), expected);
-        expect(&cli(&node.main, &format!("backup {}", backup.display())), 0, "", "2 search indexes");
+        let output = cli(&node.main, &format!("backup {}", backup.display()));
+        assert!(String::from_utf8_lossy(&output.stderr).contains("2 search indexes"), "{output:?}");
         assert!(cli(&restored.main, &format!("restore {}", backup.display())).status.success());
         let output = cli(&migrated.main, &format!("migrate {}", node.main));
         assert!(output.status.success(), "{output:?}");

@@ -11,6 +11,7 @@ pub(crate) mod ending;
 pub(crate) mod freeze_guard;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod identity;
+pub(crate) mod indexing;
 pub(crate) mod job_metrics;
 pub(crate) mod keyspace_state;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]

@@ -25,6 +25,7 @@ use crate::jobs::backup::Schedule;
 use crate::protocol::catalog::Section;
 use crate::protocol::keyspace::Mode;
 use crate::script::timer::ScriptControl;
+use crate::search::Linker;
 use crate::storage::search::SearchSetup;
 
 /// Default slow log threshold in microseconds, as in Redis.
@@ -92,6 +93,7 @@ pub struct RuntimeSettings {
     pub(crate) read_from: ReadFrom,
     pub(crate) pipeline_order: PipelineOrder,
     pub(crate) strong_reads: StrongReads,
+    linker: Linker,
     pub(crate) is_replica_read_only: bool,
     pub(crate) failure_timeout: Duration,
     pub(crate) has_short_cas: bool,
@@ -108,7 +110,11 @@ pub struct RuntimeSettings {
 
 impl RuntimeSettings {
     pub(crate) fn search_setup(&self) -> SearchSetup {
-        SearchSetup { definitions: self.catalog.indexes().clone(), memory: self.memory.clone() }
+        SearchSetup {
+            definitions: self.catalog.indexes().clone(),
+            memory: self.memory.clone(),
+            linker: self.linker.clone(),
+        }
     }
 
     /// Creates the initial settings. `shown` lists the fixed ones, sorted by name.
@@ -143,6 +149,7 @@ impl RuntimeSettings {
             read_from: ReadFrom::default(),
             pipeline_order: PipelineOrder::default(),
             strong_reads: StrongReads::default(),
+            linker: Linker::default(),
             is_replica_read_only: false,
             failure_timeout: Duration::ZERO,
             has_short_cas: false,

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::cold::NeedsValues;
 use super::shards::{Gone, Local};
 use super::{DeferredReply, StoreActor, Unread};
+use crate::actors::runtime::indexing;
 use crate::base::hlc::UnixMs;
 use crate::cluster::partition_set::PartitionSet;
 use crate::search::{Reply, Request};
@@ -68,11 +69,7 @@ impl StoreActor {
 
     /// Does a step of work on the indexes. Returns true if more remains.
     pub(super) fn maintain_indexes(&mut self, now: UnixMs, ctx: &mut Context<Self>) -> bool {
-        let has_work = self.core.maintain_indexes(now);
-        #[cfg(any(test, feature = "sim"))]
-        if self.clock.is_simulated() {
-            self.core.verify_indexes();
-        }
+        let has_work = indexing::maintain(&mut self.core, self.clock);
         let due = self.index_fetch_due.load(Relaxed);
         if now < due {
             return has_work || due == UnixMs::MAX;

@@ -18,6 +18,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::leased_reads;
 use super::state::{Calls, Exit, FollowerReads, Group, Groups, Input, Machine, Queued, Sending, Snapshots, Writing};
+use crate::actors::runtime::indexing;
 use crate::actors::store::Defrag;
 use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
@@ -131,11 +132,7 @@ impl Group {
         let clock = self.groups.clock;
         let is_tick = || clock.monotonic() >= self.ticked_at + clock.round_trip.tick(TICK);
         if self.index_due.map_or_else(is_tick, |due| due <= clock.monotonic()) {
-            let has_work = !self.machine.is_lent() && self.machine.store.maintain_indexes(clock.unix_ms());
-            #[cfg(any(test, feature = "sim"))]
-            if clock.is_simulated() && !self.machine.is_lent() {
-                self.machine.store.verify_indexes();
-            }
+            let has_work = !self.machine.is_lent() && indexing::maintain(&mut self.machine.store, clock);
             self.index_due = has_work.then(|| clock.monotonic() + INDEX_PAUSE);
         }
     }

@@ -38,6 +38,8 @@ pub(super) struct Row {
 pub(super) enum Input {
     Column(Column),
     Score,
+    /// The position of a vector clause.
+    Distance(usize),
     /// All fields, as a list of names and values in turn.
     Everything,
 }
@@ -49,6 +51,8 @@ pub(super) struct Pipeline {
     stages: Vec<Stage>,
     /// The names of the last stage's values. That of [`Input::Everything`] is `None`.
     names: Vec<Option<Bytes>>,
+    /// The `k` of a `KNN`, whose rows the first stage selects.
+    nearest: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -247,6 +251,7 @@ impl Pipeline {
             self.stages[0].merge(&mut partial, other);
             budget.allow_bytes(partial.bytes)?;
         }
+        partial.count = self.nearest.map_or(partial.count, |count| partial.count.min(count as u64));
         let mut rows = Vec::new();
         for (position, stage) in self.stages.iter().enumerate() {
             for row in rows {

@@ -9,6 +9,7 @@ use crate::search::args::{Args, bad, keyword, shown, unsupported};
 use crate::search::definition::Definition;
 use crate::search::document::{Column, Form};
 use crate::search::expression::Expression;
+use crate::search::vector::{Goal, VectorQuery};
 use crate::types::collection::CollectionType;
 
 /// The steps, and the values in a row.
@@ -22,8 +23,10 @@ pub(in crate::search) struct Builder<'a> {
     /// Those of the stage that is being built.
     steps: Vec<Step>,
     count: usize,
-    /// After `GROUPBY`, the documents are out of reach.
-    is_grouped: bool,
+    /// The names before the first `GROUPBY`, after which the documents are out of reach.
+    ungrouped: Option<Vec<Option<Bytes>>>,
+    /// Properties that must turn out to be distances. The query is parsed last.
+    unknown: Vec<Bytes>,
     /// The stage that `SORTBY` and `LIMIT` share until the next `GROUPBY`, as in Redis.
     arranged: Option<usize>,
 }
@@ -34,14 +37,14 @@ fn without_at(name: &Bytes) -> Bytes {
 
 impl<'a> Builder<'a> {
     pub(in crate::search) fn new(definition: &'a Definition) -> Self {
-        let pipeline = Pipeline { inputs: Vec::new(), stages: Vec::new(), names: Vec::new() };
-        Self { definition, pipeline, steps: Vec::new(), count: 0, is_grouped: false, arranged: None }
+        let pipeline = Pipeline { inputs: Vec::new(), stages: Vec::new(), names: Vec::new(), nearest: None };
+        Self { definition, pipeline, steps: Vec::new(), count: 0, ungrouped: None, unknown: Vec::new(), arranged: None }
     }
 
     /// Returns false if `option` is no step.
     pub(in crate::search) fn add(&mut self, option: &str, args: &mut Args<'_>) -> Result<bool, ErrorText> {
         match option {
-            "LOAD" if self.is_grouped => return Err("LOAD cannot be applied after GROUPBY".into()),
+            "LOAD" if self.ungrouped.is_some() => return Err("LOAD cannot be applied after GROUPBY".into()),
             "LOAD" if args.take_if("*") => _ = self.load(None, Input::Everything)?,
             "LOAD" => {
                 let names = &mut Args(args.list("LOAD")?);
@@ -50,7 +53,7 @@ impl<'a> Builder<'a> {
                     self.load(Some(names.alias()?.cloned().unwrap_or(name)), Input::Column(column))?;
                 }
             }
-            "ADDSCORES" if !self.is_grouped => _ = self.load(Some(SCORE.into()), Input::Score)?,
+            "ADDSCORES" if self.ungrouped.is_none() => _ = self.load(Some(SCORE.into()), Input::Score)?,
             "APPLY" => {
                 let text = args.value("APPLY")?;
                 let expression = Expression::parse(text, &mut |name| self.property(name))?;
@@ -75,9 +78,13 @@ impl<'a> Builder<'a> {
     }
 
     /// With `in_arrays`, a JSON path gives all its values.
-    pub(in crate::search) fn finish(mut self, in_arrays: bool) -> Pipeline {
+    pub(in crate::search) fn finish(mut self, in_arrays: bool, vectors: &[VectorQuery]) -> Result<Pipeline, ErrorText> {
         if self.arranged.is_none() || !self.steps.is_empty() {
             self.end_stage(End::Arrange(Arrangement::default()));
+        }
+        self.add_distances(vectors);
+        if let Some(name) = self.unknown.first() {
+            return Err(format!("Property `{}` not loaded nor in schema", shown(name)).into());
         }
         // A later `LOAD` may have widened the rows of the stages that come before it.
         let width = self.pipeline.inputs.iter().map(|(at, _)| at + 1).max().unwrap_or(0);
@@ -95,7 +102,24 @@ impl<'a> Builder<'a> {
                 *form = Form::Array;
             }
         }
-        self.pipeline
+        Ok(self.pipeline)
+    }
+
+    fn add_distances(&mut self, vectors: &[VectorQuery]) {
+        let Pipeline { inputs, stages, names, nearest } = &mut self.pipeline;
+        let names = self.ungrouped.as_mut().unwrap_or(names);
+        for (clause, query) in vectors.iter().enumerate().filter(|(_, query)| query.name.is_some()) {
+            let at = names.iter().position(|name| *name == query.name).unwrap_or(names.len());
+            names.extend((at == names.len()).then(|| query.name.clone()));
+            self.unknown.retain(|name| query.name.as_ref() != Some(name));
+            inputs.retain(|(other, _)| *other != at);
+            inputs.push((at, Input::Distance(clause)));
+            if let Goal::Nearest(count) = query.goal {
+                let end = End::Arrange(Arrangement { keys: vec![(at, false)], limit: Some((0, count)) });
+                stages.insert(0, Stage { steps: Vec::new(), width: 0, end });
+                *nearest = Some(count);
+            }
+        }
     }
 
     /// The position of a name, which is added if it is new.
@@ -125,11 +149,14 @@ impl<'a> Builder<'a> {
         }
         let loads_all = names.contains(&None);
         let input = match self.definition.field(&name) {
-            _ if self.is_grouped => return Err(format!("No such property `{}`", shown(&name)).into()),
+            _ if self.ungrouped.is_some() => return Err(format!("No such property `{}`", shown(&name)).into()),
             Some((_, field)) if !loads_all => Input::Column(Column::sortable(self.definition, field)),
             _ if name == SCORE => Input::Score,
             _ if loads_all || name == "__key" => Input::Column(Column::named(self.definition, &name)),
-            _ => return Err(format!("Property `{}` not loaded nor in schema", shown(&name)).into()),
+            _ => {
+                self.unknown.push(name.clone());
+                Input::Column(Column::Nothing)
+            }
         };
         self.load(Some(name), input)
     }
@@ -193,7 +220,8 @@ impl<'a> Builder<'a> {
             return Err(format!("ERR a row may have at most {WIDTH_MAX} properties").into());
         }
         self.end_stage(End::Group(keys, reducers));
-        (self.pipeline.names, self.is_grouped, self.arranged) = (names, true, None);
+        let before = std::mem::replace(&mut self.pipeline.names, names);
+        (self.ungrouped, self.arranged) = (self.ungrouped.take().or(Some(before)), None);
         Ok(())
     }
 

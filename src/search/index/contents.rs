@@ -13,7 +13,7 @@ impl Index {
         list_postings(&self.text, &mut add);
         for field in &self.fields {
             match field {
-                FieldIndex::Text => {}
+                FieldIndex::Text | FieldIndex::Vectors(_) => {}
                 FieldIndex::Tags(tags) => list_postings(tags, &mut add),
                 FieldIndex::Numbers(list) => {
                     let entries = list.slices_from(Position::default()).flatten();
@@ -39,6 +39,7 @@ impl Index {
                 FieldIndex::Text => format!("{} {:?}", run.field, words(&self.text)),
                 // The order of tags is that of their numbers.
                 FieldIndex::Tags(tags) => format!("{} {}", run.field, words(tags).len()),
+                FieldIndex::Vectors(vectors) => run.terms().map(|slot| vectors.describe(slot, id)).collect(),
                 FieldIndex::Numbers(_) => format!("{} {:?}", run.field, Vec::from_iter(run.numbers())),
             });
         }

@@ -3,8 +3,9 @@
 use hashbrown::HashTable;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::slab::Slab;
 use super::sorted_list::{Position, SortedList};
+use crate::base::prefetch::prefetch_all;
+use crate::search::slab::{Slab, widened};
 use crate::search::text::{Language, stem_term};
 
 pub(in crate::search) type TermId = u32;
@@ -55,11 +56,6 @@ pub(in crate::search) struct Dictionary {
     seed: u64,
     /// The memory of the texts and lists.
     bytes: usize,
-}
-
-/// The table takes both the highest and the lowest bits.
-fn widened(hash: u32) -> u64 {
-    u64::from(hash) << 32 | u64::from(hash)
 }
 
 impl Dictionary {
@@ -125,6 +121,13 @@ impl Dictionary {
             });
         }
         self.terms[word].stem()
+    }
+
+    /// Prepares to add or remove a document's postings. The terms then wait for memory together, and not in turn.
+    pub(super) fn prefetch(&self, ids: &[TermId], document: DocumentId) {
+        ids.iter().for_each(|id| prefetch_all(&self.terms[*id]));
+        ids.iter().for_each(|id| self.terms[*id].postings.prefetch_chunks());
+        ids.iter().for_each(|id| self.terms[*id].postings.prefetch_entries(|other| other.document < document));
     }
 
     pub(super) fn add(&mut self, id: TermId, posting: Posting) {

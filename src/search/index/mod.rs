@@ -6,7 +6,6 @@
 mod contents;
 mod dictionary;
 mod record;
-mod slab;
 mod sorted_list;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,12 +18,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub(super) use self::dictionary::{Dictionary, DocumentId, Posting, Term, TermId};
 use self::record::put_runs;
 pub(super) use self::record::{Record, ordered};
-use self::slab::Slab;
 pub(super) use self::sorted_list::{Position, SortedList};
 use super::definition::{Definition, Field, Flag, Kind};
 use super::document::{Source, Values};
 use super::exchange::{Failure, Status};
+use super::slab::Slab;
 use super::text::{for_each_tag, for_each_word, lowercase};
+use super::vector::{Linker, Vectors};
 use crate::base::hlc::UnixMs;
 
 /// A stem counts for this share of its field's weight.
@@ -60,6 +60,7 @@ pub(super) enum FieldIndex {
     Text,
     Tags(Box<Dictionary>),
     Numbers(SortedList<NumberEntry>),
+    Vectors(Box<Vectors>),
 }
 
 pub(crate) struct Index {
@@ -77,7 +78,7 @@ pub(crate) struct Index {
     seed: u64,
     /// Fields have been added since it was created.
     is_extended: bool,
-    /// The memory of the records' data and of the parts, and that of the numbers and tags.
+    /// The memory of the records' data and of the parts, and that of the numbers, tags and vectors.
     record_bytes: usize,
     field_bytes: usize,
 }
@@ -118,6 +119,7 @@ impl Index {
                 Kind::Text { .. } => FieldIndex::Text,
                 Kind::Tag { .. } => FieldIndex::Tags(Box::new(Dictionary::new(self.seed))),
                 Kind::Numeric | Kind::Geo => FieldIndex::Numbers(SortedList::default()),
+                Kind::Vector(spec) => FieldIndex::Vectors(Box::new(Vectors::new(spec, self.seed))),
             });
         }
         self.is_extended |= self.definition.revision != definition.revision;
@@ -177,6 +179,7 @@ impl Index {
         for (position, values) in values {
             match values {
                 Values::Numbers(numbers) => self.add_numbers(&mut draft, position, &numbers),
+                Values::Vectors(vectors) => self.add_vectors(&mut draft, position, &vectors),
                 Values::Strings(strings) => {
                     self.add_strings(&mut draft, position, &definition.fields[position], &strings)
                 }
@@ -218,6 +221,14 @@ impl Index {
                 draft.postings += 1;
             }
         }
+    }
+
+    fn add_vectors(&mut self, draft: &mut Draft, position: usize, added: &[Vec<f64>]) {
+        let FieldIndex::Vectors(vectors) = &mut self.fields[position] else { return };
+        self.field_bytes -= vectors.bytes();
+        let slots = Vec::from_iter(added.iter().map(|vector| vectors.insert(draft.id, vector)));
+        self.field_bytes += vectors.bytes();
+        put_runs(&mut draft.data, position, &slots);
     }
 
     fn add_strings(
@@ -304,6 +315,11 @@ impl Index {
                     run.terms().for_each(|term| postings += u64::from(tags.remove(term, id)));
                     self.field_bytes += tags.bytes();
                 }
+                FieldIndex::Vectors(vectors) => {
+                    self.field_bytes -= vectors.bytes();
+                    run.terms().for_each(|slot| vectors.remove(slot, id));
+                    self.field_bytes += vectors.bytes();
+                }
                 FieldIndex::Numbers(list) => {
                     for entry in run.numbers().map(ordered).map(|[high, low]| [high, low, id]) {
                         let at = list.find(|other| other < entry);
@@ -317,6 +333,7 @@ impl Index {
         }
         words.sort_unstable();
         words.dedup();
+        self.text.prefetch(&words, id);
         words.into_iter().for_each(|term| postings += u64::from(self.text.remove(term, id)));
         if let Some(at) = self.field_expiry_of.remove(&id) {
             self.field_expiries.remove(&(at, id));
@@ -350,10 +367,22 @@ impl Index {
     }
 
     /// Frees some of a dropped index. Returns false if little is left.
-    pub(crate) fn free_page(&mut self) -> bool {
-        let free_tags =
-            |field: &mut FieldIndex| if let FieldIndex::Tags(tags) = field { tags.free_page() } else { false };
-        self.records.free_page() || self.text.free_page() || self.fields.iter_mut().any(free_tags)
+    pub(crate) fn free_page(&mut self, linker: &Linker) -> bool {
+        let free_field = |field: &mut FieldIndex| match field {
+            FieldIndex::Tags(tags) => tags.free_page(),
+            FieldIndex::Vectors(vectors) => vectors.free_page(linker),
+            FieldIndex::Text | FieldIndex::Numbers(_) => false,
+        };
+        self.records.free_page() || self.text.free_page() || self.fields.iter_mut().any(free_field)
+    }
+
+    /// Hands the work on its graphs to the linker.
+    pub(crate) fn maintain_graphs(&mut self, linker: &Linker) {
+        for field in &mut self.fields {
+            if let FieldIndex::Vectors(vectors) = field {
+                vectors.maintain(linker);
+            }
+        }
     }
 
     /// The key of a hash that has lost a field since it was indexed.
@@ -369,11 +398,12 @@ impl Index {
     /// The number of documents in some parts or in all, and the sum of their lengths.
     pub(super) fn totals(&self, includes: Option<&dyn Fn(usize) -> bool>) -> (u64, u64) {
         let Some(includes) = includes else { return (self.len() as u64, self.length) };
-        let status = self.status(includes);
-        (status.documents, status.length)
+        let included = self.parts.iter().filter(|(number, _)| includes((**number).into()));
+        included
+            .fold((0, 0), |(documents, length), (_, it)| (documents + it.documents.len() as u64, length + it.length))
     }
 
-    /// Describes the included parts. The terms and the memory are those of all parts.
+    /// Describes the included parts. The terms, vectors and memory are those of all parts.
     pub(crate) fn status(&self, includes: &dyn Fn(usize) -> bool) -> Status {
         let mut status = Status {
             terms: self.text.len() as u64,
@@ -381,6 +411,13 @@ impl Index {
             document_bytes: self.document_bytes() as u64,
             ..Status::default()
         };
+        for field in &self.fields {
+            if let FieldIndex::Vectors(vectors) = field {
+                status.vectors += vectors.len() as u64;
+                status.waiting_vectors += vectors.waiting() as u64;
+                status.vector_bytes += vectors.bytes() as u64;
+            }
+        }
         for (_, part) in self.parts.iter().filter(|(number, _)| includes((**number).into())) {
             status.documents += part.documents.len() as u64;
             status.length += part.length;
@@ -413,6 +450,7 @@ impl Draft {
     fn post_uses(&mut self, text: &mut Dictionary) -> u16 {
         let mut frequency_max = 0;
         self.uses.sort_unstable();
+        text.prefetch(&Vec::from_iter(self.uses.iter().map(|one| (one >> 32) as TermId)), self.id);
         for uses in self.uses.chunk_by(|a, b| a >> 32 == b >> 32) {
             let mut posting = Posting { document: self.id, frequency: 0, fields: 0 };
             for &one in uses {

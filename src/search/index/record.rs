@@ -3,7 +3,7 @@
 //!
 //! The data is the key, followed by *runs* of 32-bit words. A run's first word has the position of its field in the
 //! highest 10 bits and the number of other words in the rest. Those are the terms of one text in order, the tags of a
-//! field, or the halves of its numbers.
+//! field, the slots of its vectors, or the halves of its numbers.
 
 use crate::base::hlc::UnixMs;
 

@@ -2,11 +2,21 @@
 
 use smallvec::SmallVec;
 
-const CHUNK_ENTRIES_MAX: usize = 256;
+use crate::base::prefetch::{prefetch, prefetch_all};
 
-/// The callers define the order. No chunk is empty.
+const CHUNK_ENTRIES_MAX: usize = 128;
+/// A search reads most of a list of this many chunks.
+const PREFETCHED_CHUNKS_MAX: usize = 32;
+
+/// The callers define the order.
 pub(in crate::search) struct SortedList<T> {
-    chunks: SmallVec<[Vec<T>; 1]>,
+    chunks: SmallVec<[Chunk<T>; 1]>,
+}
+
+struct Chunk<T> {
+    entries: Vec<T>,
+    /// A copy, so that a search reads the entries of only one chunk.
+    last: T,
 }
 
 /// A chunk and an index in it. The end of a list is at the start of the chunk after the last.
@@ -27,23 +37,38 @@ impl<T: Copy> SortedList<T> {
     }
 
     fn find_from(&self, first: usize, is_before: impl Fn(T) -> bool) -> Position {
-        let ends_before = |chunk: &Vec<T>| is_before(chunk[chunk.len() - 1]);
-        // New entries usually belong at the end.
-        if self.chunks.last().is_none_or(ends_before) {
-            return Position(self.chunks.len(), 0);
+        let chunk = self.find_chunk(first, &is_before);
+        Position(chunk, self.chunks.get(chunk).map_or(0, |it| it.entries.partition_point(|entry| is_before(*entry))))
+    }
+
+    #[inline]
+    fn find_chunk(&self, first: usize, is_before: &impl Fn(T) -> bool) -> usize {
+        match &self.chunks[first..] {
+            // New entries usually belong at the end.
+            [.., last] if is_before(last.last) => self.chunks.len(),
+            [next, ..] if !is_before(next.last) => first,
+            rest => first + rest.partition_point(|chunk| is_before(chunk.last)),
         }
-        let chunk = match &self.chunks[first..] {
-            [next, ..] if !ends_before(next) => first,
-            rest => first + rest.partition_point(ends_before),
-        };
-        Position(chunk, self.chunks[chunk].partition_point(|entry| is_before(*entry)))
+    }
+
+    /// Prepares for [`Self::prefetch_entries`].
+    pub(super) fn prefetch_chunks(&self) {
+        prefetch_all(&self.chunks[self.chunks.len().saturating_sub(PREFETCHED_CHUNKS_MAX)..]);
+    }
+
+    /// Prepares for an insertion or removal at the position that [`Self::find`] gives.
+    pub(super) fn prefetch_entries(&self, is_before: impl Fn(T) -> bool) {
+        match self.chunks.get(self.find_chunk(0, &is_before)) {
+            Some(chunk) => prefetch_all(&chunk.entries[..]),
+            None => self.chunks.last().into_iter().for_each(|chunk| prefetch(chunk.entries.as_ptr_range().end)),
+        }
     }
 
     /// Like [`Self::find`], if the result is not before `from`. It is fast for a short distance.
     #[inline]
     pub(in crate::search) fn seek(&self, from: Position, is_before: impl Fn(T) -> bool) -> Position {
         let Some(chunk) = self.chunks.get(from.0) else { return from };
-        match chunk[from.1..].iter().take(4).position(|entry| !is_before(*entry)) {
+        match chunk.entries[from.1..].iter().take(4).position(|entry| !is_before(*entry)) {
             Some(steps) => Position(from.0, from.1 + steps),
             None => self.find_from(from.0, is_before),
         }
@@ -51,12 +76,12 @@ impl<T: Copy> SortedList<T> {
 
     #[inline]
     pub(in crate::search) fn get(&self, at: Position) -> Option<T> {
-        self.chunks.get(at.0).map(|chunk| chunk[at.1])
+        self.chunks.get(at.0).map(|chunk| chunk.entries[at.1])
     }
 
     /// The entries from a position to the end, in pieces.
     pub(in crate::search) fn slices_from(&self, at: Position) -> impl Iterator<Item = &[T]> {
-        self.chunks[at.0..].iter().enumerate().map(move |(n, chunk)| &chunk[if n == 0 { at.1 } else { 0 }..])
+        self.chunks[at.0..].iter().enumerate().map(move |(n, chunk)| &chunk.entries[if n == 0 { at.1 } else { 0 }..])
     }
 
     /// About the number of entries between two positions.
@@ -66,20 +91,22 @@ impl<T: Copy> SortedList<T> {
 
     /// This and [`Self::remove`] keep a total of memory current.
     pub(super) fn insert(&mut self, Position(mut chunk, mut index): Position, entry: T, bytes: &mut usize) {
-        if index == 0 && chunk > 0 && self.chunks[chunk - 1].len() < CHUNK_ENTRIES_MAX {
-            (chunk, index) = (chunk - 1, self.chunks[chunk - 1].len());
+        if index == 0 && chunk > 0 && self.chunks[chunk - 1].entries.len() < CHUNK_ENTRIES_MAX {
+            (chunk, index) = (chunk - 1, self.chunks[chunk - 1].entries.len());
         }
         *bytes -= self.bytes_of(chunk);
         if chunk == self.chunks.len() {
-            self.chunks.push(Vec::new());
+            self.chunks.push(Chunk { entries: Vec::new(), last: entry });
         }
-        let entries = &mut self.chunks[chunk];
+        let Chunk { entries, last } = &mut self.chunks[chunk];
         if entries.len() == entries.capacity() {
             entries.reserve_exact((entries.len() / 4).min(CHUNK_ENTRIES_MAX - entries.len()).max(1));
         }
         entries.insert(index, entry);
+        *last = entries[entries.len() - 1];
         if entries.len() > CHUNK_ENTRIES_MAX {
-            let upper = entries.split_off(CHUNK_ENTRIES_MAX / 2);
+            let upper = Chunk { entries: entries.split_off(CHUNK_ENTRIES_MAX / 2), last: *last };
+            *last = entries[entries.len() - 1];
             entries.shrink_to_fit();
             self.chunks.insert(chunk + 1, upper);
             *bytes += self.bytes_of(chunk + 1);
@@ -89,19 +116,17 @@ impl<T: Copy> SortedList<T> {
 
     pub(super) fn remove(&mut self, Position(chunk, index): Position, bytes: &mut usize) {
         *bytes -= self.bytes_of(chunk);
-        let entries = &mut self.chunks[chunk];
+        let Chunk { entries, last } = &mut self.chunks[chunk];
         entries.remove(index);
-        if entries.is_empty() {
-            self.chunks.remove(chunk);
-            return;
-        } else if entries.len() < entries.capacity() / 2 {
+        let Some(&remaining) = entries.last() else { return drop(self.chunks.remove(chunk)) };
+        *last = remaining;
+        if entries.len() < entries.capacity() / 2 {
             entries.shrink_to_fit();
         }
         *bytes += self.bytes_of(chunk);
     }
 
     fn bytes_of(&self, chunk: usize) -> usize {
-        let header = if chunk < self.chunks.len() { size_of::<Vec<T>>() } else { 0 };
-        header + self.chunks.get(chunk).map_or(0, |entries| entries.capacity() * size_of::<T>())
+        self.chunks.get(chunk).map_or(0, |it| size_of::<Chunk<T>>() + it.entries.capacity() * size_of::<T>())
     }
 }

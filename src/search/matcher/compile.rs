@@ -71,6 +71,10 @@ impl<'a, 'b> Compiler<'a, 'b> {
             }
             Node::Range(field, min, max) => self.numbers(*field, &[[*min, *max]], None),
             Node::Circle(field, area) => self.numbers(*field, &area.score_ranges(), Some(*area)),
+            Node::Near(clause) => {
+                let scores = self.scope.ranges.get(*clause).into_iter().flatten().map(|id| (*id, 0.0)).collect();
+                Matcher::Terms(Expansion { words: Vec::new(), fields: 0, scores })
+            }
             Node::Missing(field) => Matcher::Missing(*field),
             Node::And(parts, proximity) => Matcher::And(self.compile_all(parts)?, *proximity),
             Node::Or(parts) => Matcher::Or(self.compile_all(parts)?),

@@ -1,7 +1,7 @@
 //! Finds and scores the documents that match a query.
 //!
 //! The most selective part of a query lists *candidates*, and the whole query then tests each of them. Candidates are
-//! tested in ascending order, so each list is read forwards.
+//! tested in ascending order, so each list is read forwards. Only a vector search tests documents in any order.
 
 mod compile;
 mod positions;
@@ -21,6 +21,8 @@ use crate::types::geo::search::Area;
 /// What all parts of a query need.
 pub(super) struct Scope<'a> {
     pub(super) index: &'a Index,
+    /// The documents of each vector range.
+    pub(super) ranges: &'a [Vec<DocumentId>],
     pub(super) scoring: Scoring,
     pub(super) budget: &'a Budget<'a>,
 }
@@ -45,7 +47,8 @@ pub(super) struct TermMatcher<'a> {
     /// `None` for a tag.
     fields: Option<TextFields>,
     rarity: f64,
-    at: Cell<Position>,
+    /// The document that was last looked for, and its place.
+    at: Cell<(DocumentId, Position)>,
 }
 
 /// Many terms, whose lists have been merged.
@@ -70,8 +73,10 @@ pub(super) struct NumberMatcher<'a> {
 impl TermMatcher<'_> {
     #[inline]
     fn posting(&self, id: DocumentId) -> Option<Posting> {
-        self.at.set(self.term.postings.seek(self.at.get(), |posting| posting.document < id));
-        self.term.postings.get(self.at.get()).filter(|posting| posting.document == id)
+        let (last, from) = self.at.get();
+        let at = self.term.postings.seek(if id < last { Position::default() } else { from }, |it| it.document < id);
+        self.at.set((id, at));
+        self.term.postings.get(at).filter(|posting| posting.document == id)
     }
 
     /// Returns true if the term is in one of the wanted fields.
@@ -106,7 +111,7 @@ impl NumberMatcher<'_> {
 
 impl Matcher<'_> {
     /// About the number of candidates. `None` if every document is one.
-    fn estimate(&self) -> Option<usize> {
+    pub(super) fn estimate(&self) -> Option<usize> {
         match self {
             Self::Term(matcher) => Some(matcher.term.documents as usize),
             Self::Terms(expansion) => Some(expansion.scores.len()),
@@ -149,8 +154,7 @@ impl Matcher<'_> {
         }
     }
 
-    /// The IDs must not decrease from call to call.
-    fn matches(&self, id: DocumentId, scope: &Scope<'_>) -> bool {
+    pub(super) fn matches(&self, id: DocumentId, scope: &Scope<'_>) -> bool {
         scope.budget.note(1);
         match self {
             Self::All | Self::Optional(_) => true,

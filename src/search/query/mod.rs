@@ -5,10 +5,19 @@ mod scanner;
 
 pub(super) use self::parse::{Syntax, circle, parse, range};
 use super::text::Pattern;
+use super::vector::VectorQuery;
 use crate::types::geo::search::Area;
 
 /// A bit for each text field, by its ordinal.
 pub(super) type TextFields = u128;
+
+pub(super) struct Query {
+    pub(super) root: Node,
+    /// The number of leading fields that it names.
+    pub(super) fields_named: usize,
+    /// Its ranges, and then its `KNN`.
+    pub(super) vectors: Vec<VectorQuery>,
+}
 
 #[derive(Debug)]
 pub(super) enum Node {
@@ -24,6 +33,8 @@ pub(super) enum Node {
     /// Both bounds are included.
     Range(usize, f64, f64),
     Circle(usize, Area),
+    /// The position of a range among the vector clauses.
+    Near(usize),
     Missing(usize),
     And(Vec<Node>, Proximity),
     /// Without alternatives, it matches nothing.

@@ -68,6 +68,14 @@ impl<'a> Scanner<'a> {
         is_next
     }
 
+    /// Takes the next operand if it is this word, in any case.
+    pub(super) fn take_keyword(&mut self, word: &str) -> bool {
+        let mut ahead = *self;
+        let is_next = ahead.operand().is_some_and(|operand| operand.eq_ignore_ascii_case(word.as_bytes()));
+        self.at = if is_next { ahead.at } else { self.at };
+        is_next
+    }
+
     pub(super) fn expect(&mut self, token: &str) -> Result<(), ErrorText> {
         if self.take(token) { Ok(()) } else { Err(self.syntax_error()) }
     }

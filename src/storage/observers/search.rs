@@ -9,7 +9,7 @@ use super::{Cause, Index, Keys};
 use crate::base::database::is_reserved;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
-use crate::search::{self, Definition, Definitions, Source, Stamp};
+use crate::search::{self, Definition, Definitions, Linker, Source, Stamp};
 use crate::storage::table::{PackedRef, WalkCursor, collection_of};
 use crate::types::collection::CollectionType;
 use crate::types::hash;
@@ -172,10 +172,14 @@ impl SearchIndexes {
         positions.into_iter().for_each(|position| self.change(position, change));
     }
 
+    pub(crate) fn maintain_graphs(&mut self, linker: &Linker) {
+        self.all.iter_mut().for_each(|maintained| maintained.index.maintain_graphs(linker));
+    }
+
     /// Frees part of the dropped indexes. Returns false if there are none.
-    pub(crate) fn free_dropped(&mut self) -> bool {
+    pub(crate) fn free_dropped(&mut self, linker: &Linker) -> bool {
         let Some((index, bytes)) = self.dropped.last_mut() else { return false };
-        if !index.free_page() {
+        if !index.free_page(linker) {
             self.bytes -= *bytes;
             self.dropped.pop();
         }

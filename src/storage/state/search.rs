@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use crate::base::memory::NodeMemory;
-use crate::search::SharedDefinitions;
+use crate::search::{Linker, SharedDefinitions};
 
 /// What a node provides for its stores' indexes.
 #[derive(Clone)]
 pub(crate) struct SearchSetup {
     pub(crate) definitions: SharedDefinitions,
     pub(crate) memory: Arc<NodeMemory>,
+    pub(crate) linker: Linker,
 }

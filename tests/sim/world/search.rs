@@ -18,7 +18,8 @@ const KEYS: u64 = 24;
 const ATTEMPTS_MAX: usize = 20;
 const WORDS: [&str; 5] = ["running", "runs", "red", "green,blue", "a.b"];
 /// It also has the registers of the strong clients.
-const CREATE: &str = "FT.CREATE main PREFIX 2 doc: s: SCHEMA v NUMERIC t TEXT g TAG";
+const CREATE: &str = "FT.CREATE main PREFIX 2 doc: s: SCHEMA v NUMERIC t TEXT g TAG \
+                      e VECTOR HNSW 6 TYPE FLOAT16 DIM 4 DISTANCE_METRIC L2";
 const EDITS: [&str; 4] = [
     "FT.CREATE other PREFIX 1 doc: FILTER @v%2==0 SCHEMA t TEXT",
     "FT.ALTER other SCHEMA ADD g TAG",
@@ -78,7 +79,7 @@ async fn work(load: Rc<Workload>) {
     let mut rng = SimRng::new(load.seed, "search");
     while !load.stopped.get() {
         let (key, id) = (format!("doc:{}", rng.range(0..KEYS)), load.history.next_id());
-        let set = format!("HSET {key} v {id} t {} g {}", rng.pick(&WORDS), rng.pick(&WORDS));
+        let set = format!("HSET {key} v {id} e {id:08} t {} g {}", rng.pick(&WORDS), rng.pick(&WORDS));
         let command = match rng.range(0..24) {
             0..=4 => rng.pick(&EDITS).to_owned(),
             5 => format!("DEL {key}"),

@@ -107,7 +107,7 @@ pub(super) async fn resolve_queued(
 impl Call<'_> {
     fn authorize(&self, definition: &Definition, access: KeyAccess) -> Result<(), ErrorText> {
         let (session, index) = (self.entry.session.borrow(), (&*definition.name, &*definition.prefixes));
-        session.login().user().map_or(Ok(()), |user| access::index(&user, self.command, index, access))
+        session.login().user().map_or(Ok(()), |user| access::index(user, self.command, index, access))
     }
 
     /// An index that the user may read.
@@ -192,7 +192,11 @@ impl Call<'_> {
         let query = ["*", "NOCONTENT", "LIMIT", "0", FOUND_KEYS_MAX].map(Bytes::from);
         let (query, mut left) = ([std::slice::from_ref(name), &query].concat(), u64::MAX);
         while left > 0 {
-            let (total, keys) = search::keys_in(self.run(Verb::Search, &query).await?.2);
+            let (searched, _, replies) = self.run(Verb::Search, &query).await?;
+            if searched.id() != definition.id() {
+                return Err("ERR another index has taken the name".into());
+            }
+            let (total, keys) = search::keys_in(replies);
             left = left.min(total).saturating_sub(keys.len() as u64);
             for keys in keys.chunks(DELETED_KEYS_MAX) {
                 let deletes = keys.iter().map(|key| Request::One(Op::new(key.clone(), OpKind::Delete))).collect();

@@ -109,7 +109,14 @@ fn creation(info: &Value) -> Option<Args> {
         }
         let [_, path, _, name, _, kind, options @ ..] = &words[..] else { return None };
         command.extend(args![path, "AS", name, kind]);
-        command.extend_from_slice(options);
+        command.extend(if kind == "VECTOR" { vector_options(options)? } else { options.to_vec() });
     }
     Some(command)
+}
+
+/// Turns `algorithm HNSW data_type FLOAT32 dim 2`, which any flags follow, into `HNSW 4 TYPE FLOAT32 dim 2`.
+fn vector_options(words: &[Bytes]) -> Option<Args> {
+    let [_, algorithm, _, element, rest @ ..] = words else { return None };
+    let count = 2 + rest.iter().filter(|word| *word != "INDEXMISSING").count();
+    Some([args![algorithm, count.to_string(), "TYPE", element], rest.to_vec()].concat())
 }

@@ -2,12 +2,13 @@
 
 use super::*;
 
-const SCHEMA: &str = "SCHEMA t TEXT INDEXEMPTY u TEXT NOSTEM SORTABLE g TAG INDEXMISSING n NUMERIC p GEO";
+const SCHEMA: &str = "SCHEMA t TEXT INDEXEMPTY u TEXT NOSTEM SORTABLE g TAG INDEXMISSING n NUMERIC p GEO \
+                      v VECTOR HNSW 6 TYPE FLOAT16 DIM 2 DISTANCE_METRIC COSINE";
 
 fn documents(stores: u32) -> Stores {
     let mut stores = Stores::new(stores, SCHEMA);
     for line in [
-        "HSET\ta\tt\thello running world\tu\tZebra\tg\tx, A.b\tn\t1\tp\t13.4,52.5",
+        "HSET\ta\tt\thello running world\tu\tZebra\tg\tx, A.b\tn\t1\tp\t13.4,52.5\tv\tAAAB",
         "HSET\tb\tt\tthe world runs; Hello\tu\tapple cats\tg\ty\tn\t2.5\tp\t2.35,48.85",
         "HSET\tc\tt\tone\\.word Änderung\tn\t-3",
         "HSET\td\tt\t\tg\tx\tn\t4",
@@ -60,6 +61,8 @@ fn queries_select_what_redis_selects() {
             ("@t:*", "Syntax error at offset 3 near *"),
             ("@g:{*}", "Syntax error at offset 5 near }"),
             ("hello ~zebra", "[2 a b]"),
+            ("(@n:[0 9])=>[KNN 2 @v $p EF_RUNTIME 5 AS d]\tPARAMS\t2\tp\tAAAA\tDIALECT\t2", "[1 a]"),
+            ("@v:[VECTOR_RANGE 0.5 $p]=>{$EPSILON: 1; $YIELD_DISTANCE_AS: d}\tPARAMS\t2\tp\tAAAA\tDIALECT\t2", "[1 a]"),
             ("@none:x", "[0]"),
             ("@none:x\tDIALECT\t2", "Unknown field at offset 1 near none:x"),
             ("hello (world", "Syntax error at offset 12 near the end"),

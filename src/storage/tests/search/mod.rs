@@ -2,6 +2,7 @@
 
 mod examples;
 mod model;
+mod vectors;
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::storage::search::{SearchSetup, Searched};
 /// Replaces the store's index. See [`Definitions::single`].
 pub(super) fn define(store: &mut Store, id: u64, commands: &[&str]) {
     let definitions = Arc::new(Arc::new(Definitions::single(id, commands)).into());
-    store.search_setup = Some(SearchSetup { definitions, memory: Arc::default() });
+    store.search_setup = Some(SearchSetup { definitions, memory: Arc::default(), linker: Default::default() });
 }
 
 /// Arguments are separated by tabs.
@@ -67,6 +68,7 @@ impl Stores {
         let (request, now) = (Request { revision, task }, self.now);
         let ask = |store: &mut Store| {
             while store.maintain_indexes(now) {}
+            store.start_linking(1).into_iter().for_each(crate::search::Linking::run);
             let Searched::Reply(reply) = store.search_index(&request, None, now, UnixMs::MAX) else { unreachable!() };
             reply
         };

@@ -87,3 +87,9 @@ impl<T> std::ops::IndexMut<u32> for Slab<T> {
         self.slot(id).as_mut().expect("the number is in use")
     }
 }
+
+/// The hash for a table whose entries are a number in a slab and 32 bits of its value's hash. The table uses both the
+/// highest and the lowest bits.
+pub(super) fn widened(hash: u32) -> u64 {
+    u64::from(hash) << 32 | u64::from(hash)
+}

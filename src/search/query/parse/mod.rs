@@ -4,15 +4,18 @@
 //! plain words is one operand, `|` binds tighter than any other space, `@field:` takes a union, and `-` and `~` take
 //! everything up to the closing parenthesis.
 
+mod vector;
+
 use bytes::Bytes;
 
 use super::scanner::{Scanner, unescaped};
-use super::{Node, Proximity, TextFields, Word};
+use super::{Node, Proximity, Query, TextFields, Word};
 use crate::base::error::ErrorText;
 use crate::search::args::{keyword, shown, unsupported};
 use crate::search::definition::{Definition, Field, Flag, Kind};
 use crate::search::limits::NESTING_MAX;
 use crate::search::text::{Pattern, for_each_word, lowercase};
+use crate::search::vector::VectorQuery;
 use crate::types::double;
 use crate::types::geo::Point;
 use crate::types::geo::search::{Area, Shape};
@@ -41,18 +44,21 @@ impl Default for Syntax {
     }
 }
 
-/// Also returns the number of leading fields that the query names.
-pub(in crate::search) fn parse(
-    text: &[u8],
-    definition: &Definition,
-    syntax: &Syntax,
-) -> Result<(Node, usize), ErrorText> {
+pub(in crate::search) fn parse(text: &[u8], definition: &Definition, syntax: &Syntax) -> Result<Query, ErrorText> {
     let input = Scanner::new(text, syntax.dialect == 1);
-    let mut parser = Parser { input, definition, syntax, nesting: 0, fields_named: 0 };
-    let node = if parser.input.peek().is_some() { parser.expression(syntax.fields)? } else { None };
+    let mut parser = Parser { input, definition, syntax, nesting: 0, fields_named: 0, vectors: Vec::new() };
+    let mut root = if parser.input.peek().is_some() { parser.expression(syntax.fields)? } else { None };
+    if parser.input.take("=>") {
+        parser.nearest()?;
+        root.get_or_insert(Node::All);
+    }
     match parser.input.peek() {
         Some(_) => Err(parser.input.syntax_error()),
-        None => Ok((node.unwrap_or(Node::NOTHING), parser.fields_named)),
+        None => Ok(Query {
+            root: root.unwrap_or(Node::NOTHING),
+            fields_named: parser.fields_named,
+            vectors: parser.vectors,
+        }),
     }
 }
 
@@ -65,6 +71,7 @@ struct Parser<'a> {
     syntax: &'a Syntax,
     nesting: usize,
     fields_named: usize,
+    vectors: Vec<VectorQuery>,
 }
 
 fn combined(mut nodes: Vec<Node>, combine: &dyn Fn(Vec<Node>) -> Node) -> Option<Node> {
@@ -90,7 +97,7 @@ impl<'a> Parser<'a> {
         let mut nodes = Vec::new();
         loop {
             nodes.extend(if self.input.is_first_dialect { self.union(fields) } else { self.operand(fields) }?);
-            if matches!(self.input.peek(), None | Some(b')' | b'|')) {
+            if matches!(self.input.peek(), None | Some(b')' | b'|' | b'=')) {
                 return Ok(combined(nodes, &|nodes| Node::And(nodes, self.syntax.proximity)));
             }
         }
@@ -117,7 +124,9 @@ impl<'a> Parser<'a> {
             _ if self.input.take("@") => self.in_fields(fields)?,
             _ => self.text(fields)?,
         };
-        if self.input.take("=>") {
+        let mut ahead = self.input;
+        if ahead.take("=>") && ahead.peek() != Some(b'[') {
+            self.input = ahead;
             node = self.attributes(node)?;
         }
         self.nesting -= 1;
@@ -154,6 +163,9 @@ impl<'a> Parser<'a> {
         if self.input.take("{") {
             return self.tags(with_type("TAG")?).map(Some);
         } else if self.input.take("[") {
+            if !start.is_first_dialect && self.input.take_keyword("VECTOR_RANGE") {
+                return self.vector_range(with_type("VECTOR")?).map(Some);
+            }
             let (at, mut operands) = (self.input, Vec::new());
             while operands.len() < 4
                 && let Some(operand) = self.operand_value()?
@@ -354,9 +366,6 @@ impl<'a> Parser<'a> {
 
     /// What follows `=>`.
     fn attributes(&mut self, mut node: Option<Node>) -> Parsed {
-        if self.input.take("[") {
-            return Err(unsupported("a vector query"));
-        }
         self.input.expect("{")?;
         let mut weight = None;
         while !self.input.take("}") {
@@ -366,7 +375,8 @@ impl<'a> Parser<'a> {
             let (at, value) = (self.input, self.operand_value()?.unwrap_or_default());
             let number = double::parse(&value).filter(|number| number.is_finite());
             let truth = ["FALSE", "TRUE"].iter().position(|word| *word == keyword(&value)).map(|n| n as f64).or(number);
-            let mut unused = Proximity::default();
+            let (mut unused, clause) =
+                (Proximity::default(), if let Some(Node::Near(at)) = node { Some(at) } else { None });
             let proximity = if let Some(Node::And(_, proximity)) = &mut node { proximity } else { &mut unused };
             match (&*keyword(&name), number, truth) {
                 ("WEIGHT", Some(0.0..), _) => weight = number,
@@ -374,6 +384,7 @@ impl<'a> Parser<'a> {
                 ("INORDER", _, Some(truth)) => proximity.is_in_order = truth != 0.0,
                 ("PHONETIC", _, Some(0.0)) => {}
                 ("WEIGHT" | "SLOP" | "INORDER", ..) => return Err(at.syntax_error()),
+                (name, ..) if let Some(clause) = clause => self.vector_option(clause, name, value)?,
                 _ => return Err(unsupported(&format!("the attribute ${}", shown(&name)))),
             }
             self.input.take(";");

@@ -1,0 +1,118 @@
+//! The compact copy of a vector that an index keeps. It gives distances with a known error, so only the few vectors that
+//! may be in a result need their exact distance.
+#![allow(unsafe_code)]
+
+use std::hash::Hash;
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::base::prefetch::prefetch_all;
+
+/// A vector is scaled to this length and rounded, so that no dot product exceeds 31 bits.
+const LENGTH: f64 = i16::MAX as f64;
+/// Covers the rounding of exact distances to 32 bits.
+const MARGIN: f64 = 1.01;
+
+/// A smaller distance is nearer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::search) enum Metric {
+    /// The square of the Euclidean distance.
+    L2,
+    /// One minus the dot product.
+    InnerProduct,
+    Cosine,
+}
+
+impl Metric {
+    pub(super) fn exact(self, a: &[f64], b: &[f64]) -> f64 {
+        let pairs = a.iter().zip(b);
+        match self {
+            Self::L2 => pairs.map(|(a, b)| (a - b) * (a - b)).sum(),
+            Self::InnerProduct => 1.0 - pairs.map(|(a, b)| a * b).sum::<f64>(),
+            Self::Cosine => {
+                let [ab, aa, bb] = pairs.fold([0.0; 3], |[ab, aa, bb], (a, b)| [ab + a * b, aa + a * a, bb + b * b]);
+                (1.0 - ab / (aa * bb).sqrt()).clamp(0.0, 2.0)
+            }
+        }
+    }
+
+    /// The distance between two codes, which is doubled for the cosine.
+    #[inline]
+    pub(super) fn estimate(self, a: &Code, b: &Code) -> f64 {
+        let product = f64::from(dot(&a.values, &b.values)) * a.scale * b.scale;
+        if self == Self::InnerProduct { 1.0 - product } else { a.square + b.square - 2.0 * product }
+    }
+
+    /// The lowest and highest possible distance between the vectors of two codes.
+    #[inline]
+    pub(super) fn bounds(self, a: &Code, b: &Code) -> [f64; 2] {
+        // Rounding has moved each element by at most a half.
+        let (estimate, moved) = (self.estimate(a, b), MARGIN * (a.values.len() as f64).sqrt() / 2.0);
+        if self == Self::InnerProduct && (a.scale == 0.0 || b.scale == 0.0) {
+            return [estimate; 2];
+        } else if self == Self::InnerProduct {
+            let error = a.scale * b.scale * moved * (2.0 * LENGTH + moved) + f64::from(f32::EPSILON);
+            return [estimate - error, estimate + error];
+        }
+        let (root, error) = (estimate.max(0.0).sqrt(), (a.scale + b.scale) * moved);
+        [root - error, root + error].map(|root| root * root.abs() * if self == Self::Cosine { 0.5 } else { 1.0 })
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Code {
+    /// The vector's squared length, as rounded.
+    square: f64,
+    /// What a unit of `values` stands for.
+    scale: f64,
+    values: Arc<[i16]>,
+}
+
+impl Code {
+    /// Returns `None` if the vector has no finite distance to others.
+    pub(super) fn new(vector: &[f64], metric: Metric) -> Option<Self> {
+        let length = vector.iter().map(|value| value * value).sum::<f64>().sqrt();
+        if !length.is_finite() || length == 0.0 && metric == Metric::Cosine {
+            return None;
+        }
+        let factor = if length > 0.0 { LENGTH / length } else { 0.0 };
+        let values: Arc<[i16]> =
+            vector.iter().map(|value| (value * factor + 0.5_f64.copysign(*value)) as i16).collect();
+        let scale = if metric == Metric::Cosine { 1.0 } else { length } / LENGTH;
+        Some(Self { square: f64::from(dot(&values, &values)) * scale * scale, scale, values })
+    }
+
+    pub(super) fn hash(&self, seed: u64) -> u32 {
+        let mut hasher = Xxh3::with_seed(seed);
+        (&self.values, self.scale.to_bits()).hash(&mut hasher);
+        hasher.digest() as u32
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        prefetch_all(&*self.values);
+    }
+}
+
+#[inline]
+fn dot(a: &[i16], b: &[i16]) -> i32 {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") {
+        // SAFETY: the processor has the instructions that the function is compiled for.
+        return unsafe { dot_avx2(a, b) };
+    }
+    dot_portable(a, b)
+}
+
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx2")]
+fn dot_avx2(a: &[i16], b: &[i16]) -> i32 {
+    dot_portable(a, b)
+}
+
+/// The compiler turns this into the vector instructions that its caller may use.
+#[inline(always)]
+fn dot_portable(a: &[i16], b: &[i16]) -> i32 {
+    a.iter().zip(b).fold(0, |sum: i32, (a, b)| sum.wrapping_add(i32::from(*a).wrapping_mul(i32::from(*b))))
+}

@@ -1,0 +1,162 @@
+//! The index of a `VECTOR` field. See ADR 0053.
+//!
+//! The store keeps a [`Code`] of each vector, which is all that `FLAT` needs. For `HNSW`, a [`Linker`] adds the codes
+//! to a graph later. Until then, queries scan them.
+
+mod code;
+mod find;
+mod graph;
+mod linker;
+mod spec;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, Mutex};
+
+use hashbrown::HashTable;
+use smallvec::SmallVec;
+
+use self::code::Code;
+pub(super) use self::find::{Filter, Goal, VectorQuery};
+use self::graph::{Graph, SharedGraph, Slot};
+use self::linker::Linked;
+pub(crate) use self::linker::{Linker, Linking};
+pub(super) use self::spec::Spec;
+use super::slab::{Slab, widened};
+use crate::base::mutex::lock;
+
+/// The memory of an entry apart from its numbers, and that of a node apart from its links.
+const ENTRY_BYTES: usize = 96;
+const NODE_BYTES: usize = 96;
+/// More unused entries are released without waiting for the store's next tick.
+const UNUSED_MAX: usize = 1_024;
+
+type DocumentId = u32;
+
+/// Equal vectors share an entry. As separate nodes, most of them could not be reached.
+#[derive(Default)]
+struct Entry {
+    /// Without it, the vector has no finite distance to others, and is not in the graph.
+    code: Option<Code>,
+    /// Sorted. A released entry has none, and waits for its slot to leave the graph.
+    documents: SmallVec<[DocumentId; 2]>,
+}
+
+pub(super) struct Vectors {
+    spec: Spec,
+    entries: Slab<Entry>,
+    /// The entries that have not been released, each with the hash of its code.
+    by_code: HashTable<(u32, Slot)>,
+    seed: u64,
+    /// The entries that have lost their last document. A change of the document's other fields takes its entry back.
+    unused: Vec<Slot>,
+    /// The number of all vectors, and of the entries that have any.
+    len: usize,
+    used: usize,
+    linked: Option<Arc<Linked>>,
+}
+
+impl Vectors {
+    pub(super) fn new(spec: Spec, seed: u64) -> Self {
+        let linked = spec.graph.map(|options| {
+            let graph = SharedGraph::new(Graph::new(spec.metric, options.degree));
+            Arc::new(Linked { graph, inbox: Mutex::default(), build_width: options.build_width })
+        });
+        let (entries, by_code, unused) = Default::default();
+        Self { spec, entries, by_code, seed, unused, len: 0, used: 0, linked }
+    }
+
+    /// A vector counts as freed once it is removed, so that eviction need not wait for the linker.
+    pub(super) fn bytes(&self) -> usize {
+        let node = self.spec.graph.map_or(0, |options| NODE_BYTES + 2 * options.degree * size_of::<Slot>());
+        // The allocator rounds up by about an eighth.
+        self.used * (ENTRY_BYTES + self.spec.dimensions * size_of::<i16>() * 9 / 8 + node)
+    }
+
+    /// The number of vectors that queries scan because the graph lacks them.
+    pub(super) fn waiting(&self) -> usize {
+        self.linked.as_ref().map_or(0, |linked| lock(&linked.inbox).waiting.len())
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    fn hash(&self, code: Option<&Code>) -> u32 {
+        code.map_or(0, |code| code.hash(self.seed))
+    }
+
+    pub(super) fn insert(&mut self, document: DocumentId, vector: &[f64]) -> Slot {
+        let code = Code::new(vector, self.spec.metric);
+        let hash = self.hash(code.as_ref());
+        let known = self.by_code.find(widened(hash), |it| it.0 == hash && self.entries[it.1].code == code).copied();
+        let slot = known.map_or_else(|| self.add_entry(hash, code), |(_, slot)| slot);
+        let documents = &mut self.entries[slot].documents;
+        (self.len, self.used) = (self.len + 1, self.used + usize::from(documents.is_empty()));
+        documents.insert(documents.partition_point(|other| *other < document), document);
+        slot
+    }
+
+    fn add_entry(&mut self, hash: u32, code: Option<Code>) -> Slot {
+        let slot = self.entries.insert(Entry { code: code.clone(), ..Entry::default() });
+        self.by_code.insert_unique(widened(hash), (hash, slot), |it| widened(it.0));
+        if let Some((linked, code)) = self.linked.as_ref().zip(code) {
+            lock(&linked.inbox).waiting.insert(slot, code);
+        }
+        slot
+    }
+
+    pub(super) fn remove(&mut self, slot: Slot, document: DocumentId) {
+        if self.unused.len() >= UNUSED_MAX {
+            self.release_unused();
+        }
+        let documents = &mut self.entries[slot].documents;
+        documents.remove(documents.partition_point(|other| *other < document));
+        (self.len, self.used) = (self.len - 1, self.used - usize::from(documents.is_empty()));
+        self.unused.extend(documents.is_empty().then_some(slot));
+    }
+
+    fn release_unused(&mut self) {
+        let mut slots = std::mem::take(&mut self.unused);
+        slots.sort_unstable();
+        slots.dedup();
+        slots.retain(|slot| self.entries[*slot].documents.is_empty());
+        for slot in slots {
+            let code = std::mem::take(&mut self.entries[slot]).code;
+            let hash = self.hash(code.as_ref());
+            if let Ok(entry) = self.by_code.find_entry(widened(hash), |it| it.1 == slot) {
+                entry.remove();
+            }
+            if !self.linked.as_ref().is_some_and(|linked| code.is_some() && lock(&linked.inbox).remove(slot)) {
+                self.entries.remove(slot);
+            }
+        }
+    }
+
+    /// Takes back the slots that have left the graph, and hands any further work to the linker.
+    pub(super) fn maintain(&mut self, linker: &Linker) {
+        self.release_unused();
+        let Some(linked) = &self.linked else { return };
+        let freed = std::mem::take(&mut lock(&linked.inbox).freed);
+        freed.into_iter().for_each(|slot| _ = self.entries.remove(slot));
+        linker.add_if_behind(linked);
+    }
+
+    /// See [`Slab::free_page`].
+    pub(super) fn free_page(&mut self, linker: &Linker) -> bool {
+        self.linked.take().into_iter().for_each(|linked| linker.discard(linked));
+        self.entries.free_page()
+    }
+
+    /// Describes a vector, and panics unless a query can find it.
+    #[cfg(any(test, feature = "sim"))]
+    pub(super) fn describe(&self, slot: Slot, owner: DocumentId) -> String {
+        let Entry { code, documents } = &self.entries[slot];
+        let has_it = |linked: &Arc<Linked>| {
+            let graph = linked.graph.read();
+            lock(&linked.inbox).waiting.get(&slot).or(graph.get(slot)) == code.as_ref()
+        };
+        assert!(documents.contains(&owner) && self.linked.as_ref().is_none_or(has_it));
+        format!("{code:?}")
+    }
+}
