@@ -47,8 +47,9 @@ def run(name, node):
         subprocess.run([PYTHON, "-m", "pytest", *SELECTION, *options, *report], cwd=SOURCE, check=True)
         results = HOME / "search.xml"
         results.unlink(missing_ok=True)
-        command = [PYTHON, "-m", "pytest", *SEARCH, *options, *report, "--tb", "no", "--junit-xml", results]
-        subprocess.run(command, cwd=SOURCE, check=False)
+        command = [PYTHON, "-m", "pytest", *SEARCH, *options, *report, "--junit-xml", results]
+        output = subprocess.run(command, cwd=SOURCE, check=False, stdout=subprocess.PIPE, text=True).stdout
+        print(output.splitlines()[-1], flush=True)
         tests = list(ElementTree.parse(results).iter("testcase"))
         failed = [(test.get("name"), test.findtext("failure") or test.findtext("error")) for test in tests]
         unexpected = [name for name, text in failed if text and not REFUSAL.search(text)]

@@ -29,7 +29,7 @@ fn hello_switches_protocol_and_describes_the_server() {
     assert_eq!(
         shown(&value, session.wire()).split("%4").next().unwrap(),
         "%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.4.0\r\n$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:7\r\n\
-         $4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*2\r\n"
+         $4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*3\r\n"
     );
     assert_eq!(reply(&mut session, SessionCommand::ClientName), Value::bulk("bob"));
     assert_eq!(reply(&mut session, SessionCommand::Reset), Value::simple("RESET"));
