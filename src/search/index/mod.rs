@@ -29,8 +29,9 @@ use crate::base::hlc::UnixMs;
 
 /// A stem counts for this share of its field's weight.
 const STEM_WEIGHT: f64 = 0.2;
-/// The memory of an entry in both maps of expiry times.
+/// The memory of an entry in both maps of expiry times, for an indexed hash and for a skipped one.
 const EXPIRY_BYTES: usize = 48;
+const SKIPPED_BYTES: usize = 160;
 
 /// The [`ordered`] halves of a number, and its document.
 pub(super) type NumberEntry = [u32; 3];
@@ -53,6 +54,8 @@ struct Part {
     postings: u64,
     failures: u64,
     last_failure: Option<Box<Failure>>,
+    /// Hashes that are not indexed, but may qualify when a field expires, and the time of that.
+    skipped: BTreeMap<Bytes, UnixMs>,
 }
 
 pub(super) enum FieldIndex {
@@ -71,6 +74,7 @@ pub(crate) struct Index {
     pub(super) fields: Vec<FieldIndex>,
     field_expiries: BTreeSet<(UnixMs, DocumentId)>,
     field_expiry_of: BTreeMap<DocumentId, UnixMs>,
+    skipped_expiries: BTreeSet<(UnixMs, Bytes)>,
     /// The documents of cleared parts, which have yet to be removed.
     cleared: Vec<DocumentId>,
     /// The sum of the documents' lengths.
@@ -100,6 +104,7 @@ impl Index {
             fields: Vec::new(),
             field_expiries: BTreeSet::new(),
             field_expiry_of: BTreeMap::new(),
+            skipped_expiries: BTreeSet::new(),
             cleared: Vec::new(),
             length: 0,
             seed,
@@ -148,6 +153,11 @@ impl Index {
         &self.records[id]
     }
 
+    #[inline]
+    pub(super) fn prefetch_record(&self, id: DocumentId) {
+        self.records.prefetch(id);
+    }
+
     pub(super) fn ids(&self) -> impl Iterator<Item = DocumentId> {
         self.records.ids()
     }
@@ -162,11 +172,12 @@ impl Index {
     pub(crate) fn insert(&mut self, part: usize, source: Source<'_>, stamp: Stamp) {
         let (definition, id) = (self.definition.clone(), self.records.next_id());
         if !source.is_selected(&definition) {
-            return;
+            return self.skip(part, source.key, stamp);
         }
         let values = match source.values(&definition) {
             Ok(values) => values,
             Err(reason) => {
+                self.skip(part, source.key, stamp);
                 let (part, key) = (self.parts.entry(part as u16).or_default(), Bytes::copy_from_slice(source.key));
                 part.failures += 1;
                 part.last_failure = Some(Box::new(Failure { time: stamp.time, key, reason }));
@@ -208,6 +219,19 @@ impl Index {
             self.field_expiries.insert((at, id));
             self.field_expiry_of.insert(id, at);
         }
+    }
+
+    fn skip(&mut self, part: usize, key: &[u8], stamp: Stamp) {
+        let Some(at) = stamp.field_expiry else { return };
+        let key = Bytes::copy_from_slice(key);
+        self.record_bytes += key.len() + SKIPPED_BYTES;
+        self.parts.entry(part as u16).or_default().skipped.insert(key.clone(), at);
+        self.skipped_expiries.insert((at, key));
+    }
+
+    fn forget_skipped(&mut self, key: Bytes, at: UnixMs) {
+        self.record_bytes -= key.len() + SKIPPED_BYTES;
+        self.skipped_expiries.remove(&(at, key));
     }
 
     fn add_numbers(&mut self, draft: &mut Draft, position: usize, numbers: &[f64]) {
@@ -286,7 +310,10 @@ impl Index {
     }
 
     pub(crate) fn remove(&mut self, part: usize, key: &[u8]) {
-        let Some(documents) = self.parts.get_mut(&(part as u16)).map(|part| &mut part.documents) else { return };
+        let Some(Part { documents, skipped, .. }) = self.parts.get_mut(&(part as u16)) else { return };
+        if let Some((key, at)) = skipped.remove_entry(key) {
+            return self.forget_skipped(key, at);
+        }
         let hash = |key: &[u8]| xxh3_64_with_seed(key, self.seed);
         let Ok(entry) = documents.find_entry(hash(key), |id| self.records[*id].key() == key) else { return };
         let (id, _) = entry.remove();
@@ -348,6 +375,7 @@ impl Index {
         if let Some(part) = self.parts.remove(&(part as u16)) {
             self.record_bytes -= part.documents.allocation_size();
             self.cleared.extend(part.documents);
+            part.skipped.into_iter().for_each(|(key, at)| self.forget_skipped(key, at));
         }
     }
 
@@ -385,9 +413,10 @@ impl Index {
         }
     }
 
-    /// The key of a hash that has lost a field since it was indexed.
+    /// The key of a hash that has lost a field since it was read.
     pub(crate) fn outdated_key(&self, now: UnixMs) -> Option<&[u8]> {
-        self.field_expiries.first().filter(|(at, _)| *at <= now).map(|(_, id)| self.records[*id].key())
+        let indexed = self.field_expiries.first().filter(|(at, _)| *at <= now).map(|(_, id)| self.records[*id].key());
+        indexed.or_else(|| self.skipped_expiries.first().filter(|(at, _)| *at <= now).map(|(_, key)| &key[..]))
     }
 
     /// Returns true if `includes` accepts every part that has documents.

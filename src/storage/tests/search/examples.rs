@@ -177,3 +177,15 @@ fn a_cache_evicts_documents_whose_index_fills_it() {
     assert!(stores.all[0].data.search.bytes > 600_000);
     assert_eq!(run(&mut stores.all[0], &op("large", plain_set(), &"x".repeat(500_000)), T0 + 500).0, "+OK");
 }
+
+#[test]
+fn a_hash_is_indexed_when_the_field_that_kept_it_out_expires() {
+    for (schema, value) in [("SCHEMA t TEXT n NUMERIC", "many"), ("FILTER !exists(@n) SCHEMA t TEXT", "1")] {
+        let mut stores = Stores::new(1, schema);
+        stores.run(&split(&format!("HSET\ta\tt\thello\tn\t{value}")));
+        stores.run(&split("HPEXPIRE\ta\t100\tFIELDS\t1\tn"));
+        assert_eq!(stores.query(Verb::Search, &split("hello\tNOCONTENT")), "[0]", "{schema}");
+        stores.now += 100;
+        assert_eq!(stores.query(Verb::Search, &split("hello\tNOCONTENT")), "[1 a]", "{schema}");
+    }
+}
