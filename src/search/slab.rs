@@ -1,5 +1,7 @@
 //! Values under small numbers that are reused. It grows by pages, so that growing copies nothing.
 
+use crate::base::prefetch::prefetch_all;
+
 const PAGE_ENTRIES: usize = 1_024;
 
 pub(super) struct Slab<T> {
@@ -54,6 +56,11 @@ impl<T> Slab<T> {
     #[inline]
     pub(super) fn get(&self, id: u32) -> Option<&T> {
         self.pages.get(id as usize / PAGE_ENTRIES)?.get(id as usize % PAGE_ENTRIES)?.as_ref()
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self, id: u32) {
+        prefetch_all(&self.pages[id as usize / PAGE_ENTRIES][id as usize % PAGE_ENTRIES]);
     }
 
     /// The numbers in use, ascending.

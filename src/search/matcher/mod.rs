@@ -18,6 +18,9 @@ use crate::base::error::ErrorText;
 use crate::types::geo::Point;
 use crate::types::geo::search::Area;
 
+/// The records of this many candidates are prefetched together.
+const PREFETCH_BATCH: usize = 32;
+
 /// What all parts of a query need.
 pub(super) struct Scope<'a> {
     pub(super) index: &'a Index,
@@ -219,6 +222,10 @@ impl Matcher<'_> {
         self.add_candidates(true, &mut candidates);
         candidates.sort_unstable();
         candidates.dedup();
-        candidates.into_iter().try_for_each(&mut test)
+        for batch in candidates.chunks(PREFETCH_BATCH) {
+            batch.iter().for_each(|id| scope.index.prefetch_record(*id));
+            batch.iter().copied().try_for_each(&mut test)?;
+        }
+        Ok(())
     }
 }

@@ -105,10 +105,22 @@ fn dot(a: &[i16], b: &[i16]) -> i32 {
     dot_portable(a, b)
 }
 
+/// The compiler would use only half of each register for `dot_portable`.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2")]
 fn dot_avx2(a: &[i16], b: &[i16]) -> i32 {
-    dot_portable(a, b)
+    use std::arch::x86_64::{__m256i, _mm256_add_epi32, _mm256_madd_epi16, _mm256_setzero_si256};
+    use std::mem::transmute;
+
+    let ((a, a_rest), (b, b_rest), mut sums) = (a.as_chunks(), b.as_chunks(), _mm256_setzero_si256());
+    // SAFETY: these types have the same size, and any bits are valid for them.
+    let register = |values: &[i16; 16]| unsafe { transmute::<[i16; 16], __m256i>(*values) };
+    for (a, b) in a.iter().zip(b) {
+        sums = _mm256_add_epi32(sums, _mm256_madd_epi16(register(a), register(b)));
+    }
+    // SAFETY: as above.
+    let sums = unsafe { transmute::<__m256i, [i32; 8]>(sums) };
+    sums.into_iter().fold(dot_portable(a_rest, b_rest), i32::wrapping_add)
 }
 
 /// The compiler turns this into the vector instructions that its caller may use.

@@ -19,6 +19,8 @@ pub(super) type Slot = u32;
 const INCOMING_MIN: u32 = 2;
 /// The nodes that are asked for such a link.
 const ADOPTERS_MAX: usize = 256;
+/// A search prefetches the vector this far ahead. Prefetching all neighbours at once is slower.
+const PREFETCH_DISTANCE: usize = 2;
 
 /// A distance and a slot, which sort in that order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -123,9 +125,9 @@ impl Graph {
     fn descend(&self, target: &Code, level: usize) -> Option<(Near, usize)> {
         let (mut best, top) = (self.near(target, self.entry?), self.links[self.entry? as usize].len() - 1);
         for above in (level + 1..=top).rev() {
-            let links = |from: Near| self.links[from.slot() as usize][above].iter();
-            while let Some(next) = links(best).map(|slot| self.near(target, *slot)).min().filter(|next| *next < best) {
-                best = next;
+            let mut from = None;
+            while from.replace(best) != Some(best) {
+                self.measure(target, &self.links[best.slot() as usize][above], |near| best = best.min(near));
             }
         }
         Some((best, level.min(top)))
@@ -133,30 +135,42 @@ impl Graph {
 
     fn search_level(&self, target: &Code, start: Near, level: usize, width: usize, guide: &Guide<'_>) -> Vec<Near> {
         let (mut visited, mut open) = (Slots::new(self.codes.len()), BinaryHeap::from([Reverse(start)]));
-        let mut found = BinaryHeap::from_iter((guide.accepts)(start.slot()).then_some(start));
+        let (mut found, mut fresh) = (BinaryHeap::new(), Vec::with_capacity(self.links_max(level)));
         let is_useful = |found: &BinaryHeap<Near>, near: Near| found.len() < width || Some(&near) <= found.peek();
-        let mut fresh = Vec::with_capacity(self.links_max(level));
+        let links = |node: Near| &self.links[node.slot() as usize][level][..];
         visited.insert(start.slot());
         while let Some(Reverse(next)) = open.pop().filter(|next| is_useful(&found, next.0)) {
             fresh.clear();
-            fresh.extend(self.links[next.slot() as usize][level].iter().filter(|slot| visited.insert(**slot)));
+            fresh.extend(links(next).iter().filter(|slot| visited.insert(**slot)));
             if !(guide.may_continue)(fresh.len()) {
                 return Vec::new();
             }
-            fresh.iter().for_each(|slot| prefetch_all(&self.codes[*slot as usize]));
-            fresh.iter().for_each(|slot| self.code(*slot).prefetch());
-            for near in fresh.iter().map(|slot| self.near(target, *slot)) {
+            open.peek().into_iter().for_each(|likely| prefetch_all(links(likely.0)));
+            self.measure(target, &fresh, |near| {
                 if is_useful(&found, near) {
                     prefetch_all(&self.links[near.slot() as usize]);
                     open.push(Reverse(near));
-                    found.extend((guide.accepts)(near.slot()).then_some(near));
-                    if found.len() > width {
-                        found.pop();
-                    }
                 }
+            });
+            // A filter is slow, so it is applied only to the few nodes whose links are followed.
+            found.extend((guide.accepts)(next.slot()).then_some(next));
+            if found.len() > width {
+                found.pop();
             }
         }
         found.into_sorted_vec()
+    }
+
+    /// Visits the distances to some nodes. Waiting for memory takes most of the time.
+    #[inline]
+    fn measure(&self, target: &Code, slots: &[Slot], mut visit: impl FnMut(Near)) {
+        slots.iter().for_each(|slot| prefetch_all(&self.codes[*slot as usize]));
+        let mut ahead = slots.iter().map(|slot| self.code(*slot));
+        ahead.by_ref().take(PREFETCH_DISTANCE).for_each(Code::prefetch);
+        for slot in slots {
+            ahead.next().into_iter().for_each(Code::prefetch);
+            visit(self.near(target, *slot));
+        }
     }
 
     /// Adds candidates to a node's links, nearest first, unless a nearer link already leads towards them.
@@ -174,8 +188,8 @@ impl Graph {
     }
 
     fn sorted_by_distance(&self, from: Slot, slots: &[Slot]) -> Vec<Near> {
-        slots.iter().for_each(|slot| self.code(*slot).prefetch());
-        let mut all = Vec::from_iter(slots.iter().map(|slot| self.near(self.code(from), *slot)));
+        let mut all = Vec::with_capacity(slots.len());
+        self.measure(self.code(from), slots, |near| all.push(near));
         all.sort_unstable();
         all
     }
