@@ -69,7 +69,7 @@ pub(super) struct NumberMatcher<'a> {
     ranges: Vec<RangeInclusive<f64>>,
     /// For positions, whose ranges cover more than this.
     area: Option<Area>,
-    /// All candidates come from these ranges, so they need no test.
+    /// Is set while candidates from only these ranges are visited, because those need no test.
     is_implied: Cell<bool>,
 }
 
@@ -131,8 +131,8 @@ impl Matcher<'_> {
         }
     }
 
-    /// Needs an [`Self::estimate`]. With `is_only_source`, no other part of the query adds candidates.
-    fn add_candidates(&self, is_only_source: bool, out: &mut Vec<DocumentId>) {
+    /// Needs an [`Self::estimate`]. Returns the numeric part that all candidates are known to match, if any.
+    fn add_candidates(&self, out: &mut Vec<DocumentId>) -> Option<&NumberMatcher<'_>> {
         match self {
             Self::Term(matcher) => {
                 for postings in matcher.term.postings.slices_from(Position::default()) {
@@ -141,20 +141,20 @@ impl Matcher<'_> {
             }
             Self::Terms(expansion) => out.extend(expansion.scores.iter().map(|(document, _)| document)),
             Self::Numbers(matcher) => {
-                matcher.is_implied.set(is_only_source && matcher.area.is_none());
                 for (from, max) in matcher.ranges.iter().map(|range| matcher.bounds(range)) {
                     let entries = matcher.list.slices_from(from).flatten();
                     out.extend(entries.take_while(|[high, low, _]| [*high, *low] <= max).map(|entry| entry[2]));
                 }
+                return matcher.area.is_none().then_some(matcher);
             }
             Self::And(parts, _) => {
-                let best = parts.iter().min_by_key(|part| part.estimate().unwrap_or(usize::MAX));
-                best.into_iter().for_each(|best| best.add_candidates(is_only_source, out));
+                return parts.iter().min_by_key(|part| part.estimate().unwrap_or(usize::MAX))?.add_candidates(out);
             }
-            Self::Or(parts) => parts.iter().for_each(|part| part.add_candidates(false, out)),
-            Self::Weighted(_, inner) => inner.add_candidates(is_only_source, out),
+            Self::Or(parts) => parts.iter().for_each(|part| _ = part.add_candidates(out)),
+            Self::Weighted(_, inner) => return inner.add_candidates(out),
             Self::All | Self::Missing(_) | Self::Not(_) | Self::Optional(_) => {}
         }
+        None
     }
 
     pub(super) fn matches(&self, id: DocumentId, scope: &Scope<'_>) -> bool {
@@ -219,13 +219,15 @@ impl Matcher<'_> {
             return scope.index.ids().try_for_each(test);
         };
         let mut candidates = Vec::with_capacity(count);
-        self.add_candidates(true, &mut candidates);
+        let implied = self.add_candidates(&mut candidates);
         candidates.sort_unstable();
         candidates.dedup();
+        implied.inspect(|numbers| numbers.is_implied.set(true));
         for batch in candidates.chunks(PREFETCH_BATCH) {
             batch.iter().for_each(|id| scope.index.prefetch_record(*id));
             batch.iter().copied().try_for_each(&mut test)?;
         }
+        implied.inspect(|numbers| numbers.is_implied.set(false));
         Ok(())
     }
 }

@@ -66,6 +66,26 @@ fn replies_are_those_of_redis() {
 }
 
 #[test]
+fn a_filter_tells_documents_with_equal_vectors_apart() {
+    for algorithm in ["FLAT", "HNSW"] {
+        let mut stores = Stores::new(1, &(schema(algorithm, 1, "L2") + " n NUMERIC"));
+        for n in 0..9 {
+            set(&mut stores, &format!("k{n}"), &format!("t{n}"), &[1.0]);
+            stores.run(&split(&format!("HSET\tk{n}\tn\t{n}")));
+        }
+        for filter in ["@n:[3 4]", "@g:{t3|t4}", "@n:[3 5] -@g:{t5}", "@n:[3 3]|@n:[4 4]", "-@n:[0 2] -@n:[5 9]"] {
+            for query in [format!("({filter})=>[KNN 5 @v $p]"), format!("({filter}) @v:[VECTOR_RANGE 2 $p]")] {
+                assert_eq!(
+                    ask(&mut stores, Verb::Search, &format!("{query}\tNOCONTENT"), &[0.0]),
+                    "[2 k3 k4]",
+                    "{query}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
 fn a_json_document_has_the_distance_of_its_nearest_vector() {
     let mut stores =
         Stores::new(1, "ON JSON SCHEMA $.v[*] AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE");
