@@ -16,8 +16,11 @@ const STEP_PAUSE_MS: u64 = 1;
 /// After a pass without gain, the next waits this many times its duration, and at least `BACKOFF_MS_MIN`.
 const BACKOFF_FACTOR: u64 = 4;
 const BACKOFF_MS_MIN: u64 = 500;
+/// A node may exceed its memory limit by half, and at least by this much, before it purges eagerly.
+const EXCESS_BYTES_MIN: usize = 64 << 20;
 
 static PURGE: OnceLock<fn()> = OnceLock::new();
+static SET_EAGER_PURGING: OnceLock<fn(bool)> = OnceLock::new();
 /// Memory accounted for by all shards of the process.
 static STORED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
@@ -31,6 +34,21 @@ pub fn enable_defrag(purge: fn()) {
 pub(crate) fn purge_free_pages() {
     if let Some(purge) = PURGE.get() {
         purge();
+    }
+}
+
+/// `set` must switch whether all threads return pages to the system as soon as they are free.
+#[doc(hidden)]
+pub fn enable_eager_purging(set: fn(bool)) {
+    SET_EAGER_PURGING.get_or_init(|| set);
+}
+
+/// Purges eagerly, which is slower, while the process is far above its memory limit. Otherwise each thread that has
+/// copied part of a snapshot keeps some free pages, and together they take a small node past twice its limit.
+pub(crate) fn adjust_purging(limit: Option<usize>) {
+    let is_far_above = |limit| process::resident_bytes().saturating_sub(limit) > EXCESS_BYTES_MIN.max(limit / 2);
+    if let Some(set) = SET_EAGER_PURGING.get() {
+        set(limit.is_some_and(is_far_above));
     }
 }
 

@@ -75,9 +75,9 @@ mod watch;
 
 pub(crate) use blocking::{UpdateWaits, WakeWaits};
 use cold_gc::ColdGc;
+pub(crate) use defrag::{Defrag, adjust_purging, purge_free_pages};
 #[doc(hidden)]
-pub use defrag::enable_defrag;
-pub(crate) use defrag::{Defrag, purge_free_pages};
+pub use defrag::{enable_defrag, enable_eager_purging};
 pub use events::{EventSink, KeyspaceEvents, Notify};
 pub(crate) use eviction::{Backfill, Discard, MakeRoom, SetPolicy};
 pub(crate) use merge_frame::MergeFrame;

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::loading::{self, Piece, replace_files};
 use super::machine::{SLICE_BYTES, apply_entry};
 use super::state::{Exit, Group, Groups, Input, LocalReport};
-use crate::actors::store::purge_free_pages;
+use crate::actors::store::{adjust_purging, purge_free_pages};
 use crate::base::reply::DISK_ERROR;
 use crate::cluster::raft::placement::Placement;
 use crate::cluster::raft::{Log, Replica, Reset, SetAsideCause, SnapshotOffer, Start};
@@ -148,6 +148,8 @@ impl Lifecycle {
             files.set_aside_lone_logs(&data_dir, &format!("logs of {shard}, because their snapshot is missing"))?;
             Ok((loading::read(&mut files, &sender)?, files))
         });
+        let (limit, is_main_shard) =
+            (groups.settings.memory.limit(), groups.view.load().keyspaces.main_shard() == Some(id));
         let store = async move {
             while let Some(batch) = batches.recv().await {
                 let mut budget = SLICE_BYTES;
@@ -156,6 +158,9 @@ impl Lifecycle {
                         Piece::Entry(entry) => apply_entry(&mut machine, &entry, &mut budget).await?,
                         piece => piece.apply(&mut machine)?,
                     }
+                }
+                if is_main_shard {
+                    adjust_purging(limit);
                 }
                 yield_now().await;
             }

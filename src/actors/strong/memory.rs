@@ -1,7 +1,7 @@
 //! Keeps a replica's data and log within the node's memory limit and disk space, and reports the replicas' statistics.
 
 use super::state::{Group, Groups, Input};
-use crate::actors::store::StoreStats;
+use crate::actors::store::{StoreStats, adjust_purging};
 use crate::base::counters::Counter;
 use crate::base::database::KeyCount;
 use crate::base::eviction::{Eviction, Policy};
@@ -68,6 +68,9 @@ impl Group {
 
     /// Call this once a tick.
     pub(super) fn defragment(&mut self, now: UnixMs) {
+        if self.is_main_shard && !self.replica.is_idle() {
+            adjust_purging(self.memory.node.limit());
+        }
         while self.defrag.tick(&mut self.machine.store, now).is_some()
             && self.groups.clock.unix_ms() < now + DEFRAG_MS_PER_TICK
         {}

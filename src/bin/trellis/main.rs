@@ -6,6 +6,7 @@ mod dev;
 #[cfg(target_os = "linux")]
 mod huge_pages;
 mod memory;
+mod purging;
 mod reload;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -36,13 +37,6 @@ static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 #[cfg(not(target_os = "linux"))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-// SAFETY: this is the declaration in `mimalloc.h`, and any thread may call the function at any time.
-#[allow(unsafe_code)]
-unsafe extern "C" {
-    /// Returns the calling thread's free pages to the system.
-    safe fn mi_collect(force: bool);
-}
 
 const WAYS_TO_START: &str = "\
 There are three ways to start Trellis:
@@ -101,7 +95,7 @@ fn main() -> ExitCode {
     }
     #[cfg(target_os = "linux")]
     huge_pages::configure();
-    trellis::actors::store::enable_defrag(|| mi_collect(true));
+    purging::configure();
     if let Err(error) = fit_connections(&mut config, &mut services) {
         telemetry::write_line(format_args!("trellis: {error}"));
         telemetry::flush(LOG_FLUSH_MAX);
