@@ -21,17 +21,20 @@ SOURCE = HOME / f"redis-{VERSION}"
 # The other tests of test_bloom.py need cuckoo filters, count-min sketches, top-k or t-digest.
 EXPRESSION = "test_json.py or (test_bf_ and not test_bf_reserve and not test_bf_false_flags_are_not_sent)"
 SELECTION = ("tests/test_json.py", "tests/test_bloom.py", "-k", EXPRESSION)
-# These two expect the default scorer of Redis 7, which is the version that Trellis reports.
-SEARCH = ("tests/test_search.py", "-m", "not onlycluster", "-k", "not test_scores and not (test_scorer and not scorer_with)")
+# The first two expect the default scorer of Redis 7, which is the version that Trellis reports. The last ones do not work
+# with `--protocol 3`.
+SEARCH = "not test_scores and not (test_scorer and not scorer_with) and not resp3_bytes_keys"
+# It expects results of equal rank in the order of one transaction's writes.
+NOT_IN_LWW = " and not test_search_commands_in_pipeline"
 REFUSAL = re.compile(r"unknown command 'FT\.|is not supported")
 
 
 def install():
-    if SOURCE.exists() and any(HOME.glob("venv/lib/*/site-packages/numpy")):
+    if SOURCE.exists() and any(HOME.glob("venv/lib/*/site-packages/pytest_asyncio")):
         return
     subprocess.run([sys.executable, "-m", "venv", PYTHON.parents[1]], check=True)
     pip = [PYTHON, "-m", "pip", "--quiet", "--disable-pip-version-check"]
-    subprocess.run([*pip, "install", "pytest==9.*", "packaging", "ujson", "coverage", "numpy"], check=True)
+    subprocess.run([*pip, "install", "pytest==9.*", "pytest-asyncio", "packaging", "ujson", "coverage", "numpy"], check=True)
     download = ["download", "--no-deps", "--no-binary", "redis", "--dest", HOME, f"redis=={VERSION}"]
     subprocess.run([*pip, *download], check=True)
     with tarfile.open(f"{SOURCE}.tar.gz") as archive:
@@ -47,7 +50,8 @@ def run(name, node):
         subprocess.run([PYTHON, "-m", "pytest", *SELECTION, *options, *report], cwd=SOURCE, check=True)
         results = HOME / "search.xml"
         results.unlink(missing_ok=True)
-        command = [PYTHON, "-m", "pytest", *SEARCH, *options, *report, "--junit-xml", results]
+        search = ["tests/test_search.py", "-m", "not onlycluster", "-k", SEARCH + NOT_IN_LWW * (name == "lww")]
+        command = [PYTHON, "-m", "pytest", *search, *options, *report, "--junit-xml", results]
         output = subprocess.run(command, cwd=SOURCE, check=False, stdout=subprocess.PIPE, text=True).stdout
         print(output.splitlines()[-1], flush=True)
         tests = list(ElementTree.parse(results).iter("testcase"))

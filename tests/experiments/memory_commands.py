@@ -155,7 +155,7 @@ TYPES = {
         "SET small a",
         """FT.SEARCH big * LIMIT 0 1000000; FT.SEARCH big word* SORTBY text; FT.AGGREGATE big * LOAD * WITHCURSOR
         FT.AGGREGATE big * GROUPBY 1 @text REDUCE TOLIST 1 @n; FT.ALTER big SCHEMA ADD text AS tag TAG
-        FT.CREATE out SCHEMA text TEXT; FT.DROPINDEX big DD""",
+        FT.CREATE out SCHEMA text text; FT.DROPINDEX big DD""",
     ),
 }
 
