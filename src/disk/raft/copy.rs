@@ -15,6 +15,8 @@ use crate::protocol::strong::log::{HardState, LogBlock, LogEntry};
 
 /// The log is sent in blocks of about this size, however it was written.
 const LOG_BLOCK_BYTES: usize = 128 << 10;
+/// The last sync of a copy must be short, because the leader's log in memory has to outlast it.
+const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
@@ -143,9 +145,10 @@ impl CopyWriter {
         if self.part == Part::Trailer && !self.sends_log {
             self.part = Part::End;
         }
-        if self.is_complete() {
-            self.files.snapshot.sync()?;
-            self.files.log.sync()?;
+        for file in [&self.files.snapshot, &self.files.log] {
+            if self.is_complete() || file.unsynced_bytes() > UNSYNCED_BYTES_MAX {
+                file.sync()?;
+            }
         }
         Ok(true)
     }
