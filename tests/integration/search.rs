@@ -62,6 +62,15 @@ fn every_node_gives_the_answers_of_a_single_one() {
 }
 
 #[test]
+fn a_new_index_counts_the_writes_that_follow_at_once() {
+    let nodes = Node::cluster(2);
+    let writes = Vec::from_iter((0..2_000).map(|n| format!("HSET item:{n} price {n}")));
+    let lines = [CREATE].into_iter().chain(writes.iter().map(String::as_str)).chain(["FT.INFO items"]);
+    let replies = Client::of(&nodes[0].main).pipeline(&Vec::from_iter(lines));
+    assert!(replies[2_001].contains("num_docs :2000 "), "{}", replies[2_001]);
+}
+
+#[test]
 fn the_nearest_vectors_are_found_on_every_node() {
     let (lww, strong) = (Node::cluster_with(3, &["--threads", "2"]), Cluster::strong(3, &[]));
     for nodes in [&lww, &strong.nodes] {

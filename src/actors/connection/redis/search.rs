@@ -55,10 +55,7 @@ pub(super) async fn execute(
     match command.name {
         "ft.search" => call.query(Verb::Search, args).await,
         "ft.aggregate" => call.query(Verb::Aggregate, args).await,
-        "ft.info" => {
-            let definition = call.find(&args[0]).await?;
-            Ok(search::describe(&definition, &Box::pin(call.sources(&definition)?.status()).await?, call.wire))
-        }
+        "ft.info" => call.describe(&args[0]).await,
         "ft._list" => {
             functions::caught_up(context).await;
             let definitions = context.handles.catalog().indexes().load_full();
@@ -182,7 +179,18 @@ impl Call<'_> {
             }
             _ => {}
         }
-        self.context.handles.edit_indexes(&edit, &|definition| self.authorize(definition, KeyAccess::READ)).await
+        self.context.handles.edit_indexes(&edit, &|definition| self.authorize(definition, KeyAccess::READ)).await?;
+        if let Edit::Create(_) = edit {
+            // A store starts an index when it is first asked about it, or else at its next tick. `FT.INFO` would not
+            // count the writes before that until the build has found them.
+            let _ = self.describe(&args[0]).await;
+        }
+        Ok(())
+    }
+
+    async fn describe(&self, name: &[u8]) -> Result<Value, ErrorText> {
+        let definition = self.find(name).await?;
+        Ok(search::describe(&definition, &Box::pin(self.sources(&definition)?.status()).await?, self.wire))
     }
 
     /// Deletes as many keys as the index has now, or all that it has then.
