@@ -17,7 +17,7 @@ from pathlib import Path
 from checked import passed, same
 from resp import Connection, Refusal, command
 
-from cluster import cluster
+from cluster import cluster, eventually
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "experiments"))
 
@@ -190,6 +190,11 @@ TARGETS = {
 }
 
 
+def is_placed(nodes):
+    """A write at `quorum` can end as `applied: unknown` while its replicas keep changing."""
+    return all(member["partitions"] == member["holds"] for node in nodes for member in node.status()["members"])
+
+
 def run(check, nodes, seconds):
     """Returns whether every result was as on Redis, and a summary."""
     with contextlib.ExitStack() as stack:
@@ -212,6 +217,8 @@ def main():
     results = {}
     for target in options.targets:
         with TARGETS[target]() as nodes:
+            if len(nodes) > 1:
+                eventually(partial(is_placed, nodes), "the partitions are placed", 30)
             for name in options.checks:
                 results[target, name], summary = run(CHECKS[name], nodes, options.seconds)
                 print(f"{target:20}{name:20}{'passed' if results[target, name] else 'FAILED'}: {summary}", flush=True)

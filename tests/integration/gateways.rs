@@ -74,7 +74,12 @@ fn gateway_serves_all_keys_after_bootstrap_and_restart() {
 fn all_but_the_last_owner_can_become_gateways() {
     let a = start("a", "1", &[]);
     let [b, c] = ["b", "c"].map(|name| start(name, "1", &[&a.main]));
-    until("all are there", || (a.json("/v1/members")["members"].as_array()?.len() == 3).then_some(()));
+    // A write at `quorum` can end as `applied: unknown` while its replicas keep changing.
+    let is_placed = |node: &&Node| {
+        let members = node.json("/v1/status")["members"].as_array().cloned().unwrap_or_default();
+        members.len() == 3 && members.iter().all(|member| member["partitions"] == member["holds"])
+    };
+    until("the partitions are placed", || [&a, &b, &c].iter().all(is_placed).then_some(()));
     set(&a, "quorum", "v1");
     await_placed(&[&a, &b, &c], &[]);
     expect(&cli(&a.main, "share b --weight 0"), 0, "changed\n", "");
