@@ -39,7 +39,7 @@ impl Inbox {
     }
 }
 
-/// The graph of one field. Whoever takes both locks takes the graph's first.
+/// The graph of one field. A thread that needs both locks takes the graph's first.
 pub(super) struct Linked {
     pub(super) graph: SharedGraph,
     pub(super) inbox: Mutex<Inbox>,
