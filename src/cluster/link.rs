@@ -113,6 +113,15 @@ impl Link {
         self.restart(now);
     }
 
+    /// Replaces the estimate from the handshake. The peer's clock had reached `measured_ms` by `measured_at`.
+    pub(crate) fn correct_clock(&mut self, (measured_ms, measured_at): (u64, Moment)) {
+        if let Phase::Open { their_ms, at } = &mut self.phase {
+            // Rounding up keeps the estimate a lower bound.
+            let since_ms = measured_at.saturating_sub(*at).as_nanos().div_ceil(1_000_000);
+            *their_ms = measured_ms.saturating_sub(u64::try_from(since_ms).unwrap_or(u64::MAX));
+        }
+    }
+
     /// Closes the link and starts the retry delay.
     pub fn close(&mut self, now: Moment) {
         self.phase = Phase::Closed { until: now + LINK_RETRY_AFTER };

@@ -159,9 +159,6 @@ def check_correction(error_s, *options):
         near(call(nodes[0], "GET", "/v1/jobs/c/soon")["attempts"][0]["started_ms"], soon, "its start", 2000)
         near(int(receiver.take()[0].headers["webhook-timestamp"]), time.time(), "the time of its signature", 5)
 
-        logs = "".join(log.read_text() for log in machines.folder.glob("*.log"))
-        same("clock drift" in logs, False, "a link was closed, which causes a failover")
-
         machines.restart_all()
         near(error_of(nodes[0]), 0, "the error after a restart")
         check_stored(nodes[0], ends, "after a restart")

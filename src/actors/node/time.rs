@@ -30,8 +30,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(400);
 pub(super) const QUERIED_MAX: usize = 16;
 /// Maximum tolerated clock skew.
 const SKEW_MS_MAX: u64 = CLOCK_AHEAD_MAX.as_millis() as u64;
-/// Drift at which links are reopened. Start deadlines are sent in the peer's time, using an offset measured at the
-/// handshake, which a suspension of the machine invalidates.
+/// Drift at which the peers' clocks are measured again. Start deadlines are sent in the peer's time, using an offset that
+/// a suspension of the machine invalidates.
 const LINK_DRIFT_MS_MAX: u64 = 100;
 /// Interval between wall clock checks, and minimum interval between query rounds.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -138,16 +138,16 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
         || matches!(dialer.identity.net, Net::Os).then(|| clock.wall_ahead_ms() - clock.wall_offset().0);
     let (mut wall_was, mut needs_check) = (wall_ahead_ms(), false);
     let (mut wall_at_handshake, mut has_stepped) = (wall_was, false);
-    let reopen_links = || links.iter().for_each(|links| links.do_send(ClockDrifted(None)));
+    let measure_offsets = || links.iter().for_each(|links| links.do_send(ClockDrifted(None)));
     loop {
         needs_check = needs_check || tokio::time::timeout(CHECK_EVERY, clock.check_requested()).await.is_ok();
         let wall_is = wall_ahead_ms();
         let drift_ms = wall_is.zip(wall_at_handshake).map_or(0, |(is, was)| is - was);
         if drift_ms.unsigned_abs() > LINK_DRIFT_MS_MAX {
             wall_at_handshake = wall_is;
-            // A longer suspension shows in the members' times. A correction does not, and must not cause a failover.
+            // A longer suspension shows in the members' times. A correction does not, and changes no offset.
             if (0..=SKEW_MS_MAX as i64).contains(&drift_ms) {
-                reopen_links();
+                measure_offsets();
             }
         }
         has_stepped |= wall_is.zip(wall_was).is_some_and(|(is, was)| is.abs_diff(was) > SKEW_MS_MAX);
@@ -173,7 +173,7 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
             continue;
         }
         if std::mem::take(&mut has_stepped) && offsets.iter().any(|ahead_ms| ahead_ms.unsigned_abs() > SKEW_MS_MAX) {
-            reopen_links();
+            measure_offsets();
         }
         offsets.extend((!is_joining).then_some(0));
         if offsets.len() == 2 && !is_joining {
@@ -188,7 +188,7 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
             tracing::warn!(behind_ms, "node clock had fallen behind; advanced to the cluster time");
             clock.move_by(behind_ms);
             wall_was = wall_ahead_ms();
-            reopen_links();
+            measure_offsets();
         }
         // The member that is ahead may yet found the cluster.
         needs_check = !is_formed && offsets.iter().any(|ahead_ms| *ahead_ms > SKEW_MS_MAX as i64);

@@ -96,7 +96,11 @@ pub(super) struct PeerChannel {
     pub(super) path: Path,
     /// A connection on another path is being opened.
     pub(super) is_switching: bool,
+    /// The member is down, and the link stays open only for the outstanding answers.
+    pub(super) is_closing: bool,
     previous: Option<PreviousConnection>,
+    /// When the peer's clock was last measured, or the attempt began.
+    pub(super) clock_measured_at: Moment,
 }
 
 /// The connection that a link used before its path changed. It stays open until all its frames are answered.
@@ -128,7 +132,9 @@ impl PeerChannel {
             drained: Vec::new(),
             path: Path::Direct,
             is_switching: false,
+            is_closing: false,
             previous: None,
+            clock_measured_at: Moment::ZERO,
         }
     }
 
@@ -205,6 +211,7 @@ impl PeerChannel {
         let current = self.is_generation(generation);
         if current {
             self.link.opened(clock, now);
+            self.clock_measured_at = now;
             self.queued_frame_bytes =
                 self.queued_frame_bytes.saturating_sub(self.queued.iter().map(|(_, call)| call.bytes() as u64).sum());
             for (id, call) in std::mem::take(&mut self.queued) {
@@ -215,6 +222,13 @@ impl PeerChannel {
             }
         }
         current
+    }
+
+    /// Replaces the estimate of the peer's clock, unless `generation` is stale.
+    pub(super) fn correct_clock(&mut self, generation: u64, clock: (u64, Moment)) {
+        if self.is_generation(generation) {
+            self.link.correct_clock(clock);
+        }
     }
 
     /// Records incoming traffic. Returns false if `generation` is stale.
@@ -263,7 +277,7 @@ impl PeerChannel {
     pub(super) fn close(&mut self, now: Moment) -> Lost {
         let was_open = self.is_open();
         self.link.close(now);
-        (self.frames, self.previous) = (None, None);
+        (self.frames, self.previous, self.is_closing) = (None, None, false);
         for pending in std::mem::take(&mut self.calls).into_values() {
             // If the link never opened, the call was not sent.
             let broken = LinkError::Broken { within: pending.begins_until.saturating_sub(now) };
@@ -431,6 +445,11 @@ impl PeerChannel {
             // The caller may have run into its deadline.
             let _ = pending.answer.send(Ok(payload));
         }
+    }
+
+    /// Returns true if calls or records are in flight on a link that works.
+    pub(super) fn expects_answers(&self) -> bool {
+        self.is_open() && !self.is_stalled() && self.is_waiting()
     }
 
     /// Whether something is outstanding on the link.

@@ -232,7 +232,7 @@ handlers!(
     fn handle(self: &mut Replication, result: PageDone, ctx: &mut Context<Self>) {
         let PageDone { peer, number, handed_over, failed_hints, gone } = result;
         // Retry entries lost with a link. Rejected entries would be rejected again.
-        let is_open = self.channels.get(&peer).is_some_and(|channel| channel.is_open());
+        let is_open = self.channels.get(&peer).is_some_and(|channel| channel.is_open() && !channel.is_closing);
         let given_up: Vec<Hint> = if is_open { gone.into_iter().chain(failed_hints).collect() } else { gone };
         self.hints.finish_page(peer, number, &handed_over, &given_up);
         self.leave_to_repair(given_up.iter().map(|hint| (peer, Partition::of(&hint.key))).collect());

@@ -149,7 +149,7 @@ pub(super) async fn run(
 pub(super) struct Opened {
     stream: Stream,
     rest: Assembly,
-    their_ms: u64,
+    pub(super) their_ms: u64,
 }
 
 impl Opened {

@@ -6,6 +6,7 @@
 
 mod call;
 mod channel;
+mod clock_offset;
 mod drain;
 mod handoff;
 mod link;
@@ -13,6 +14,8 @@ mod messages;
 mod missed;
 mod pending;
 mod switch;
+#[cfg(test)]
+mod tests;
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
@@ -49,8 +52,6 @@ use crate::cluster::view::{Liveness, Peer, PeerIx, View};
 use crate::net::shard_port::Shard;
 use crate::protocol::native::{Message as Native, frame};
 
-/// Minimum age of a link before clock drift may close it.
-const RECONNECT_AGE_MIN: Duration = Duration::from_secs(1);
 /// Interval between link checks while work is outstanding.
 pub(super) const WATCH_EVERY: Duration = Duration::from_millis(40);
 
@@ -127,6 +128,10 @@ impl Replication {
     /// Returns the channel to a peer, dialling if necessary, or `None` if the peer is unreachable.
     fn channel(&mut self, peer: PeerIx, ctx: &mut Context<Self>) -> Option<&mut PeerChannel> {
         self.view.peer(peer)?.address?;
+        if !self.view.may_answer(peer) && self.entry(peer).is_closing {
+            // The link stays open only for outstanding answers, so send nothing new.
+            return None;
+        }
         if !self.entry(peer).is_linked() {
             let now = self.clock.uptime();
             if !self.entry(peer).may_dial(now) {
@@ -300,6 +305,20 @@ impl Replication {
         self.hint_lost(peer, &lost.encoded);
     }
 
+    /// Closes the link to a member that is down once it has had time to answer. The datagram that announces a graceful
+    /// stop can overtake the member's last answers, and without them the outcome of those requests would be unknown.
+    fn close_after_answers(&mut self, peer: PeerIx, ctx: &mut Context<Self>) {
+        self.entry(peer).is_closing = true;
+        ctx.run_later(self.clock.round_trip.link_silence(), move |actor, ctx| {
+            let is_closing =
+                actor.channels.get_mut(&peer).is_some_and(|channel| std::mem::take(&mut channel.is_closing));
+            if is_closing && !actor.view.may_answer(peer) {
+                actor.break_link(peer, "the member is down");
+                actor.watch(ctx);
+            }
+        });
+    }
+
     /// Asks the failure detector to probe `peer` now.
     fn request_probe(&self, peer: PeerIx) {
         if let (Some(detector), Some(peer)) = (&self.probes, self.view.peer(peer)) {
@@ -401,16 +420,6 @@ handlers!(
         }
     }
 
-    /// Closes links so that a new handshake measures the clock offset, which suspensions and slewing change.
-    fn handle(self: &mut Replication, ClockDrifted(peer): ClockDrifted) {
-        let now = self.clock.uptime();
-        let links = self.channels.iter().filter(|(to, _)| peer.is_none_or(|peer| peer == **to));
-        let links = links.filter_map(|(to, channel)| channel.open_link(*to, now));
-        for link in links.filter(|link| link.age > RECONNECT_AGE_MIN).collect::<Vec<_>>() {
-            self.break_link(link.peer, "clock drift; reconnecting to measure the offset");
-        }
-    }
-
     fn handle(self: &mut Replication, changed: view::ViewChanged, ctx: &mut Context<Self>) {
         let view = changed.0;
         let incarnation_of = |view: &View, peer| view.peer(peer).map(|p: &Peer| (p.member.incarnation, p.address));
@@ -420,6 +429,10 @@ handlers!(
         let gone: Vec<PeerIx> = self.channels.keys().copied().filter(is_gone).collect();
         let old = std::mem::replace(&mut self.view, view.clone());
         for peer in gone {
+            if incarnation_of(&old, peer) == incarnation_of(&view, peer) && self.entry(peer).expects_answers() {
+                self.close_after_answers(peer, ctx);
+                continue;
+            }
             self.break_link(peer, "the member is down, removed or restarted");
             if self.view.peer(peer).is_none() {
                 self.channels.remove(&peer);

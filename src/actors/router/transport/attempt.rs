@@ -155,7 +155,7 @@ pub(super) async fn forward(
             let is_late = matches!(&outcome, Outcome::Replies(replies) if late(replies).next().is_some());
             let begins_until = sent + router.clock.round_trip.call_begins();
             if is_late && options.start_by.is_none() && router.clock.monotonic() < begins_until {
-                // The call arrived in time, so the estimate of the peer's clock used for its start deadline is wrong.
+                // The call arrived in time, so the estimate of the peer's clock may be wrong.
                 router.replication.do_send(ClockDrifted(Some(peer)));
             }
             outcome
