@@ -216,6 +216,8 @@ pub struct View {
     formats: Arc<SharedFormats>,
     /// The ID of the bootstrap that this node's data descends from, if another bootstrap has won over it.
     pub(crate) lost_bootstrap: Option<u64>,
+    /// Members without data that count as down only because their liveness or features are not known yet.
+    newcomers: Peers,
     /// Memory-only members whose address a later process has taken. They cannot return.
     superseded: BTreeSet<PeerIx>,
     peers: VecMap<PeerIx, Peer>,
@@ -366,6 +368,11 @@ impl View {
         self.peer(peer).is_some_and(|peer| peer.liveness != Liveness::Down)
     }
 
+    /// Like [`Self::may_answer`], but also true for a member that has only just joined.
+    pub(crate) fn may_answer_soon(&self, peer: PeerIx) -> bool {
+        self.may_answer(peer) || self.newcomers.contains(&peer)
+    }
+
     /// Returns true if this node may coordinate the partition.
     pub fn serves(&self, partition: Partition) -> bool {
         self.route(partition).serving.contains(&self.me)
@@ -478,6 +485,16 @@ impl ViewBuilder {
         }
     }
 
+    fn peer(&self, member: &Member, reports: &BTreeMap<NodeId, LivenessReport>) -> Peer {
+        let (liveness, address) = match reports.get(&member.id) {
+            _ if member.id == self.me => (Liveness::Alive, member.address.parse().ok()),
+            // Ignore reports about other incarnations.
+            Some(seen) if seen.incarnation == member.incarnation => (seen.liveness, Some(seen.address)),
+            _ => (Liveness::Down, member.address.parse().ok()),
+        };
+        Peer { member: member.clone(), liveness, address, partitions: 0 }
+    }
+
     /// Builds a view.
     pub fn build(
         &mut self,
@@ -490,13 +507,7 @@ impl ViewBuilder {
         for member in membership.iter().filter(|member| !member.is_tombstone() || member.id == self.me) {
             let next = PeerIx(u32::try_from(self.numbers.len()).expect("fewer than 2^32 members per incarnation"));
             let ix = *self.numbers.entry(member.id.clone()).or_insert(next);
-            let (liveness, address) = match reports.get(&member.id) {
-                _ if member.id == self.me => (Liveness::Alive, member.address.parse().ok()),
-                // Ignore reports about other incarnations.
-                Some(seen) if seen.incarnation == member.incarnation => (seen.liveness, Some(seen.address)),
-                _ => (Liveness::Down, member.address.parse().ok()),
-            };
-            peers.insert(ix, Peer { member: member.clone(), liveness, address, partitions: 0 });
+            peers.insert(ix, self.peer(member, reports));
         }
         let ring_numbers: Vec<PeerIx> = ring.members().iter().map(|member| self.numbers[&member.id]).collect();
         for (ix, member) in ring_numbers.iter().zip(ring.members()) {
@@ -549,6 +560,7 @@ impl ViewBuilder {
             common_features: Features::default(),
             formats: self.formats.clone(),
             lost_bootstrap: lost_bootstrap(&peers, &superseded, me),
+            newcomers: newcomers(&peers, reports),
             superseded,
             peers,
             routes,
@@ -584,6 +596,16 @@ fn winning_bootstrap<'a>(members: impl Iterator<Item = &'a Peer>) -> Option<u64>
 /// Members that are restarting from disk count, although they have no claim yet.
 fn has_data(peer: &&Peer) -> bool {
     !peer.member.held_now().union(&peer.member.held_before()).is_empty()
+}
+
+/// See [`View::newcomers`].
+fn newcomers(peers: &VecMap<PeerIx, Peer>, reports: &BTreeMap<NodeId, LivenessReport>) -> Peers {
+    let is_new = |member: &Member| member.held.partitions.is_empty() && !reports.contains_key(&member.id);
+    peers
+        .iter()
+        .filter(|(_, peer)| peer.liveness == Liveness::Down && is_new(&peer.member))
+        .map(|(ix, _)| *ix)
+        .collect()
 }
 
 /// See [`View::lost_bootstrap`].

@@ -297,3 +297,14 @@ fn claims_count_in_large_clusters() {
     let holders = |partition| names(&view, &view.route(partition).holders);
     assert_eq!((holders(FIRST).len(), holders(Partition(1)), holders(Partition(2)).len()), (69, vec!["n69".into()], 0));
 }
+
+#[test]
+fn a_new_member_is_awaited_until_the_failure_detector_reports_it() {
+    let is_awaited = |held, report: Option<Liveness>| {
+        let membership = membership(&[seen("a", Alive, PartitionSet::FULL), seen("b", Alive, held)], 3);
+        view_of("a", &membership, report.map(|liveness| ("b", liveness))).may_answer_soon(PeerIx(1))
+    };
+    assert!(is_awaited(PartitionSet::EMPTY, None));
+    assert!(!is_awaited(PartitionSet::EMPTY, Some(Liveness::Down)));
+    assert!(!is_awaited(PartitionSet::FULL, None), "a member with data is not new");
+}

@@ -25,13 +25,14 @@ use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::cluster::leased_reads::KEYS_MAX;
-use crate::cluster::view::{Route, View};
+use crate::cluster::view::{PeerIx, Route, View};
 use crate::commands::generic;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::version_limit_for;
 
-/// Maximum proposals of a write before its outcome is reported as unknown.
-const PROPOSALS_MAX: usize = 3;
+/// Maximum proposals of a write before its outcome is reported as unknown. Each member that joins changes a route
+/// several times.
+const PROPOSALS_MAX: usize = 16;
 /// Initial and maximum delay between quorum read attempts. The delay doubles each time.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(40)];
 /// How long to retry unresponsive replicas that are not marked down. This is enough to detect and replace a silently
@@ -49,6 +50,9 @@ const UNDECIDED: RequestError<'_> = Kind::NoQuorum.maybe_applied("the first writ
 const LEASE_LOST: RequestError<'_> = Kind::NoQuorum.not_applied("the lease on the key could not be confirmed");
 const NOT_CONFIRMED: RequestError<'_> =
     Kind::NoQuorum.not_applied("what was read could not be confirmed by enough replicas");
+
+/// The index of an operation, and a version that it wrote.
+type Write = (u32, Version);
 
 /// When a request stops retrying unresponsive replicas.
 pub(crate) fn no_response_deadline(router: &RouterContext, deadline: Instant) -> Instant {
@@ -124,6 +128,23 @@ impl Quorum<'_> {
         refusal
     }
 
+    /// Sleeps before the next attempt, or returns the reply if there must be none.
+    async fn wait_or_refuse(
+        &self,
+        attempts: &mut ReadAttempts,
+        error: &QuorumError,
+    ) -> Result<(), RequestError<'static>> {
+        let &Self { router, ops, options, .. } = self;
+        if !attempts.wait_for_retry(router, error).await {
+            return Err(self.refusal(error));
+        }
+        // Let the sender resend this as a first attempt. Starting now could create two indistinguishable attempts.
+        if !ops.retry && options.start_by.is_some_and(|start_by| start_by <= router.clock.monotonic()) {
+            return Err(self.late());
+        }
+        Ok(())
+    }
+
     /// Performs the quorum read and executes the operations, retrying on lease conflicts and view mismatches. On error,
     /// nothing was applied.
     async fn prepare_and_execute(&self) -> Result<(Executed, QuorumReadResult), RequestError<'static>> {
@@ -144,8 +165,12 @@ impl Quorum<'_> {
                 // Another node now coordinates the key, and the local copy may be stale.
                 return Err(self.late());
             }
-            if !can_meet(&view, ops, &routes, options.level) {
-                return Err(self.refusal(&QuorumError::NoResponse));
+            if !can_meet(&view, ops, &routes, options.level, View::may_answer) {
+                if !can_meet(&view, ops, &routes, options.level, View::may_answer_soon) {
+                    return Err(self.refusal(&QuorumError::NoResponse));
+                }
+                self.wait_or_refuse(&mut attempts, &QuorumError::NoResponse).await?;
+                continue;
             }
             let reader = self.reader(&view, above);
             if std::mem::take(&mut may_reuse)
@@ -164,14 +189,7 @@ impl Quorum<'_> {
                     Ok(Ok(found)) => found,
                     Ok(Err(error)) => {
                         router.leased_reads.borrow_mut().clear();
-                        if !attempts.wait_for_retry(router, &error).await {
-                            return Err(self.refusal(&error));
-                        }
-                        // Let the sender resend this as a first attempt. Starting now could create two indistinguishable
-                        // attempts.
-                        if !ops.retry && options.start_by.is_some_and(|start_by| start_by <= router.clock.monotonic()) {
-                            return Err(self.late());
-                        }
+                        self.wait_or_refuse(&mut attempts, &error).await?;
                         above = above.max(error.above());
                         continue;
                     }
@@ -239,28 +257,29 @@ impl Quorum<'_> {
             // A write that depends on an unconfirmed read of another key stays in doubt.
             executed.written.retain(|(n, _)| failed.get_mut(n).map(|error| *error = NO_QUORUM_AFTER).is_none());
         }
-        for proposal in 0..PROPOSALS_MAX {
-            let Some(commit) = executed.commit.take() else { break };
-            let Ok(Ok(Committed { short, newer, astray })) = router.clock.timeout_at(options.deadline, commit).await
-            else {
-                failed.extend(executed.written.iter().map(|(n, _)| (*n, TIMEOUT_AFTER)));
-                break;
-            };
-            failed.extend(short.into_iter().map(|n| (n, NO_QUORUM_AFTER)));
-            let mut again = std::mem::take(&mut executed.written);
-            let refused: BTreeSet<u32> = astray.into_iter().chain(newer.iter().map(|(n, _)| *n)).collect();
-            again.retain(|(n, _)| refused.contains(n));
+        let (mut again, mut above) = (Vec::new(), Version::ZERO);
+        for proposal in 1..=PROPOSALS_MAX {
+            if let Some(commit) = executed.commit.take() {
+                let committed = router.clock.timeout_at(options.deadline, commit).await;
+                let Ok(Ok(Committed { short, newer, astray })) = committed else {
+                    failed.extend(executed.written.iter().map(|(n, _)| (*n, TIMEOUT_AFTER)));
+                    break;
+                };
+                failed.extend(short.into_iter().map(|n| (n, NO_QUORUM_AFTER)));
+                let refused: BTreeSet<u32> = astray.into_iter().chain(newer.iter().map(|(n, _)| *n)).collect();
+                again.extend(executed.written.iter().filter(|(n, _)| refused.contains(n)));
+                above = newer.iter().map(|(_, version)| *version).fold(above, Version::max);
+            }
             if again.is_empty() {
                 break;
             }
             router.leased_reads.borrow_mut().clear();
             failed.extend(again.iter().map(|(n, _)| (*n, TIMEOUT_AFTER)));
-            if proposal + 1 < PROPOSALS_MAX {
-                let above = newer.iter().map(|(_, version)| *version).max().unwrap_or(Version::ZERO);
-                let proposed = self.propose_again(&again, above);
-                let Ok(Some(proposed)) = router.clock.timeout_at(options.deadline, proposed).await else { break };
+            if proposal < PROPOSALS_MAX {
+                let proposed = router.clock.timeout_at(options.deadline, self.propose_again(&again, above)).await;
+                let Ok(Some((proposed, postponed))) = proposed else { break };
                 failed.retain(|n, _| proposed.written.iter().all(|(written, _)| written != n));
-                executed = proposed;
+                (executed, again) = (proposed, postponed);
             }
         }
         for (n, writer) in dependent {
@@ -322,16 +341,18 @@ impl Quorum<'_> {
     /// Proposes writes again, under a lease, if their version was too low or their route changed. Only writes that are
     /// still the newest qualify: raising the version of a superseded write would undo its successor. An operation
     /// that wrote several keys counts as written only if all of them were proposed.
-    async fn propose_again(&self, again: &[(u32, Version)], mut above: Version) -> Option<Executed> {
+    ///
+    /// Also returns the writes that qualified but that the store did not propose, for example after a route change.
+    async fn propose_again(&self, again: &[Write], mut above: Version) -> Option<(Executed, Vec<Write>)> {
         let &Self { router, shard, ops, options } = self;
         let by_op = || again.chunk_by(|a, b| a.0 == b.0);
-        let keys_of = |writes: &[(u32, Version)]| generic::stored_keys(&ops.ops[writes[0].0 as usize]);
+        let keys_of = |writes: &[Write]| generic::stored_keys(&ops.ops[writes[0].0 as usize]);
         let mut attempts = ReadAttempts::new(router, options.deadline);
         loop {
             let view = router.view.load_full();
             match self.reader(&view, above).run(queries(by_op().flat_map(keys_of), true)).await {
                 Ok(found) => {
-                    let all_newest = |writes: &[(u32, Version)]| -> Option<Vec<_>> {
+                    let all_newest = |writes: &[Write]| -> Option<Vec<_>> {
                         let mut newest: BTreeMap<Version, Bytes> =
                             keys_of(writes).filter_map(|key| Some((*found.newest.get(&key)?, key))).collect();
                         writes.iter().map(|(n, ours)| Some((*n, newest.remove(ours)?, *ours))).collect()
@@ -339,6 +360,7 @@ impl Quorum<'_> {
                     let keys: Vec<(u32, Bytes, Version)> = by_op().filter_map(all_newest).flatten().collect();
                     let routes = keys.iter().map(|(_, key, _)| view.route(Partition::of(key)).mark).collect();
                     let leased = vec![true; keys.len()];
+                    let mut postponed = Vec::from_iter(keys.iter().map(|(n, _, ours)| (*n, *ours)));
                     let quorum_context =
                         QuorumContext { routes, leased, ballot: found.ballot, settled: BTreeMap::new() };
                     let restamp = Restamp { keys, grounds: quorum_context, level: options.level };
@@ -346,10 +368,12 @@ impl Quorum<'_> {
                     router.local.stores[shard].do_send(RestampFor { holder: options.holder, restamp, to });
                     let mut proposed = proposed.await.ok()?;
                     let is_complete =
-                        |done: &&[(u32, Version)]| by_op().any(|all| all[0].0 == done[0].0 && all.len() == done.len());
+                        |done: &&[Write]| by_op().any(|all| all[0].0 == done[0].0 && all.len() == done.len());
                     proposed.written =
                         proposed.written.chunk_by(|a, b| a.0 == b.0).filter(is_complete).flatten().copied().collect();
-                    return Some(proposed);
+                    let done = BTreeSet::from_iter(proposed.written.iter().map(|(n, _)| *n));
+                    postponed.retain(|(n, _)| !done.contains(n));
+                    return Some((proposed, postponed));
                 }
                 Err(error) if attempts.wait_for_retry(router, &error).await => above = above.max(error.above()),
                 Err(_) => return None,
@@ -382,9 +406,9 @@ fn above_first_attempt(router: &RouterContext, ops: &Ops) -> Version {
     if blind { Version::earliest_at(latest_ms) } else { Version::ZERO }
 }
 
-/// Returns false if the consistency level cannot be met.
-fn can_meet(view: &View, ops: &Ops, routes: &[&Route], level: Level) -> bool {
-    let has = |set: &[_], needed| set.iter().filter(|peer| view.may_answer(**peer)).count() >= needed;
+/// Returns false if the members that are up cannot meet the consistency level.
+fn can_meet(view: &View, ops: &Ops, routes: &[&Route], level: Level, is_up: fn(&View, PeerIx) -> bool) -> bool {
+    let has = |set: &[_], needed| set.iter().filter(|peer| is_up(view, **peer)).count() >= needed;
     let is_reachable = |route: &Route| match route.holders == route.owners {
         true => has(&route.owners, level.required(route.owners.len())),
         false => route.required(level).sets.iter().all(|(set, needed)| has(set, *needed)),

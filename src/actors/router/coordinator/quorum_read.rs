@@ -436,7 +436,7 @@ impl<'a> Reader<'a> {
 fn check_quorums(view: &View, keys: &mut [KeyState<'_>], busy: bool, above: Version) -> Result<(), QuorumError> {
     let unmet = keys.iter_mut().filter(|key| key.replies.progress() != Progress::Met);
     let unmet: Vec<_> = unmet.map(|key| key.replies.evaluate()).collect();
-    let is_down = |peer| !view.may_answer(peer);
+    let is_down = |peer| !view.may_answer_soon(peer);
     if unmet.is_empty() {
         Ok(())
     } else if !unmet.iter().all(|read| read.may_be_met(is_down)) {
