@@ -17,6 +17,8 @@ const MARGIN_BYTES_MIN: u64 = 1 << 20;
 const MARGIN_BYTES_MAX: u64 = 64 << 20;
 const ALLOCATED_BYTES_MAX: u64 = 16 << 20;
 const ALLOCATED_FILES: u64 = 8;
+/// An estimate of what a log record takes beside its key and value.
+const RECORD_OVERHEAD_BYTES: u64 = 64;
 /// The largest blob chunk.
 const CHUNK_BYTES_MAX: u64 = 2 << 20;
 
@@ -28,7 +30,7 @@ pub(crate) enum Room {
     NoUploads,
     /// Clients' writes that add data are refused. Those of other replicas are stored, so this one stays current.
     Full,
-    /// Only deletes are stored.
+    /// Only deletes are stored, and the few missed writes that a quorum needs.
     Critical,
 }
 
@@ -52,6 +54,8 @@ pub(crate) struct Space {
     snapshot_bytes: Arc<AtomicU64>,
     /// Chunks that are being written.
     upload_bytes: Arc<AtomicU64>,
+    /// Missed writes that were admitted since the state became critical.
+    missed_bytes: AtomicU64,
 }
 
 /// Bytes that count towards one of the totals of [`Space`] until this is dropped.
@@ -91,6 +95,7 @@ impl Space {
             strong_bytes: 0.into(),
             snapshot_bytes: Arc::default(),
             upload_bytes: Arc::default(),
+            missed_bytes: 0.into(),
         };
         space.update(0);
         space
@@ -152,6 +157,9 @@ impl Space {
         let applies = |room: &Room| free < self.reserve_bytes(*room).saturating_add(slack(*room));
         let room = Room::ALL.into_iter().rfind(applies).unwrap_or(Room::Ample);
         self.room.store(room as u8, Relaxed);
+        if room < Room::Critical {
+            self.missed_bytes.store(0, Relaxed);
+        }
         match (old >= Room::Full, room >= Room::Full) {
             (false, true) => tracing::error!(free, "the disk is full: writes that add data are refused"),
             (true, false) => tracing::warn!(free, "the disk has room again"),
@@ -187,6 +195,13 @@ impl Space {
             self.allocated.store(kept * self.file_bytes(), Relaxed);
             self.has_allocated.store(false, Relaxed);
         }
+    }
+
+    /// Admits a write that this replica has missed, although the state is critical. Together, such writes take at most
+    /// one file of the reserve.
+    pub(crate) fn admit_missed_write(&self, bytes: u64) -> bool {
+        let add = |used| Some(used + bytes + RECORD_OVERHEAD_BYTES).filter(|used| *used <= self.file_bytes());
+        !self.is_exhausted() && self.missed_bytes.fetch_update(Relaxed, Relaxed, add).is_ok()
     }
 
     /// Admits a blob chunk unless it would take a part of the reserve. Keep the result until it is written. Blocks.

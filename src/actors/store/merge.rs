@@ -66,13 +66,16 @@ impl StoreActor {
         result
     }
 
-    /// Returns true if a nearly exhausted disk should store the record. A change that removes a part of a value looks
-    /// like any other, so it is stored only if another replica is out of space too, and the quorum may need this one.
-    fn may_be_delete(&self, record: &Record) -> bool {
+    /// Returns true if a nearly exhausted disk should store the record. A value is stored only if another replica is out
+    /// of space too, so that the quorum may need this one. It must either be no larger than the present one, as after a
+    /// pop, or fit a small allowance: a coordinator can neither read nor delete a key whose last write it has missed.
+    fn admits_without_room(&self, record: &Record) -> bool {
         let (Record::Entry { key, entry, .. } | Record::Known { key, entry, .. }) = record else { return true };
         let Body::Live { value, .. } = &entry.body else { return true };
         let present = self.core.memory_of(key);
-        self.view.load().standby.has_peers_behind() && present > 0 && (value.len() <= present || is_system(key))
+        self.view.load().standby.has_peers_behind()
+            && (present > 0 && (value.len() <= present || is_system(key))
+                || self.persistence.as_ref().is_some_and(|disk| disk.admit_missed_write(key.len() + value.len())))
     }
 
     fn note_result(&self, number: u32, result: MergeResult, merged: &mut Merged) {
@@ -116,7 +119,7 @@ handlers!(
         for records in records.chunks(PREFETCH_BATCH) {
             self.core.prefetch_keys(records.iter().filter_map(|(_, record)| record.key()), &mut buffer);
             for (n, record) in records {
-                let is_refused = only_deletes && !self.may_be_delete(record);
+                let is_refused = only_deletes && !self.admits_without_room(record);
                 let result =
                     if is_refused { MergeResult::Refused(Refusal::Disk) } else { self.merge_or_fetch(record, now) };
                 self.note_result(*n, result, &mut merged);

@@ -96,6 +96,10 @@ impl Persistence {
         self.disk.space().room()
     }
 
+    pub(super) fn admit_missed_write(&self, bytes: usize) -> bool {
+        self.disk.space().admit_missed_write(bytes as u64)
+    }
+
     fn gather(&mut self, core: &mut Store) {
         core.drain_journal(&mut self.pending_changes);
         self.disk.formats().insert(core.formats());

@@ -24,7 +24,7 @@ use crate::cluster::fixtures::{id, member};
 use crate::cluster::hints::Hints;
 use crate::cluster::membership::Membership;
 use crate::cluster::ring::Ring;
-use crate::cluster::view::{Liveness, LivenessReport, ViewBuilder};
+use crate::cluster::view::{Liveness, LivenessReport, PeerIx, ViewBuilder};
 use crate::cluster::watermark::UnsharedWrites;
 use crate::config::Fsync;
 use crate::disk::faulty_fs::{Fault, FaultyFileSystem};
@@ -199,6 +199,27 @@ fn stale_tombstone_is_purged_not_restamped() {
             .expect("no disk");
         assert_eq!(fixture.posted().await, posted);
         assert!(matches!(&fixture.quorum_read().await.held[..], [Held::Entry(None, _)]));
+    });
+}
+
+#[test]
+fn a_full_disk_takes_a_few_missed_writes_if_a_quorum_may_need_it() {
+    actix_rt::System::new().block_on(async {
+        let fs = FaultyFileSystem::default();
+        // Under two margins are free. One file of the reserve has 256 KiB.
+        fs.set_space(Some((3 << 20, 64 << 20)));
+        let config = WriterConfig { fsync: Fsync::Always, stores: 1, now: Box::new(|| NOW), cold: None };
+        let directory = Directory::open(Arc::new(fs)).expect("it is empty");
+        let fixture = Fixture::with_disk(Some(directory.begin(config, Vec::new()).expect("the disk works")));
+        let is_stored = async |key: &'static str| {
+            let body = Body::Live { value: vec![0; 100_000].into(), deadline: None, marks: ItemMetadata::default() };
+            let entry = Entry { version: Version::earliest_at(NOW), body };
+            let record = Record::Known { key: key.into(), entry, answered: None };
+            fixture.store.send(Merge(vec![(0, record)])).await.expect("the store runs").refused.is_empty()
+        };
+        assert!(!is_stored("a").await, "the other replicas have room");
+        fixture.view.standby.set_peers_behind([PeerIx(1)].into());
+        assert_eq!([is_stored("a").await, is_stored("b").await, is_stored("c").await], [true, true, false]);
     });
 }
 

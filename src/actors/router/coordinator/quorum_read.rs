@@ -45,7 +45,7 @@ const REFILL_KEYS_MAX: usize = 256;
 /// How long reads stop relying on repairs after one has failed.
 const AVOID_REPAIRS: Duration = Duration::from_secs(1);
 const NO_DISK: RequestError<'_> =
-    Kind::NoQuorum.not_applied("the disk of this node has failed: cannot store replicated entries");
+    Kind::NoQuorum.not_applied("the disk of this node is full or has failed: cannot store replicated entries");
 const FAR_FUTURE: RequestError<'_> = Kind::NoQuorum.not_applied("a replica holds a version from the far future");
 const IN_DOUBT: &[u8] = b"-TIMEOUT an earlier attempt started and may have been superseded, applied: unknown\r\n";
 
