@@ -92,6 +92,16 @@ def write_until_refused(node):
     raise AssertionError("the disk never filled up")
 
 
+def delete_blob(node, blob, may_be_unavailable):
+    """Another program can take the space that a node has just released. That node's disk then fails for a while."""
+    path = f"/v1/blobs/{blob}"
+    status = http(node, "DELETE", path)[0]
+    if status == 503 and may_be_unavailable:
+        eventually(lambda: http(node, "DELETE", path)[0] in (204, 404), "a repeated delete", 30, 0.1)
+        return 204
+    return status
+
+
 def check_all_full(size, is_filled_by_others):
     with small_cluster(size) as (nodes, disks):
         job = ("PUT", "/v1/jobs/daily/report", {"route": "news", "cron": "@yearly"})
@@ -109,7 +119,7 @@ def check_all_full(size, is_filled_by_others):
             wait_until_full(node)
         same(http(nodes[-1], *job)[0], 200, "storing an unchanged job")
         same(send(nodes[-1], [["DEL", key] for key in keys[:50]]), [1] * 50, "deleting keys")
-        same({http(nodes[-1], "DELETE", f"/v1/blobs/{blob}")[0] for blob in blobs[1:]}, {204}, "deleting blobs")
+        same({delete_blob(nodes[-1], blob, is_filled_by_others) for blob in blobs[1:]}, {204}, "deleting blobs")
         eventually(lambda: all(node.ready() for node in nodes), "the nodes are ready again", 60, 0.1)
         eventually(lambda: len(upload_until_refused(nodes[0])) > 0, "uploads work again", 60, 0.5)
         for node in nodes:
