@@ -28,7 +28,7 @@ fn seeds(target: &str) -> Seeds {
     let streams = |seeds: Seeds| seeds.iter().map(|seed| [&[2], &seed[..]].concat()).collect();
     match target {
         "resp_request" => {
-            let lines = literals(&["src/commands/tests/mod.rs", "tests/integration/json_and_bloom.rs"]);
+            let lines = literals(&["src/commands/tests/mod.rs", "tests/integration/commands/json_and_bloom.rs"]);
             let mut seeds = literals(&["src/protocol/resp/decode/tests.rs", "src/protocol/resp/inline.rs"]);
             seeds.extend(lines.iter().map(|line| [line, &b"\r\n"[..]].concat()));
             seeds.push(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$32768\r\n<large>\r\nPING\r\n".into());
@@ -112,7 +112,11 @@ fn golden_frames() -> Seeds {
 fn json() -> Seeds {
     let small = r#"{"a":[1,2.5,{"b":"c","d":true}],"b":{"a":null,"c":[]},"c":"\u00e9"}"#;
     let large = format!(r#"{{"a":[{}],"b":{small}}}"#, [small; 32].join(","));
-    let tests = ["src/types/json/tests.rs", "tests/integration/json_and_bloom.rs", "tests/clients/check_json_bloom.py"];
+    let tests = [
+        "src/types/json/tests.rs",
+        "tests/integration/commands/json_and_bloom.rs",
+        "tests/clients/check_json_bloom.py",
+    ];
     let mut seeds = Vec::new();
     for literal in literals(&tests) {
         seeds.push([b"$..*\n1\n", &literal[..]].concat());

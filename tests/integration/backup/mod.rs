@@ -1,0 +1,6 @@
+//! Backup, restore, import and export.
+
+mod export_rdb;
+mod imports;
+mod jobs;
+mod restore;

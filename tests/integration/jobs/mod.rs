@@ -1,0 +1,6 @@
+//! Jobs, routes, hooks and their delivery.
+
+pub(crate) mod api;
+mod clients;
+mod delivery;
+pub(crate) mod hooks;
