@@ -20,6 +20,11 @@ READY = re.compile(r"^trellis ready main=(\S+):(\d+) admin=(\S+):(\d+)(?: memcac
 START_SECONDS_MAX = 20
 # The admin port is the main port + 10000: both stay below the kernel's range for outgoing connections, so that neither is taken meanwhile.
 FREE_PORTS = range(20_000 + os.getpid() % 200 * 10, 22_700)
+# A port is free between the probe and its use, so checks that pytest runs at the same time need separate ranges.
+if "PYTEST_XDIST_WORKER" in os.environ:
+    PORTS_PER_WORKER = 2_700 // int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
+    FIRST_PORT = 20_000 + int(os.environ["PYTEST_XDIST_WORKER"].removeprefix("gw")) * PORTS_PER_WORKER
+    FREE_PORTS = range(FIRST_PORT, FIRST_PORT + PORTS_PER_WORKER)
 
 
 def trellis_bin():

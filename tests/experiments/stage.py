@@ -12,6 +12,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "clients"))
 
 from cluster import bench_bin
 
+goals = []
 misses = []
 
 
@@ -34,6 +35,8 @@ def say(what, got="", goal=None, held=True):
     """One line of the result. A `goal` that was not held is a miss and decides the exit code."""
     mark = "" if goal is None else f"   (goal: {goal}{'' if held else ', MISSED'})"
     print(f"{what:<58} {got}{mark}", flush=True)
+    if goal is not None:
+        goals.append(what)
     if not held:
         misses.append(what)
 
@@ -49,7 +52,7 @@ def part(run, *arguments):
 
 def finish():
     """Ends the process: 0 when every goal was held."""
-    print(f"\n{'every goal held' if not misses else 'missed: ' + '; '.join(misses)}")
+    print(f"\n{f'{len(goals)} goals held' if not misses else 'missed: ' + '; '.join(misses)}")
     sys.exit(1 if misses else 0)
 
 
