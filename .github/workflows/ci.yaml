@@ -25,6 +25,8 @@ jobs:
           toolchain=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
           rustup toolchain install "$toolchain" --profile minimal --component clippy,rustfmt
           rustup default "$toolchain"
+      # The servers that Trellis is compared with come from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
       # The script installs Debian packages only as root, and some checks mount file systems in a namespace.
       - name: Run the checks
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
