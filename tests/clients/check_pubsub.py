@@ -271,14 +271,14 @@ def memcached(node, line, data=b""):
 
 
 def events_of_keys(nodes):
-    """Whatever happens to a key is told once, to those alone whose node asks for it, wherever and in whichever protocol it was done."""
+    """Whatever happens to a key is told once, to subscribers on every node, wherever and in whichever protocol it was done."""
     asks, others = nodes[0], nodes[1:]
     admin = client(asks)
     same(admin.config_get("notify-keyspace-events"), {"notify-keyspace-events": ""}, "nothing is asked for at first")
     admin.config_set("notify-keyspace-events", "KEA")
     same(admin.config_get("notify-keyspace-events"), {"notify-keyspace-events": "AKE"}, "as Redis shows it")
     hearing = listener(asks, 3, psubscribe=["__keyspace@0__:e*"])
-    deaf = listener(others[0], 3, psubscribe=["__keyspace@0__:*"])
+    elsewhere = listener(others[0], 3, subscribe=["__keyspace@0__:e0"])
     for n, node in enumerate(nodes * 3):
         keys = client(node)
         keys.set(f"e{n}", "v")
@@ -300,12 +300,13 @@ def events_of_keys(nodes):
     same(heard(evented, 1), [("message", b"__keyevent@0__:expired", b"short")], "a key that nobody looks at expires")
     silent(hearing, "nothing comes twice")
     silent(evented, "nothing comes twice")
-    silent(deaf, "a node that does not ask hears nothing")
+    same([event for _, _, event in heard(elsewhere, 3)], [b"set", b"expire", b"del"], "CONFIG SET changes every node")
+    silent(elsewhere, "nothing comes twice")
     admin.config_set("notify-keyspace-events", "")
     client(nodes[1]).set("e", "v")
     silent(hearing, "nothing is told any more")
     same(refusal(admin, "CONFIG", "SET", "notify-keyspace-events", "Kq"), True, "a letter that is nobody's")
-    for pubsub in (hearing, deaf, evented):
+    for pubsub in (hearing, elsewhere, evented):
         pubsub.close()
     alone = Node(options=["--notify-keyspace-events", "Kg"])
     try:

@@ -23,6 +23,7 @@ NAMES = ["a", "b", "news", "n", ""]
 PATTERNS = ["*", "n*", "a", "[ab]", "?"]
 # A message by a pattern, of either version.
 BY_PATTERN = re.compile(rb"[*>]4\r\n\$8\r\npmessage\r\n(?:\$\d+\r\n[^\r]*\r\n){3}")
+MODULES = re.compile(rb"modules\r\n\*\d+\r\n(?:(?:%4|\*8)\r\n.*?args\r\n\*0\r\n)*", re.DOTALL)
 
 
 def line(rng):
@@ -68,6 +69,8 @@ class Talker:
 def plain(text, sent):
     """What Redis leaves to a hash table is put in order; what names a version is left out."""
     text = re.sub(rb"(\r\nversion\r\n)\$\d+\r\n[\d.]+|(\r\nid\r\n):\d+", rb"\1\2", text)
+    # HELLO lists JSON, Bloom filters and search as modules, which this Redis has not loaded.
+    text = MODULES.sub(b"modules", text)
     if sent.startswith(b"HELLO") or sent in (b"UNSUBSCRIBE", b"PUNSUBSCRIBE", b"SUNSUBSCRIBE"):
         return sorted(text.split(b"\r\n"))
     return BY_PATTERN.sub(b"", text), sorted(BY_PATTERN.findall(text))
