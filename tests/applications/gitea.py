@@ -19,7 +19,7 @@ import urllib.request
 from pathlib import Path
 
 import redis
-from support import cluster, eventually, free_port, is_listening, same
+from support import cluster, eventually, free_port, is_listening, passed, same
 
 GITEA = os.environ.get("GITEA") or shutil.which("gitea")
 USER, PASSWORD = "ada", "a-password-for-this-check"
@@ -187,7 +187,7 @@ def main():
 
         same(redis.Redis("127.0.0.1", survivor.port).delete(session), 1, "the session is a key")
         same(browser.is_signed_in(), False, "signed in without that key")
-    print("passed")
+    print(passed())
 
 
 if __name__ == "__main__":

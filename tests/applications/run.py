@@ -16,7 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from support import background, cluster, free_port, strong_cluster, strong_mode
+from support import background, cluster, free_port, skipped, strong_cluster, strong_mode
 
 APPLICATIONS = {
     "redis-py-lock": [sys.executable, "redis_py_lock.py"],
@@ -108,6 +108,11 @@ def main():
     if unknown := [name for name in options.names if name not in APPLICATIONS]:
         parser.error(f"unknown application: {', '.join(unknown)}")
     selected = [name for name in options.names or APPLICATIONS if name not in options.skip]
+    if not selected:
+        parser.error("no application is selected")
+    for name in options.skip:
+        skipped(f"{name} is left out")
+
     failed = []
     for prefix, names in itertools.groupby(selected, STRONG_PREFIXES.get):
         servers = reference_servers() if options.reference else trellis_servers(prefix, options)
@@ -117,6 +122,7 @@ def main():
             failed += [name for name in names if not run(name)]
     if failed:
         sys.exit(f"failed: {', '.join(failed)}")
+    print(f"{len(selected)} checks passed")
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from support import cluster, strong_mode
+from support import cluster, passed, same, strong_mode
 
 ROOT = Path(__file__).parents[2]
 VENV = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "semantic-cache"
@@ -22,7 +22,7 @@ GUIDE = (ROOT / "docs/guides/SEMANTIC-CACHE.md").read_text()
 def run(name, node):
     program = EXAMPLE.replace("127.0.0.1:5000", node.address)
     output = subprocess.run([PYTHON, "-c", program], check=True, stdout=subprocess.PIPE, text=True).stdout
-    assert output.splitlines() == re.findall(r"print.*  # (.*)", EXAMPLE), output
+    same(output.splitlines(), re.findall(r"print.*  # (.*)", EXAMPLE), f"the output in {name} mode")
     print(f"{name}: ok", flush=True)
 
 
@@ -32,3 +32,4 @@ with cluster(3) as nodes:
     run("lww", nodes[1])
 with strong_mode() as strong:
     run("strong", strong.leader_first()[1])
+print(passed())

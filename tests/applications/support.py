@@ -10,7 +10,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "clients"))
 
-from checked import same
+from checked import passed, same, skipped
 from strong_cluster import strong_cluster, strong_mode
 
 from cluster import Node, cluster, eventually, free_port, met
@@ -25,8 +25,10 @@ __all__ = [
     "in_parallel",
     "is_listening",
     "met",
+    "passed",
     "redis_urls",
     "same",
+    "skipped",
     "strong_cluster",
     "strong_mode",
 ]

@@ -131,7 +131,9 @@ gauges = [
         "TrellisTwoClusters", "trellis_other_clusters", 1, "critical", "a has met another cluster of the same name"
     ),
 ]
+tests = [memory, certificate, backup, tolerance, *gauges]
 with tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:
-    json.dump({"rule_files": [str(RULES)], "tests": [memory, certificate, backup, tolerance, *gauges]}, file)
+    json.dump({"rule_files": [str(RULES)], "tests": tests}, file)
     file.flush()
     subprocess.run(["promtool", "test", "rules", file.name], check=True, timeout=60)
+print(f"{len(tests)} checks passed")

@@ -11,7 +11,7 @@ from pathlib import Path
 import redis
 from redis.cluster import ClusterNode, RedisCluster
 
-from checked import passed, same
+from checked import passed, same, skipped
 from cluster import Node, Process, cluster, eventually, free_port, met
 from resp import Connection
 from workload_ioredis import Bridge, available
@@ -72,7 +72,7 @@ EQUAL = [
 def like_redis(nodes):
     """Every reply next to that of one Redis that is a whole cluster."""
     if not shutil.which("redis-server"):
-        print("redis-server is not installed: replies are not compared")
+        skipped("redis-server is not installed: replies are not compared")
         return
     port, folder = free_port(), Path(tempfile.mkdtemp(prefix="trellis-"))
     arguments = ["redis-server", "--port", str(port), "--cluster-enabled", "yes", "--save", "", "--appendonly", "no"]
@@ -265,7 +265,7 @@ def main():
         everyday(cluster_client(nodes, protocol=3))
         ioredis = Bridge("cluster", [(node.host, node.port) for node in nodes]) if available() else None
         if not ioredis:
-            print("ioredis is not checked: node or IOREDIS is missing")
+            skipped("ioredis is not checked: node or IOREDIS is missing")
         try:
             shares(nodes, ioredis)
             through_a_join_and_a_death(nodes, ioredis)

@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 
 import redis
-from checked import passed, same
+from checked import passed, same, skipped
 from redis.cluster import LoadBalancingStrategy, RedisCluster
 from workload_ioredis import available
 
@@ -47,7 +47,7 @@ def check(copies):
 
 if __name__ == "__main__":
     if not available():
-        print("node-redis and ioredis are not checked: node or IOREDIS is missing")
+        skipped("node-redis and ioredis are not checked: node or IOREDIS is missing")
     for factor in (3, 2, 1):
         check(factor)
     print(passed())

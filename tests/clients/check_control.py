@@ -13,7 +13,7 @@ from pathlib import Path
 
 import redis
 
-from checked import passed, same
+from checked import passed, same, skipped
 from cluster import Node, Process, eventually, free_port
 from resp import Connection
 
@@ -78,7 +78,7 @@ def told(connection, line):
 
 def like_redis(node):
     if not shutil.which("redis-server"):
-        print("redis-server is not installed: replies are not compared")
+        skipped("redis-server is not installed: replies are not compared")
         return
     port, folder = free_port(), Path(tempfile.mkdtemp(prefix="trellis-"))
     arguments = ["redis-server", "--port", str(port), "--databases", "16", "--save", "", "--appendonly", "no"]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import yaml
 
-from checked import passed, same
+from checked import passed, same, skipped
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 
@@ -47,7 +47,8 @@ def main():
     asked = queries(json.loads((DEPLOY / "grafana.json").read_text()))
     same(any("$" in query for query in asked) or not asked, False, "queries whose variables are known")
     if not shutil.which("promtool"):
-        print(f"{passed()}, not judged by promtool: it is not installed")
+        skipped("promtool is not installed")
+        print(passed())
         return
     with tempfile.NamedTemporaryFile("w", suffix=".yaml") as panels:
         records = [{"record": f"panel:{number}", "expr": query} for number, query in enumerate(asked)]

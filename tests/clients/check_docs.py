@@ -74,6 +74,8 @@ def main():
     for file in files:
         if file.suffix == ".md" and file.parent in SECTIONS and file not in indexed:
             problems.append(f"{file.relative_to(ROOT)}: not linked from README.md or docs/README.md")
+    if not count:
+        problems.append("no reference was found")
     print(*problems, f"{count} references, {len(problems)} problems", sep="\n")
     return 1 if problems else 0
 

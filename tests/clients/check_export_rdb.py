@@ -13,7 +13,7 @@ import tempfile
 import threading
 from pathlib import Path
 
-from checked import passed, same
+from checked import passed, same, skipped
 from redis_source import FAR, execute, fill_every_encoding, fill_mixed, has_command, pipeline, redis_server
 from redis_target import DEBUG, loaded, server_differences, target_of
 from resp import Connection
@@ -192,7 +192,9 @@ for server_program in os.environ.get("REDIS_SERVERS", "redis-server").split(":")
         if found := target_of(probe.connection):
             SERVERS[server_program] = found
         else:
-            print(f"{server_program} is too old to load an export: skipped")
+            print(f"{server_program} is too old to load an export")
+if not SERVERS:
+    skipped("no server in REDIS_SERVERS can load an export")
 with tempfile.TemporaryDirectory() as directory:
     FILE = Path(directory) / "export.rdb"
     check_one_node(Path(directory))

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import redis
-from checked import passed, same
+from checked import passed, same, skipped
 from workload_ioredis import available
 
 from cluster import Process, cluster, eventually, free_port
@@ -66,7 +66,7 @@ def count_errors(label, port, servers, start):
 
 def redis_errors():
     if not shutil.which("redis-server"):
-        print("redis-server is not installed: expecting no errors")
+        skipped("redis-server is not installed: expecting no errors")
         return dict.fromkeys(CLIENTS, 0)
     port = free_port()
     command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
@@ -90,7 +90,7 @@ def trellis_errors(size, level):
 
 def main():
     if not available():
-        print("ioredis is not checked: node or IOREDIS is missing")
+        skipped("ioredis is not checked: node or IOREDIS is missing")
     allowed = redis_errors()
     for size, level in ((1, "one"), (3, "one"), (3, "quorum")):
         for name, count in trellis_errors(size, level).items():

@@ -33,9 +33,11 @@ def check(node):
     same(results, [EXPECTED, EXPECTED], "node-redis in RESP2 and RESP3")
 
 
-if "IOREDIS" in os.environ:
-    with cluster(3) as nodes:
-        check(nodes[1])
-    with strong_mode() as strong:
-        check(strong.leader_first()[1])
+if "IOREDIS" not in os.environ:
+    raise SystemExit("IOREDIS must name the directory that has node-redis")
+
+with cluster(3) as nodes:
+    check(nodes[1])
+with strong_mode() as strong:
+    check(strong.leader_first()[1])
 print(passed())

@@ -19,7 +19,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from checked import passed, same
+from checked import passed, same, skipped
 from resp import Connection
 
 from cluster import Node, eventually, free_port
@@ -199,7 +199,7 @@ def main(libraries):
         parser.error(f"unknown library: {', '.join(unknown)}")
     chosen = [it for it in libraries if (it.name in options.names if options.names else is_installed(it))]
     if absent := [it.name for it in libraries if it not in chosen and not options.names]:
-        print(f"not installed, so not checked: {', '.join(absent)}")
+        skipped(f"not installed, so not checked: {', '.join(absent)}")
     TARGET.mkdir(parents=True, exist_ok=True)
     for library in chosen:
         if library.build:

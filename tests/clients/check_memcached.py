@@ -14,7 +14,7 @@ import redis
 from pymemcache.client.base import Client, PooledClient
 from pymemcache.exceptions import MemcacheClientError, MemcacheIllegalInputError, MemcacheServerError
 
-from checked import passed, same
+from checked import passed, same, skipped
 from cluster import cluster, eventually
 
 
@@ -183,7 +183,7 @@ def through_every_door(nodes):
 def capable(port):
     """libmemcached's own judgement of a server, where its tools are installed."""
     if not shutil.which("memccapable"):
-        print("check_memcached: no memccapable here, left out")
+        skipped("check_memcached: no memccapable here, left out")
         return
     judged = subprocess.run(["memccapable", "-h", "127.0.0.1", "-p", str(port)], capture_output=True, text=True, timeout=60)
     tests = judged.stdout.splitlines()

@@ -17,7 +17,7 @@ import redis
 from pymemcache.client.base import Client as Memcached
 from pymemcache.exceptions import MemcacheClientError
 
-from checked import passed, same
+from checked import passed, same, skipped
 from cluster import Node, cli_bin, eventually, free_port
 
 PASSWORD = "hunter2"
@@ -61,7 +61,7 @@ def dialogue(port, lines):
 
 def same_as_redis(node):
     if not shutil.which("redis-server"):
-        print("check_security: no redis-server here, not compared")
+        skipped("check_security: no redis-server here, not compared")
         return
     port = free_port([node.port])
     server = subprocess.Popen(["redis-server", "--port", str(port), "--save", "", "--requirepass", PASSWORD], stdout=subprocess.DEVNULL)

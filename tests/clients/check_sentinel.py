@@ -20,7 +20,7 @@ import time
 from pathlib import Path
 
 import redis
-from checked import passed, same
+from checked import passed, same, skipped
 
 from cluster import Node, cli_bin, eventually, free_port
 
@@ -186,7 +186,7 @@ def main():
         parser.error(f"unknown client: {', '.join(unknown)}")
     names = options.names or [name for name in CLIENTS if is_installed(name)]
     if absent := [name for name in CLIENTS if name not in names and not options.names]:
-        print(f"not installed, so not checked: {', '.join(absent)}")
+        skipped(f"not installed, so not checked: {', '.join(absent)}")
     for mode in [options.only] if options.only else ["plain", "secure"]:
         print("With a password and TLS:" if mode == "secure" else "Without a password:")
         with contextlib.ExitStack() as stack:

@@ -9,7 +9,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from checked import passed, same
+from checked import passed, same, skipped
 from every_kind import EveryKind, errors, http, is_readable, send
 
 from cluster import Node, cli_bin, eventually, free_port, met
@@ -181,7 +181,7 @@ def check_no_room_to_set_aside():
 
 if sys.argv[1:] != ["--inside"]:
     if subprocess.run(["unshare", "-rm", *MOUNT, tempfile.gettempdir()], check=False).returncode:
-        print("skipped: this user cannot mount a file system in a namespace")
+        skipped("this user cannot mount a file system in a namespace")
         sys.exit()
     os.execvp("unshare", ["unshare", "-rm", sys.executable, __file__, "--inside"])
 check_backups_leave_room()

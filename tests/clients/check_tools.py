@@ -13,7 +13,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from checked import passed, same
+from checked import passed, same, skipped
 from redis_source import differences, execute, fill_every_encoding, fill_mixed, pipeline, random_writes, redis_server
 from redis_target import DEBUG, loaded, server_differences, target_of
 from resp import Connection, command
@@ -220,6 +220,8 @@ def check_security(folder):
 
 with tempfile.TemporaryDirectory() as directory, redis_server(SERVER, *DEBUG) as redis:
     FILE, IS_RECENT = Path(directory) / "cluster.rdb", target_of(redis.connection) is not None
+    if not IS_RECENT:
+        skipped("REDIS_SERVER is older than 7.4, so it loads neither the RDB file nor the payloads of streams")
     fill_every_encoding(redis.connection)
     fill_mixed(redis.connection, 200)
     execute(redis.connection, [["FUNCTION", "LOAD", LIBRARY], ["SAVE"]])
