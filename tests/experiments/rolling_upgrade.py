@@ -63,7 +63,7 @@ class Writer:
                 self.errors.append(str(refusal))
 
     def move_large_values(self, connection):
-        """The new release logs these commands as operations, once every member can read them."""
+        """These commands are logged as operations, which both releases must apply alike."""
         first, second, bloom = (f"{name}:{self.node.port}" for name in ("first", "second", "bloom"))
         value = b"%d" % self.sent + bytes(5 << 20)
         connection.ask("SET", first, value)

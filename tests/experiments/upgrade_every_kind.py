@@ -113,6 +113,7 @@ class Data:
         self.keyspaces = {"kept": {"evict": False}, "causal": {"mode": "causal"}, "immutable": {"immutable": True}}
         self.kinds = [self.strings, self.containers, self.streams, self.expiry, self.databases, self.flags]
         self.kinds += [self.scripts, self.siblings, self.immutable, self.blobs, self.jobs, self.routes, self.events]
+        self.kinds += [self.documents, self.filters]
         if on_disk:
             strong = {"mode": "strong"}
             self.keyspaces |= {"strong": strong | {"shards": 2}, "history": strong | {"history": True}}
@@ -161,6 +162,16 @@ class Data:
         yield reads("HPEXPIRETIME", f"{prefix}fields", "FIELDS", 1, tag), [self.later_ms]
         client.ask("SET", f"{prefix}expired:{tag}", tag, "PX", 500)
         yield reads("EXISTS", f"{prefix}expired:{tag}"), 0
+
+    def documents(self, client, tag, prefix=""):
+        key = f"{prefix}json:{tag}"
+        client.ask("JSON.SET", key, "$", '{"numbers":[1]}')
+        client.ask("JSON.ARRAPPEND", key, "$.numbers", 2)
+        yield reads("JSON.GET", key), b'{"numbers":[1,2]}'
+
+    def filters(self, client, tag, prefix=""):
+        client.ask("BF.ADD", f"{prefix}bloom", tag)
+        yield reads("BF.EXISTS", f"{prefix}bloom", tag), 1
 
     def databases(self, client, tag):
         client.ask_in(1, "SET", tag, tag)
@@ -226,7 +237,8 @@ class Data:
         yield from self.events(client, "own", tag)
 
     def strong(self, client, tag):
-        for kind in (self.strings, self.containers, self.streams, self.expiry, self.scripts):
+        kinds = (self.strings, self.containers, self.streams, self.expiry, self.scripts, self.documents, self.filters)
+        for kind in kinds:
             yield from kind(client, tag, "strong:")
 
     def history(self, client, tag):
@@ -275,10 +287,6 @@ class Writer:
                 return
             try:
                 with contextlib.closing(Client(self.nodes[self.index])) as client:
-                    if client.node.arguments[0] == self.data.old:
-                        # After a slow handshake, 0.2.0 misjudges a peer's clock and fails quorum writes until a
-                        # request at level one makes it reconnect.
-                        client.http("GET", f"/v1/kv/absent:{number}?consistency=one", allowed=[404])
                     self.data.write(kind, client, f"{self.index}-{number}")
                 self.counts[kind] += 1
             except Refusal as refusal:
