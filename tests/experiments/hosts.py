@@ -51,6 +51,11 @@ HOST = """mount --bind {lab}/etc-{host} /etc && mount -t tmpfs -o mode=755 none 
 mount -t tmpfs -o mode=755 none /var/lib && echo $$ >{lab}/{host}.pid && exec sleep infinity"""
 
 
+def with_addresses(text, hosts):
+    """Replaces the guides' addresses, from 10.0.0.1, with those of these hosts. Node IDs have them with dashes."""
+    return re.sub(r"\b10([.-])0[.-]0[.-]([1-9])\b", lambda match: hosts[int(match[2]) - 1].replace(".", match[1]), text)
+
+
 class Hosts:
     """One host for each namespace of `network`. `launcher` is a command that the unit's command is passed to."""
 
@@ -70,8 +75,7 @@ class Hosts:
             eventually((folder / f"{host}.pid").exists, f"{host} is up")
 
     def with_addresses(self, text):
-        """Replaces the guides' addresses, from 10.0.0.1, with those of these hosts."""
-        return re.sub(r"\b10\.0\.0\.([1-9])\b", lambda match: self.hosts[int(match[1]) - 1], text)
+        return with_addresses(text, self.hosts)
 
     def shell(self, script, check=True):
         options = {"cwd": self.folder, "env": self.environment, "text": True, "stdout": subprocess.PIPE}
