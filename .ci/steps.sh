@@ -98,7 +98,7 @@ pytest_step() {
 
 # lifecycle_steps TIER: the tests of one mode share a cluster, so they are repeated together.
 lifecycle_steps() {
-    local pytest=(pytest tests/lifecycle --verbose -m "$1" ${state:+--no-skips})
+    local pytest=(pytest tests/lifecycle --verbose --capture no -m "$1" ${state:+--no-skips})
     [[ $EUID == 0 ]] || { skip lifecycle 'needs root'; return 0; }
 
     step 'lifecycle: lww' "${pytest[@]}" -k lww

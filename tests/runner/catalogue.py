@@ -9,6 +9,7 @@ from runner.script import COUNT, Script
 
 quick = partial(Script, "quick", confined=True)
 full = partial(Script, "full")
+full_alone = partial(Script, "full", exclusive=True)
 soak = partial(Script, "soak", minutes=40, exclusive=True)
 
 SEED = "--seed $TRELLIS_SEED"
@@ -29,8 +30,8 @@ SUBJECTS["clients"] = [
     full("cluster_totals", "clients/check_cluster_totals.py", NODE),
     full("control", "clients/check_control.py", "redis-server"),
     full("pubsub", "clients/check_pubsub.py", NODE),
-    full("libraries", "clients/check_libraries.py", "php cc cargo", minutes=15),
-    full("workload", f"clients/workload.py --client all --short {SEED}", NODE, evidence=rf"^all +{COUNT} +0$"),
+    full_alone("libraries", "clients/check_libraries.py", "php cc cargo"),
+    full_alone("workload", f"clients/workload.py --client all --short {SEED}", NODE, evidence=rf"^all +{COUNT} +0$"),
 ]
 
 SUBJECTS["memcached"] = [
@@ -40,8 +41,7 @@ SUBJECTS["memcached"] = [
 
 SUBJECTS["sentinel"] = [
     quick("redis_py", "clients/check_sentinel.py redis-py --only plain", confined=False, exclusive=True),
-    full("plain", "clients/check_sentinel.py --only plain", f"celery sidekiq {NODE}", minutes=15),
-    full("secure", "clients/check_sentinel.py --only secure", f"celery sidekiq {NODE}", minutes=15),
+    full_alone("all_clients", "clients/check_sentinel.py", f"celery sidekiq {NODE}"),
     full("gitea", "applications/gitea.py", "$GITEA"),
 ]
 
@@ -57,14 +57,14 @@ SUBJECTS["security"] = [
 
 SUBJECTS["jobs"] = [
     quick("webhooks", "clients/check_webhooks.py"),
-    full("delivery", "experiments/jobs.py --jobs 2000 --seconds 10 --lead 5 --timeout 5"),
+    full("restart", "experiments/jobs.py --parts restart --jobs 2000 --seconds 10 --lead 5"),
     soak("delivery", "experiments/jobs.py"),
 ]
 
 SUBJECTS["modules"] = [
     full("json_bloom", "clients/check_json_bloom.py", NODE),
     full("bloom_failover", "experiments/bloom.py --items 200000"),
-    full("vector_failover", "experiments/vector_failover.py --vectors 4000"),
+    full_alone("vector_failover", "experiments/vector_failover.py --vectors 4000"),
     full("semantic_cache", "applications/semantic_cache.py"),
     soak("bloom_failover", "experiments/bloom.py --items 1000000"),
     soak("vector_failover", "experiments/vector_failover.py --vectors 20000"),
@@ -102,8 +102,8 @@ SUBJECTS["migration"] = [
 ]
 
 SUBJECTS["upgrade"] = [
-    full("rolling", "experiments/rolling_upgrade.py --old $TRELLIS_OLD_BIN --new $TRELLIS_BIN"),
-    full("every_kind", "experiments/upgrade_every_kind.py --old $TRELLIS_OLD_BIN --new $TRELLIS_BIN"),
+    full("rolling", "experiments/rolling_upgrade.py --old $TRELLIS_OLD_BIN --new $TRELLIS_BIN", minutes=15),
+    full("every_kind", "experiments/upgrade_every_kind.py --old $TRELLIS_OLD_BIN --new $TRELLIS_BIN", minutes=15),
 ]
 
 SUBJECTS["strong"] = [
@@ -123,7 +123,7 @@ SUBJECTS["faults"] = [
     quick("small_disks", "clients/check_small_disks.py", "unshare", confined=False),
     full("disk_without_room", "clients/check_full_disk.py"),
     full("slow_handshake", "clients/check_slow_handshake.py"),
-    full("kill_one", "experiments/kill_one.py --keys 3000", exclusive=True),
+    full_alone("kill_one", "experiments/kill_one.py --keys 3000"),
     full("kill_all", f"experiments/kill_all.py --rounds 3 --rate 100 {SEED}"),
     full("chaos", f"experiments/chaos.py --minutes 0.5 --rate 50 {SEED}", HOSTS),
     soak("kill_all", f"experiments/kill_all.py --rounds 10 --rate 100 {SEED}"),
@@ -195,11 +195,11 @@ QUEUES = "applications/run.py bullmq celery rq dramatiq django-channels"
 SUBJECTS["applications"] = [
     full("lww", "applications/run.py", RUNTIMES, minutes=20),
     full("strong_follower", "applications/run.py --strong-mode follower", RUNTIMES, minutes=20),
-    full("queue_failover", "experiments/queue_failover.py --jobs 1000 --kills 2 --stores trellis", f"celery {NODE}"),
+    full_alone("queue_failover", "experiments/queue_failover.py --jobs 1000 --kills 2 --stores trellis", RUNTIMES),
     soak("strong_leader", "applications/run.py --strong-mode leader", RUNTIMES),
     soak("queues_one_node", f"{QUEUES} --one-node --threads 4", RUNTIMES),
     soak("queues_strong_keyspaces", f"{QUEUES} --strong", RUNTIMES),
-    soak("queue_failover", "experiments/queue_failover.py --jobs 4000 --stores trellis", f"celery {NODE}"),
+    soak("queue_failover", "experiments/queue_failover.py --jobs 4000 --stores trellis", RUNTIMES),
 ]
 
 LIBRARY_SUITES = "applications/library_suites.py --targets one-node three-nodes strong-leader strong-follower"
@@ -208,8 +208,8 @@ MODULE_CLIENTS = ("redis-py-resp2", "redis-py-resp3", "redis-om", "redisvl")
 SUBJECTS["suites"] = [
     *[full(name, f"{MODULE_SUITES} {name}", HOSTS, minutes=20) for name in MODULE_CLIENTS],
     *[soak(name, f"{MODULE_SUITES} {name} --targets strong-leader one-node", HOSTS) for name in MODULE_CLIENTS],
-    soak("rq", f"{LIBRARY_SUITES} --suites rq", "$REDIS_SERVER", minutes=60),
-    soak("python_redis_lock", f"{LIBRARY_SUITES} --suites python-redis-lock", "$REDIS_SERVER", minutes=60),
+    soak("rq", f"{LIBRARY_SUITES} --suites rq", f"{HOSTS} $REDIS_SERVER", minutes=60),
+    soak("python_redis_lock", f"{LIBRARY_SUITES} --suites python-redis-lock", f"{HOSTS} $REDIS_SERVER", minutes=60),
 ]
 
 EXAMPLES = {"needs": f"{HOSTS} redis-cli redis-server curl openssl", "evidence": rf"{COUNT} outputs checked"}
@@ -228,11 +228,11 @@ SUBJECTS["kubernetes"] = [
     for part in ("values", "guide", "sync", "maintenance", "strong")
 ]
 
-# Consecutive seeds cycle through the scenarios. This uses the CPU time that the scripts beside it leave.
+# Consecutive seeds cycle through the scenarios, so each gets one.
 SUBJECTS["simulator"] = [
     full(
         "new_seeds",
-        "nice $SIMULATE --threads 1 --first $TRELLIS_SEED --seeds 70",
+        "sh -c '$SIMULATE --threads 1 --first $TRELLIS_SEED --seeds `$SIMULATE --list | wc -l`'",
         minutes=25,
         evidence=rf"^all +{COUNT} seeds +0 failed",
     ),

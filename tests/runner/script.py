@@ -38,7 +38,7 @@ class Script:
         return [word for word in shlex.split(self.command) if Path(word).suffix in INTERPRETERS]
 
     def all_needs(self):
-        variables = [name for name in re.findall(r"\$\w+", self.command) if name != "$TRELLIS_SEED"]
+        variables = sorted(set(re.findall(r"\$\w+", self.command)) - {"$TRELLIS_SEED"})
         confinement = ["systemd-analyze"] if self.confined else []
         return ["$TRELLIS_BIN", *self.needs.split(), *variables, *confinement]
 
