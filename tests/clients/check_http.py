@@ -25,6 +25,8 @@ from cluster import cluster, eventually
 EXAMPLES = "15"
 # What a client has to send a body, and a little.
 SLOW_BODY_SECONDS = (29, 33)
+# A node closes an idle connection after 5 s, and http.client does not notice that.
+IDLE_SECONDS_MAX = 2
 
 
 class Http:
@@ -33,9 +35,13 @@ class Http:
     def __init__(self, node):
         self.host, _, port = node.admin.rpartition(":")
         self.connection = http.client.HTTPConnection(self.host, int(port), timeout=15)
+        self.used_at = time.monotonic()
 
     def ask(self, method, path, body=None, **headers):
         headers = {name.replace("_", "-"): value for name, value in headers.items()}
+        if time.monotonic() - self.used_at > IDLE_SECONDS_MAX:
+            self.connection.close()
+        self.used_at = time.monotonic()
         self.connection.request(method, path, body, headers)
         answer = self.connection.getresponse()
         return answer.status, answer.read(), answer.headers

@@ -91,7 +91,7 @@ def run(rng, rounds, admins, addresses):
     ours, theirs = (table(admin) for admin in admins)
     names = sorted(ours.keys() & theirs.keys())
     categories = [category.decode() for category in admins[1].ask("ACL", "CAT")]
-    newer = (b"array", b"json", b"bloom")
+    newer = (b"array", b"json", b"bloom", b"search")
     same([name.decode() for name in admins[0].ask("ACL", "CAT") if name not in newer], categories, "ACL CAT")
     compare(admins, [["ACL", "LIST"], ["ACL", "GETUSER", "default"], ["ACL", "GETUSER", "u"]], "no user")
     for name in names:
