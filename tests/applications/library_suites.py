@@ -77,7 +77,9 @@ def run_reference(suite, tests, refresh):
 
 def report(suite, target, outcomes, start):
     for test, outcome in outcomes.items():
-        if outcome != "passed":
+        if target == "redis" and outcome.startswith("skipped"):
+            print(f"  {test}: does not apply{outcome.removeprefix('skipped')}")
+        elif outcome != "passed":
             print(f"  {test}: {outcome}")
     count = Counter(outcomes.values())["passed"]
     summary = f"{suite.name} on {target}: {count} of {len(outcomes)} tests pass ({time.monotonic() - start:.0f} s)"

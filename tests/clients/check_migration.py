@@ -9,7 +9,7 @@ import random
 import signal
 import subprocess
 
-from checked import passed, same
+from checked import passed, same, skipped
 from redis_source import (
     Follower,
     differences,
@@ -235,7 +235,7 @@ def check_tls(program, node):
         if any(
             reply != "OK" for reply in pipeline(plain.connection, [["CONFIG", "SET", *it] for it in settings.items()])
         ):
-            return print(f"{program} has no TLS")
+            return skipped(f"{program} has no TLS")
         plain.connection.ask("SET", "k", "v")
         options = ["--source-tls-ca", cert, "--source-tls-cert", cert, "--source-tls-key", key]
         same(
