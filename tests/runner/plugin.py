@@ -1,6 +1,7 @@
 """The rules for every run: one tier for each test, no unnoticed skip, and no unknown script."""
 
 import os
+import signal
 
 import pytest
 
@@ -16,6 +17,10 @@ def pytest_addoption(parser):
 
 def pytest_configure():
     environment.export_defaults()
+
+    # Both must unwind the stack, which ends the running script. A shell's background job starts with SIGINT ignored.
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
 
 
 def pytest_report_header():
