@@ -8,7 +8,7 @@ redis-cli, redis-server, curl, openssl and python3. A page may start nodes on po
 to 26389. Its processes are killed when it ends. This needs Linux.
 
 The `bash` blocks of a guide are for separate hosts, and need root and iproute2. They run as a second script, with a
-release archive and the hosts 10.0.0.1 to 10.0.0.4 of hosts.py. Unless the page has its own `trellis init`, the blocks
+release archive and the hosts 10.0.0.1 to 10.0.0.4 of hosts.py. Unless the page creates its own cluster, the blocks
 of "A first cluster" in OPERATIONS.md run first. kubernetes_chart.py runs the blocks of KUBERNETES.md, and
 from_redis.py those of REPLACE-REDIS.md.
 
@@ -112,7 +112,7 @@ def host_examples(page):
     script = ""
     for example in blocks(page.read_text(), "bash"):
         script += "".join(map(TAKE_BACKUP.format, SCHEDULED_BACKUP.findall(example))) + example
-    if "trellis init" in script:
+    if "trellis init cluster 10.0.0.1" in script:
         return script
     section = page.with_name("OPERATIONS.md").read_text().split("## A first cluster\n")[1].split("\n## ")[0]
     return "".join(blocks(section, "bash")) + script
