@@ -7,17 +7,19 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use rand::seq::SliceRandom;
 use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::clock;
 use super::error::{Applied, Error, ErrorKind};
-use super::link::Lost;
+use super::link::{HANDSHAKE_TIMEOUT, Lost};
 use super::node::Node;
 use super::options::Options;
 use super::retry::{self, RetryDecision};
 use super::routes::{Address, Table};
+use crate::base::limits::LOGIN_MAX;
 use crate::base::mutex::lock;
 use crate::base::vec_map::VecMap;
 use crate::net::client::ClientError;
@@ -34,6 +36,10 @@ const ROUTES_PAUSE: Duration = Duration::from_millis(20);
 const ROUTES_ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Nodes tried per refresh, unless there are more seeds. The first valid table ends the refresh.
 const ROUTES_NODES_MAX: usize = 8;
+/// How long a new client waits for a seed before it also tries the next one.
+const NEXT_SEED_AFTER: Duration = Duration::from_secs(1);
+/// How often a new client asks for the table of a seed that has accepted its login.
+const SEED_FETCHES_MAX: usize = 3;
 /// Bytes per semaphore permit.
 const BYTES_PER_PERMIT: usize = 1024;
 
@@ -83,7 +89,7 @@ impl Inner {
             options,
             seeds,
         });
-        inner.refresh().await?;
+        inner.connect().await?;
         tokio::spawn(refresh_routes(Arc::downgrade(&inner), refresh));
         Ok(inner)
     }
@@ -134,26 +140,68 @@ impl Inner {
         self.refresh.notify_one();
     }
 
-    /// Fetches the routing table.
-    async fn refresh(&self) -> Result<(), Error> {
-        for node in self.candidates().into_iter().take(ROUTES_NODES_MAX.max(self.seeds.len())) {
-            let known = self.table().fingerprint;
-            let answer = self.ask_routes(&node, known).await;
-            match answer.as_deref().map(frame::decode) {
-                Some(Ok(Message::Answer { answer: Answer::Routes(response), .. })) => {
-                    if let Some(mut table) = Table::from_routes(&response)
-                        && let Some(levels) = self.keyspace_levels(&node, table.fingerprint).await
-                    {
-                        table.keyspace_levels = levels;
-                        self.adopt(table);
-                        return Ok(());
-                    }
-                }
-                Some(Ok(Message::Answer { answer: Answer::Done, .. })) if known != 0 => return Ok(()),
-                _ => {}
+    /// Fetches the first routing table. A slow seed is not given up when the next is tried, because all may be slow.
+    async fn connect(&self) -> Result<(), Error> {
+        let mut seeds = self.candidates().into_iter();
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            if let Some(seed) = seeds.next() {
+                attempts.push(self.connect_to(seed));
+            }
+            match tokio::time::timeout(NEXT_SEED_AFTER, attempts.next()).await {
+                Ok(Some(true)) => return Ok(()),
+                Ok(Some(false)) | Err(_) => {}
+                Ok(None) => return Err(self.unreachable(Applied::No)),
             }
         }
-        Err(self.unreachable(Applied::No))
+    }
+
+    /// Logs in to a seed and fetches its table. Returns false if either fails.
+    async fn connect_to(&self, seed: Arc<Node>) -> bool {
+        // A first login can take seconds: the node hashes the password, and may throttle the client's address.
+        let login_max = self.options.timeout.clamp(HANDSHAKE_TIMEOUT, LOGIN_MAX);
+        let began = clock::now();
+        if seed.dial(&self.options, login_max).await.is_err() {
+            return false;
+        }
+
+        // A link takes its handshake for the round trip, so this one would delay a failover. The next login is cached.
+        if clock::now() > began + HANDSHAKE_TIMEOUT {
+            seed.disconnect();
+        }
+
+        for _ in 0..SEED_FETCHES_MAX {
+            if self.fetch_table(&seed).await {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Updates the routing table. A failure is ignored, because calls report unreachable nodes themselves.
+    async fn refresh(&self) {
+        for node in self.candidates().into_iter().take(ROUTES_NODES_MAX.max(self.seeds.len())) {
+            if self.fetch_table(&node).await {
+                return;
+            }
+        }
+    }
+
+    /// Returns true if the node has sent a valid table, or has confirmed the current one.
+    async fn fetch_table(&self, node: &Arc<Node>) -> bool {
+        let known = self.table().fingerprint;
+        let answer = self.ask_routes(node, known).await;
+        match answer.as_deref().map(frame::decode) {
+            Some(Ok(Message::Answer { answer: Answer::Routes(response), .. })) => {
+                let Some(mut table) = Table::from_routes(&response) else { return false };
+                let Some(levels) = self.keyspace_levels(node, table.fingerprint).await else { return false };
+                table.keyspace_levels = levels;
+                self.adopt(table);
+                true
+            }
+            Some(Ok(Message::Answer { answer: Answer::Done, .. })) => known != 0,
+            _ => false,
+        }
     }
 
     async fn ask_routes(&self, node: &Arc<Node>, known: u64) -> Option<bytes::Bytes> {
@@ -314,8 +362,7 @@ async fn refresh_routes(client: Weak<Inner>, refresh: Arc<Notify>) {
             return;
         }
         if inner.is_used.swap(false, Ordering::Relaxed) || wanted {
-            // The error can be ignored, because calls report unreachable nodes themselves.
-            let _ = inner.refresh().await;
+            inner.refresh().await;
         }
         drop(inner);
         tokio::time::sleep(ROUTES_PAUSE).await;

@@ -24,8 +24,8 @@ use crate::protocol::native::{Ask, Message};
 
 /// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for the handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the handshake, once the client knows other nodes to fail over to.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The client pings a node that has requests in flight and sends nothing for this long.
 const PING_AFTER: Duration = Duration::from_millis(500);
 /// The connection closes after this many consecutive silent intervals. The ping follows the first.
@@ -119,9 +119,9 @@ impl Drop for Link {
 
 impl Link {
     /// Connects to the node at `address` (`host:port`) and authenticates.
-    pub(super) async fn dial(address: &str, options: &Options) -> Result<Self, ClientError> {
+    pub(super) async fn dial(address: &str, options: &Options, handshake_max: Duration) -> Result<Self, ClientError> {
         let stream = options.connector.connect_by_name(address, CONNECT_TIMEOUT).await;
-        tokio::time::timeout(HANDSHAKE_TIMEOUT, Self::greet(stream.map_err(ClientError::Unreachable)?, options)).await?
+        tokio::time::timeout(handshake_max, Self::greet(stream.map_err(ClientError::Unreachable)?, options)).await?
     }
 
     async fn greet(mut stream: Stream, options: &Options) -> Result<Self, ClientError> {
@@ -294,6 +294,7 @@ fn deliver_response(shared: &Shared, payload: Bytes) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::test_cases::HANG_DEADLINE;
     use crate::net::{Listener, Net};
     use crate::protocol::native::{Answer, PREFACE, Welcome};
     use futures_util::future::join_all;
@@ -316,6 +317,10 @@ mod tests {
         (address, serve)
     }
 
+    async fn dial(address: &str) -> Result<Link, ClientError> {
+        Link::dial(address, &Options::default(), HANG_DEADLINE).await
+    }
+
     fn bytes(message: &Message<'_>) -> Vec<u8> {
         frame::to_bytes(message).to_vec()
     }
@@ -331,7 +336,7 @@ mod tests {
     #[tokio::test]
     async fn responses_are_matched_by_id() {
         let (address, serve) = node(vec![bytes(&WELCOME), pong(9), pong(2), pong(1)]).await;
-        let link = Link::dial(&address, &Options::default()).await.unwrap();
+        let link = dial(&address).await.unwrap();
         let (one, two) = tokio::join!(ask(&link), ask(&link));
         let id = |answer: Result<Bytes, Lost>| frame::answered_id(&answer.unwrap());
         assert_eq!((id(one), id(two)), (Some(1), Some(2)));
@@ -343,19 +348,19 @@ mod tests {
 
     #[tokio::test]
     async fn each_handshake_failure_has_its_own_error() {
-        async fn dial(first: Vec<u8>) -> ClientError {
+        async fn refusal(first: Vec<u8>) -> ClientError {
             let (address, _serve) = node(vec![first]).await;
-            Link::dial(&address, &Options::default()).await.unwrap_err()
+            dial(&address).await.unwrap_err()
         }
         let refused = Message::Refused { reason: "another cluster name" };
         assert!(
-            matches!(dial(bytes(&refused)).await, ClientError::Refused(reason) if reason == "another cluster name")
+            matches!(refusal(bytes(&refused)).await, ClientError::Refused(reason) if reason == "another cluster name")
         );
-        assert!(matches!(dial(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec()).await, ClientError::Http));
-        assert!(matches!(dial(pong(1)).await, ClientError::Protocol(_)));
-        let result = dial(b"-ERR this port speaks TLS\r\n".to_vec()).await;
+        assert!(matches!(refusal(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec()).await, ClientError::Http));
+        assert!(matches!(refusal(pong(1)).await, ClientError::Protocol(_)));
+        let result = refusal(b"-ERR this port speaks TLS\r\n".to_vec()).await;
         assert!(matches!(&result, ClientError::Protocol(result) if result.contains("TLS")), "{result}");
-        let absent = Link::dial("127.0.0.1:1", &Options::default()).await;
+        let absent = dial("127.0.0.1:1").await;
         assert!(matches!(absent, Err(ClientError::Unreachable(_))));
     }
 
@@ -363,7 +368,7 @@ mod tests {
     async fn a_broken_connection_fails_pending_and_new_requests() {
         // A frame that is not a response closes the connection.
         let (address, _serve) = node(vec![bytes(&WELCOME), bytes(&WELCOME)]).await;
-        let link = Link::dial(&address, &Options::default()).await.unwrap();
+        let link = dial(&address).await.unwrap();
         let lost = ask(&link).await;
         assert!(matches!(lost, Err(Lost::Broken { .. } | Lost::Unsent)), "{lost:?}");
         while link.is_open() {
@@ -375,7 +380,7 @@ mod tests {
     #[tokio::test]
     async fn an_unresponsive_node_is_disconnected() {
         let (address, _serve) = node(vec![bytes(&WELCOME)]).await;
-        let link = Link::dial(&address, &Options::default()).await.unwrap();
+        let link = dial(&address).await.unwrap();
         let sent_at = clock::now();
         assert!(matches!(ask(&link).await, Err(Lost::Broken { .. })));
         assert!(clock::now() - sent_at >= PING_AFTER * SILENCES_MAX);
@@ -384,7 +389,7 @@ mod tests {
     #[tokio::test]
     async fn the_node_clock_estimate_is_a_lower_bound() {
         let (address, _serve) = node(vec![bytes(&WELCOME)]).await;
-        let link = Link::dial(&address, &Options::default()).await.unwrap();
+        let link = dial(&address).await.unwrap();
         let at = link.node_time_ms.1;
         let second = Duration::from_secs(1);
         assert_eq!([at - second, at, at + second].map(|moment| link.node_time_ms(moment)), [69_000, 70_000, 71_000]);
@@ -428,14 +433,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_saturated_node_stays_connected() {
-        let link = Link::dial(&busy_node().await, &Options::default()).await.unwrap();
+        let link = dial(&busy_node().await).await.unwrap();
         let result = join_all((0..2 * CLIENT_INFLIGHT_FRAMES_MAX).map(|_| ask(&link))).await;
         assert!(result.iter().all(Result::is_ok), "{:?}", result.iter().find(|result| result.is_err()));
     }
 
     #[tokio::test]
     async fn a_cancelled_request_holds_its_permit_until_answered() {
-        let link = Link::dial(&busy_node().await, &Options::default()).await.unwrap();
+        let link = dial(&busy_node().await).await.unwrap();
         let sent = async {
             while link.in_flight() < REQUESTS_MAX || !lock(&link.shared.state).queue.is_empty() {
                 tokio::task::yield_now().await;

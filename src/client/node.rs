@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::clock;
-use super::link::Link;
+use super::link::{HANDSHAKE_TIMEOUT, Link};
 use super::options::Options;
 use super::pool::{self, Backoff, Choice};
 use super::routes::Address;
@@ -71,7 +71,9 @@ impl Node {
             (Choice::Use(_), Some(link)) => return Ok(link),
             // All connections are busy, so this request would wait anyway and can afford to dial.
             (Choice::UseAndDial(_), Some(link)) => match self.dialling.try_lock() {
-                Ok(_dialling) if lock(&self.state).backoff.is_over(clock::now()) => return self.dial(options).await,
+                Ok(_dialling) if lock(&self.state).backoff.is_over(clock::now()) => {
+                    return self.dial(options, HANDSHAKE_TIMEOUT).await;
+                }
                 _ => return Ok(link),
             },
             _ => {}
@@ -82,7 +84,7 @@ impl Node {
             (_, Some(link)) => Ok(link),
             (_, None) => {
                 self.may_dial()?;
-                self.dial(options).await
+                self.dial(options, HANDSHAKE_TIMEOUT).await
             }
         }
     }
@@ -108,8 +110,14 @@ impl Node {
         }
     }
 
-    async fn dial(&self, options: &Options) -> Result<Arc<Link>, Arc<ClientError>> {
-        let dialled = Link::dial(&self.address, options).await;
+    /// Closes each connection once its requests have ended.
+    pub(super) fn disconnect(&self) {
+        lock(&self.state).links.clear();
+    }
+
+    /// Adds a connection to the pool, or records the failure.
+    pub(super) async fn dial(&self, options: &Options, handshake_max: Duration) -> Result<Arc<Link>, Arc<ClientError>> {
+        let dialled = Link::dial(&self.address, options, handshake_max).await;
         let mut state = lock(&self.state);
         match dialled {
             Ok(link) => {

@@ -108,6 +108,9 @@ impl Options {
     /// Connects to the first seed that responds and discovers the other members from it. If every seed is the path of
     /// a Unix socket, all requests go through those sockets.
     ///
+    /// A seed may take the [timeout](Self::timeout) to accept the login, but at least 2 s and at most 10 s. The next
+    /// seed is tried after one second.
+    ///
     /// # Errors
     /// Returns `Unreachable` if no seed responds, or `Refused` if the handshake fails.
     pub async fn connect<S: AsRef<str>>(self, seeds: impl IntoIterator<Item = S>) -> Result<Client, Error> {

@@ -78,6 +78,35 @@ fn words(line: &str) -> Vec<Bytes> {
 }
 
 #[tokio::test]
+async fn a_new_client_waits_for_a_slow_login() {
+    let listener = Net::Os.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let address = listener.address().unwrap().unwrap().to_string();
+    let connect = Options::default().timeout(TIMEOUT_MAX).connect([address.clone()]);
+
+    tokio::spawn(async move {
+        tokio::time::sleep(link::HANDSHAKE_TIMEOUT.mul_f64(1.25)).await;
+        while let Ok(stream) = Listener::accept(&listener).await {
+            let script: Box<Script> = Box::new(|_| vec!["+OK\r\n".to_owned()]);
+            tokio::spawn(serve(stream, address.clone(), Arc::new(Mutex::new(script))));
+        }
+    });
+
+    let client = connect.await.unwrap();
+    assert_eq!(client.pipeline(vec![words("SET k v")], None).await, [Ok(Value::OK)]);
+}
+
+#[tokio::test]
+async fn a_new_client_gives_up_a_silent_seed() {
+    let listener = Net::Os.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let silent = listener.address().unwrap().unwrap().to_string();
+    let error = Options::default().timeout(link::HANDSHAKE_TIMEOUT).connect([&silent]).await.unwrap_err();
+    assert_eq!((error.kind(), error.applied()), (ErrorKind::Unreachable, Applied::No));
+
+    let live = node(Box::new(|_| Vec::new())).await;
+    assert_eq!(Client::connect([&silent, &live]).await.unwrap().members(), [live]);
+}
+
+#[tokio::test]
 async fn retried_operations_keep_their_order() {
     for refusal in [BUSY, LATE] {
         let stored: Arc<Mutex<HashMap<Vec<u8>, Vec<u8>>>> = Arc::default();
