@@ -33,6 +33,9 @@ struct Arguments {
     /// Run only this scenario. By default, seeds cycle through all scenarios.
     #[arg(long, value_parser = scenario)]
     scenario: Option<Scenario>,
+    /// Print the name of each scenario on a line, and simulate nothing.
+    #[arg(long)]
+    list: bool,
     /// Run only clients at this consistency level, `one` or `quorum`. Both run by default.
     #[arg(long)]
     level: Option<Level>,
@@ -185,6 +188,10 @@ fn check_history(path: &Path) -> Result<(), Box<dyn Error>> {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if arguments.list {
+        println!("{}", Scenario::ALL.map(Scenario::name).join("\n"));
+        return ExitCode::SUCCESS;
+    }
     if let Some(path) = &arguments.history {
         let Err(error) = check_history(path) else { return ExitCode::SUCCESS };
         println!("FAILED {}: {error}", path.display());

@@ -40,20 +40,24 @@ fn runs_are_deterministic() {
     assert_ne!(run(Scenario::Calm, 1).hash, run(Scenario::Calm, 2).hash);
 }
 
+/// Defines a test with seed 0 for each scenario. The slow ones run only in an optimised build.
 macro_rules! scenarios {
-    ($($name:ident => $scenario:ident,)*) => {
-        $(#[test] #[cfg_attr(unoptimized, ignore = "slow")] fn $name() { check_seed(Scenario::$scenario, 0); })*
+    (fast { $($fast_name:ident => $fast:ident,)* } slow { $($slow_name:ident => $slow:ident,)* }) => {
+        $(#[test] fn $fast_name() { check_seed(Scenario::$fast, 0); })*
+        $(#[test] #[cfg_attr(unoptimized, ignore = "slow")] fn $slow_name() { check_seed(Scenario::$slow, 0); })*
+
+        #[test]
+        fn every_scenario_has_a_test_and_is_listed() {
+            for scenario in [$(Scenario::$fast,)* $(Scenario::$slow,)*] {
+                // This match does not compile if a scenario has no test.
+                match scenario {
+                    $(Scenario::$fast)|* | $(Scenario::$slow)|* => {
+                        assert!(Scenario::ALL.contains(&scenario), "`Scenario::ALL` lacks {scenario:?}");
+                    }
+                }
+            }
+        }
     };
-}
-
-#[test]
-fn no_faults() {
-    check_seed(Scenario::Calm, 0);
-}
-
-#[test]
-fn transactions_are_serializable() {
-    check_seed(Scenario::Transactions, 0);
 }
 
 #[test]
@@ -68,41 +72,44 @@ fn strong_queries_are_linearizable() {
     check_seed(Scenario::Search, 1);
 }
 
-#[test]
-fn strong_keyspaces_are_linearizable() {
-    check_seed(Scenario::Strong, 0);
-}
-
 scenarios! {
-    a_converted_cluster_is_linearizable => StrongMode,
-    leased_and_follower_reads_are_linearizable => StrongReads,
-    search_indexes_follow_their_data => Search,
-    pauses_and_corrected_clocks => Pauses,
-    cluster_forms_in_any_order => Form,
-    crash_and_restart => Crash,
-    crash_and_replacement => Replace,
-    graceful_leave => Leave,
-    long_minority_partition => Partition,
-    one_way_links => Asymmetric,
-    lost_and_reordered_datagrams => Lossy,
-    broken_links => BrokenLinks,
-    slow_node => Slow,
-    crash_during_network_faults => Mixed,
-    combined_faults_lose_no_quorum_writes => Combined,
-    restarts_without_seeds_lose_nothing => Seedless,
-    full_caches_never_return_overwritten_values => Cache,
-    volatile_caches_lose_no_key_without_a_ttl => Volatile,
-    a_node_catches_up_after_an_outage => Outage,
-    jobs_and_hook_events_survive_faults => Jobs,
-    collections_lose_no_elements => Collections,
-    causal_keys_immutable_keys_and_blobs_survive_faults => Objects,
-    procedures_lose_no_kind_of_data => Operations,
-    partial_meshes_are_relayed => Networks,
-    replicas_agree_after_power_cuts => PowerCuts,
-    a_failed_sync_loses_no_later_write => FailedSyncs,
-    old_and_empty_disks_destroy_no_data => OldDisks,
-    a_copy_of_a_running_node_is_refused => CopiedDisk,
-    a_damaged_replica_is_reported_and_repaired => DamagedReplica,
+    fast {
+        no_faults => Calm,
+        transactions_are_serializable => Transactions,
+        strong_keyspaces_are_linearizable => Strong,
+    }
+    slow {
+        a_node_returns_with_a_wrong_clock => Clocks,
+        a_converted_cluster_is_linearizable => StrongMode,
+        leased_and_follower_reads_are_linearizable => StrongReads,
+        search_indexes_follow_their_data => Search,
+        pauses_and_corrected_clocks => Pauses,
+        cluster_forms_in_any_order => Form,
+        crash_and_restart => Crash,
+        crash_and_replacement => Replace,
+        graceful_leave => Leave,
+        long_minority_partition => Partition,
+        one_way_links => Asymmetric,
+        lost_and_reordered_datagrams => Lossy,
+        broken_links => BrokenLinks,
+        slow_node => Slow,
+        crash_during_network_faults => Mixed,
+        combined_faults_lose_no_quorum_writes => Combined,
+        restarts_without_seeds_lose_nothing => Seedless,
+        full_caches_never_return_overwritten_values => Cache,
+        volatile_caches_lose_no_key_without_a_ttl => Volatile,
+        a_node_catches_up_after_an_outage => Outage,
+        jobs_and_hook_events_survive_faults => Jobs,
+        collections_lose_no_elements => Collections,
+        causal_keys_immutable_keys_and_blobs_survive_faults => Objects,
+        procedures_lose_no_kind_of_data => Operations,
+        partial_meshes_are_relayed => Networks,
+        replicas_agree_after_power_cuts => PowerCuts,
+        a_failed_sync_loses_no_later_write => FailedSyncs,
+        old_and_empty_disks_destroy_no_data => OldDisks,
+        a_copy_of_a_running_node_is_refused => CopiedDisk,
+        a_damaged_replica_is_reported_and_repaired => DamagedReplica,
+    }
 }
 
 /// These seeds cover the other modes of the scenario, at both levels.
