@@ -17,7 +17,7 @@ use crate::actors::control::error::Error;
 const OWN_MAX: usize = 192;
 const ADMITTED_MAX: usize = 4_096;
 /// Connections beyond those serve one request each, and only for these paths.
-const PROBES: [&str; 4] = ["/health/live", "/health/ready", "/metrics", "/v1/status"];
+pub(super) const PROBES: [&str; 4] = ["/health/live", "/health/ready", "/metrics", "/v1/status"];
 pub(super) const CONNECTIONS_MAX: usize = ADMITTED_MAX + 256;
 
 /// Marks a connection that was not admitted.

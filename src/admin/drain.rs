@@ -8,7 +8,7 @@ use actix_web::http::{ConnectionType, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::{Error, web};
 
-use super::keys::LIST;
+use super::admission::PROBES;
 use crate::actors::connection::handles::Handles;
 
 /// Makes a draining node wait for the request, and adds `Connection: close` to the response.
@@ -25,9 +25,9 @@ pub(super) async fn close_when_draining<B: MessageBody>(
     }
     let is_refused =
         response.status() == StatusCode::SERVICE_UNAVAILABLE && handles.census.stopping.load(Ordering::Relaxed);
-    if is_refused && response.request().path().starts_with(LIST) {
-        // The port stays open for health probes. A key request that comes too late gets no response, as on the other
-        // protocols: its connection closes when the endpoint stops.
+    if is_refused && !PROBES.contains(&response.request().path()) {
+        // The port stays open for health probes. Any other request that comes too late gets no response, as on the
+        // other protocols: its connection closes when the endpoint stops.
         std::future::pending::<()>().await;
     }
     Ok(response)

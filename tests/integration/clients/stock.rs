@@ -2,7 +2,8 @@
 //! `tests/clients/check_graceful_restart.py` and `tests/clients/check_cluster_totals.py`.
 
 use std::collections::BTreeSet;
-use std::io;
+use std::io::{self, Write};
+use std::net::TcpStream;
 use std::thread;
 
 use nix::sys::socket::{getsockopt, sockopt};
@@ -75,7 +76,7 @@ fn a_node_that_is_about_to_stop_serves_no_blocking_pop() {
 #[test]
 fn paused_requests_are_neither_executed_nor_refused_when_the_node_stops() {
     let mut node = Node::start(&["0", "--memcached-port", "0"]);
-    assert_eq!(send_inline(&node.main, "CLIENT PAUSE 60000\r\n", 1), "+OK\r\n");
+    assert_eq!(send_inline(&node.main, "CLIENT PAUSE 600000\r\n", 1), "+OK\r\n");
     let clients = [
         Connection::sending(&node.main, "SET k v\r\n"),
         Connection::sending(&node.memcached, "delete k\r\n"),
@@ -96,6 +97,27 @@ fn a_draining_node_answers_http_requests_with_connection_close() {
     assert_eq!(client.line_after("b").as_deref(), Some("HTTP/1.1 201 Created"));
     assert!(client.rest().contains("connection: close"));
     assert_eq!(node.wait().0, Some(0));
+}
+
+#[test]
+fn a_stopping_node_serves_a_request_for_jobs_or_closes_its_connection() -> io::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut node = Node::start(&["0", "--data-dir", &dir.path().to_string_lossy()]);
+    until("jobs are served", || (node.http("GET", "/v1/jobs/mail/1").0 == 404).then_some(()));
+    let get_job = || {
+        let mut stream = TcpStream::connect(&node.admin)?;
+        stream.set_read_timeout(Some(DEADLINE))?;
+        stream.write_all(&http::encode("GET /v1/jobs/mail/1", "", ""))?;
+        http::Message::read(stream)
+    };
+
+    node.signal("TERM");
+    while let Ok(response) = get_job() {
+        assert_eq!(response.status(), 404, "{response}");
+    }
+
+    assert_eq!(node.wait().0, Some(0));
+    Ok(())
 }
 
 /// Opens 12 connections that never read, and checks that some are closed while a reading client is served.
