@@ -136,8 +136,6 @@ mod tests {
     use crate::net::{Listener, Net};
     use crate::protocol::native::{Hello, PREFACE, Welcome};
 
-    const SOON: Duration = Duration::from_secs(5);
-
     /// A mock node that sends `script` to its first client, then reads until the client disconnects.
     async fn node(script: Vec<Message<'static>>) -> (SocketAddr, impl Future<Output = Vec<u8>>) {
         let listener = Net::Os.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
@@ -155,7 +153,7 @@ mod tests {
     }
 
     async fn connect(address: SocketAddr) -> Result<Client, ClientError> {
-        Client::connect(Net::Os, address, (AuthMethod::None, "trellis"), SOON).await
+        Client::connect(Net::Os, address, (AuthMethod::None, "trellis"), crate::base::test_cases::HANG_DEADLINE).await
     }
 
     async fn ping_against(script: Vec<Message<'static>>) -> Result<(), ClientError> {

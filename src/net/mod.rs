@@ -381,7 +381,7 @@ mod tests {
         end_stalled(&listener, Duration::from_millis(100)).unwrap();
         let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut stream, _) = listener.accept().unwrap();
-        stream.set_write_timeout(Some(Duration::from_secs(30))).unwrap();
+        stream.set_write_timeout(Some(crate::base::test_cases::HANG_DEADLINE)).unwrap();
         let error = std::iter::repeat_with(|| stream.write_all(&[0; 65_536])).find_map(Result::err).unwrap();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }

@@ -102,7 +102,7 @@ impl Connection {
 }
 
 fn run(test: impl Future<Output = ()>) {
-    let bounded = async { tokio::time::timeout(Duration::from_secs(60), test).await };
+    let bounded = async { tokio::time::timeout(crate::base::test_cases::HANG_DEADLINE, test).await };
     actix_rt::System::new().block_on(bounded).expect("the test does not hang");
 }
 

@@ -183,8 +183,6 @@ impl BlobState {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use futures_util::FutureExt;
 
     use super::*;
@@ -196,7 +194,7 @@ mod tests {
         let mut stalled: Vec<_> = (0..WORKERS_MAX).map(|_| Box::pin(state.run(|_| ()))).collect();
         assert!(stalled.iter_mut().all(|run| run.now_or_never().is_none()));
         drop(busy);
-        let result = tokio::time::timeout(Duration::from_secs(30), state.run(|_| 7)).await;
+        let result = tokio::time::timeout(crate::base::test_cases::HANG_DEADLINE, state.run(|_| 7)).await;
         assert_eq!(result.unwrap().unwrap(), 7);
     }
 }

@@ -1,5 +1,5 @@
 //! Shares the eviction order between replicas: a log of the keys read here, and the ages of entries for a replica that
-//! joins or restarts. Tested in `tests/integration/eviction.rs`.
+//! joins or restarts. Tested in `tests/integration/storage/eviction.rs`.
 
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 
 use crate::node::inputs::saved_forms;
 use crate::running::cli::{cli, cli_with, stdout_of};
-use crate::running::{Node, program, send_inline};
+use crate::running::{DEADLINE, Node, program, send_inline};
 
 /// Imports into an empty node and expects these keys, and this error unless it is empty.
 #[track_caller]
@@ -29,8 +29,8 @@ fn every_saved_form_is_imported() {
     let commands = format!("SET a 1\n{}SET 😀 2 EX 600\n", "# it's a comment\n".repeat(5000));
     for form in [json, &commands].into_iter().flat_map(saved_forms) {
         expect_import(&node, &form, "a 😀", "");
-        let ttl: u32 = send_inline(&node.main, "TTL 😀\r\n", 1)[1..].trim_end().parse().expect("a number");
-        assert!((500..=600).contains(&ttl));
+        let ttl: u64 = send_inline(&node.main, "TTL 😀\r\n", 1)[1..].trim_end().parse().expect("a number");
+        assert!((600 - DEADLINE.as_secs()..=600).contains(&ttl));
     }
 }
 

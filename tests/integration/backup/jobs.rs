@@ -6,10 +6,9 @@ use std::process::Command;
 
 use serde_json::{Value as Json, json};
 use trellis::access::users::hash;
-use trellis::client::Client;
 
 use crate::running::cli::cli;
-use crate::running::{Node, send_inline, until};
+use crate::running::{Node, patient_options, send_inline, until};
 
 const FIXTURES: &str = "tests/data/format-4";
 const YEAR_2100_MS: u64 = 4_102_444_800_000;
@@ -19,7 +18,7 @@ const JOBS: u64 = 1_100;
 fn send(node: &Node, request: &str, body: &Json) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let (status, reply) = runtime.block_on(async {
-        let client = Client::connect([&node.main]).await.expect("the node answers");
+        let client = patient_options().connect([&node.main]).await.expect("the node answers");
         client.admin(Some(&node.main), format!("{request}\n{body}")).await.expect("the node answers")
     });
     assert!(status < 300, "{request}: {reply}");
@@ -110,7 +109,8 @@ fn only_an_admin_saves_and_restores_records() {
         (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
     let restore = format!("restore {FIXTURES}/backup");
-    assert!(matches!(run_as("app", &restore), (false, error) if error.contains("need an admin")));
+    let (succeeded, messages) = run_as("app", &restore);
+    assert!(!succeeded && messages.contains("need an admin"), "{messages}");
     assert!(run_as("default", &restore).0);
     for (user, is_admin) in [("app", false), ("default", true)] {
         let backup = dir.path().join(user);

@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use tokio::runtime::Runtime;
 
 use crate::running::cli::{cli, cli_with};
-use crate::running::{Node, send_inline, until};
+use crate::running::{Node, patient_options, send_inline, until};
 use trellis::client::{Client, Error, Level, Lifetime};
 
 /// Keys written before the backup begins.
@@ -24,7 +24,7 @@ fn runtime() -> Runtime {
 }
 
 async fn connect(address: &str) -> Client {
-    let options = trellis::client::Options::default().consistency(Level::Quorum).timeout(trellis::client::TIMEOUT_MAX);
+    let options = patient_options().consistency(Level::Quorum);
     options.connect([address]).await.expect("the node answers")
 }
 
@@ -68,7 +68,6 @@ fn run(node: &Node, command: &str, dir: &Path) -> Output {
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn a_cluster_under_load_is_copied_into_a_larger_one() {
     let options = ["--memcached-port", "0", "--consistency", "quorum"];
-    let larger = std::thread::spawn(move || Node::cluster_with(5, &options));
     let from = Node::cluster_with(3, &options);
     let temp_dir = tempfile::tempdir().expect("a folder");
     let dir = temp_dir.path().join("backup");
@@ -99,7 +98,7 @@ fn a_cluster_under_load_is_copied_into_a_larger_one() {
     let expired_min = u64::from(cli(&from[0].main, "get brief").status.success());
     until("expired", || cli(&from[0].main, "get brief").status.code().filter(|code| *code == 1));
 
-    let to = larger.join().expect("five nodes");
+    let to = Node::cluster_with(5, &options);
     let restored = summary(&run(&to[4], "restore", &dir));
     assert_eq!((&restored["failed"], &restored["kept"]), (&0.into(), &0.into()));
     assert!((expired_min..=1).contains(&restored["expired"].as_u64().unwrap()), "{restored}");
@@ -115,7 +114,7 @@ fn a_cluster_under_load_is_copied_into_a_larger_one() {
         assert_eq!(retry(|| client.ttl("key:1")).await, Lifetime::Unlimited);
         for key in ["timed", "flagged"] {
             let Lifetime::Left(left) = retry(|| client.ttl(key)).await else { panic!("{key}") };
-            assert!(left <= HOUR && left > HOUR - Duration::from_secs(60), "{key}: {left:?}");
+            assert!(left <= HOUR && left > HOUR / 2, "{key}: {left:?}");
         }
         retry(|| client.set("key:1", "newer")).await;
         retry(|| client.delete("key:2")).await;

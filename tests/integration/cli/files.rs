@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::{Output, Stdio};
 
-use crate::running::{Node, program, send_inline};
+use crate::running::{DEADLINE, Node, program, send_inline};
 
 /// Runs a command with `input` on standard input.
 fn cli_with(server: &str, args: &[&str], input: &[u8]) -> Output {
@@ -17,7 +17,7 @@ fn cli_with(server: &str, args: &[&str], input: &[u8]) -> Output {
         .expect("the process starts");
     // The process may exit without reading its input.
     let _ = child.stdin.take().expect("piped").write_all(input);
-    child.wait_with_output().expect("a clean exit")
+    crate::running::output_of(child)
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -38,7 +38,7 @@ fn flags_of_memcached_clients_pass_through_a_file() {
     let ttls = text(&cli_with(&to.main, &[], b"ttl a\nttl b\n").stdout);
     let Some(("(integer) -1", ttl)) = ttls.trim_end().split_once('\n') else { panic!("{ttls}") };
     let left: u64 = ttl.trim_start_matches("(integer) ").parse().expect("a number");
-    assert!((900..=1000).contains(&left), "{ttls}");
+    assert!((1000 - DEADLINE.as_secs()..=1000).contains(&left), "{ttls}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use crate::running::{Connection, Node, command, refused, until};
+use crate::running::{Connection, DEADLINE, Node, await_settled, command, refused, until};
 
 fn node(args: &[&str]) -> Node {
     Node::start(&[&["0", "--memcached-port", "0"], args].concat())
@@ -74,21 +74,16 @@ fn keys_are_shared_across_protocols_and_nodes() {
             (0..2).map(|_| Node::start(&["0", &seed, "--memcached-port", "0", "--consistency", "quorum"])).collect();
         std::iter::once(first).chain(rest).collect::<Vec<_>>()
     };
-    for node in &nodes {
-        until("every member alive and complete", || {
-            let status = node.json("/v1/status");
-            let alive = status["members"].as_array()?.iter().filter(|member| member["state"] == "alive").count();
-            (alive == 3 && status["under_replicated_partitions"] == 0).then_some(())
-        });
-    }
+    await_settled(&nodes);
     let (quorum, other) = (&nodes[1], &nodes[2]);
     let mut client = Connection::open(&quorum.memcached);
     for n in 0..40 {
-        check(&mut client, &format!("set k{n} 5 100 1\r\nx\r\n"), "STORED\r\n");
+        check(&mut client, &format!("set k{n} 5 1000 1\r\nx\r\n"), "STORED\r\n");
         assert_eq!(command(other, &format!("STRLEN k{n}")), ":1");
         assert_eq!(command(other, &format!("APPEND k{n} y")), ":2");
         check(&mut client, &format!("get k{n}\r\n"), &format!("VALUE k{n} 5 2\r\nxy\r\nEND\r\n"));
-        assert_eq!(command(other, &format!("TTL k{n}")), ":100");
+        let ttl: u64 = command(other, &format!("TTL k{n}"))[1..].parse().expect("a number");
+        assert!((1000 - DEADLINE.as_secs()..=1000).contains(&ttl), "{ttl}");
         // The CAS token is the same on every node.
         let mut there = Connection::open(&other.memcached);
         let cas = |client: &mut Connection| {

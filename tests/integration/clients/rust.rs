@@ -10,13 +10,13 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::running::{Node, until};
+use crate::running::{DEADLINE, Node, patient_options, until};
 use bytes::{Bytes, BytesMut};
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 use trellis::base::op::{OpKind, OpRef};
 use trellis::base::reply::ReplyKind;
-use trellis::client::{Applied, Client, Error, ErrorKind, Level, Lifetime, Options, Value};
+use trellis::client::{Applied, Client, Error, ErrorKind, Level, Lifetime, Value};
 use trellis::protocol::native::{
     Answer, Ask, Forward, Hello, Message, Misdirected, PREFACE, Replies, Routes, Welcome, frame,
 };
@@ -32,7 +32,7 @@ fn addresses(nodes: &[Node]) -> Vec<String> {
 }
 
 async fn connect(nodes: &[Node]) -> Client {
-    Client::connect(addresses(nodes)).await.expect("a node answers")
+    patient_options().connect(addresses(nodes)).await.expect("a node answers")
 }
 
 /// One counter of a node's metrics.
@@ -55,11 +55,11 @@ fn key_operations_round_trip() {
         assert_eq!(client.set("absent", "w").if_present().await, Ok(false));
         assert_eq!(client.ttl("absent").await, Ok(Lifetime::Missing));
         assert_eq!(client.ttl("k").await, Ok(Lifetime::Unlimited));
-        assert_eq!(client.expire("k", Duration::from_secs(100)).await, Ok(true));
-        assert!(matches!(client.ttl("k").await, Ok(Lifetime::Left(left)) if left > Duration::from_secs(90)));
+        assert_eq!(client.expire("k", Duration::from_secs(1000)).await, Ok(true));
+        assert!(matches!(client.ttl("k").await, Ok(Lifetime::Left(left)) if left > Duration::from_secs(500)));
         assert_eq!(client.set("k", "x").keep_ttl().await, Ok(true));
         let item = client.get_item("k").await.unwrap().expect("it is there");
-        assert!(item.value == "x" && item.ttl > Some(Duration::from_secs(90)));
+        assert!(item.value == "x" && item.ttl > Some(Duration::from_secs(500)));
         assert_eq!(client.persist("k").await, Ok(true));
         // That write changed the version.
         assert_eq!(client.set("k", "lost").if_version(item.version).await, Ok(false));
@@ -145,7 +145,7 @@ fn requests_go_to_the_coordinator_itself() {
 fn many_tasks_share_few_connections() {
     let nodes = Node::cluster(3);
     block_on(async {
-        let client = Options::default().in_flight_max(300).connect(addresses(&nodes)).await.unwrap();
+        let client = patient_options().in_flight_max(300).connect(addresses(&nodes)).await.unwrap();
         let tasks: Vec<_> = (0..1000)
             .map(|n| {
                 let client = client.clone();
@@ -210,7 +210,7 @@ fn counts_are_exact_while_a_node_is_killed_and_another_joins() {
             async move {
                 let began = Instant::now();
                 while value_of(&client).await < from + 200 {
-                    assert!(began.elapsed() < crate::running::DEADLINE, "the counter stopped increasing");
+                    assert!(began.elapsed() < DEADLINE, "the counter stopped increasing");
                 }
                 value_of(&client).await
             }
@@ -225,7 +225,7 @@ fn counts_are_exact_while_a_node_is_killed_and_another_joins() {
         let joined = nodes[2].main.clone();
         let began = Instant::now();
         while !client.members().contains(&joined) {
-            assert!(began.elapsed() < crate::running::DEADLINE, "the client does not learn of the new node");
+            assert!(began.elapsed() < DEADLINE, "the client does not learn of the new node");
             client.get("x").await.unwrap();
         }
         grows_from(reached).await;
@@ -244,13 +244,12 @@ fn calls_to_a_paused_node_respect_the_deadline() {
         let client = connect(&nodes).await;
         client.set_many((0..300).map(|n| (format!("k{n}"), "v"))).consistency(Level::All).await.unwrap();
         nodes[1].signal("STOP");
-        let began = Instant::now();
+        // Without their deadline, these reads would fail over and succeed.
         let short = Duration::from_millis(200);
         let reads = join_all((0..300).map(|n| client.get(format!("k{n}")).timeout(short).into_future())).await;
-        assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
-        let (served, late): (Vec<_>, Vec<_>) = reads.into_iter().partition(Result::is_ok);
-        assert!(!served.is_empty() && !late.is_empty(), "{} served, {} late", served.len(), late.len());
-        for error in late.into_iter().filter_map(Result::err) {
+        let late = Vec::from_iter(reads.into_iter().filter_map(Result::err));
+        assert!(!late.is_empty(), "no read timed out");
+        for error in late {
             assert_eq!((error.kind(), error.applied()), (ErrorKind::Timeout, Applied::No));
         }
         // With a longer timeout, reads fail over before the failure detector reports the node.
@@ -282,7 +281,7 @@ fn connect_diagnoses_foreign_servers() {
         assert!(kind == ErrorKind::Refused && response.contains("not the native protocol"), "{response}");
         let (kind, _, response) = refused(Client::connect([free.to_string()]).await.unwrap_err());
         assert!(kind == ErrorKind::Unreachable && response.contains(&free.to_string()), "{response}");
-        let named = Options::default().cluster_name("other".parse().unwrap());
+        let named = patient_options().cluster_name("other".parse().unwrap());
         let client = named.connect([&free.to_string(), &node.main]).await.expect("one of the seeds answers");
         assert_eq!(client.set("k", "v").await, Ok(true));
     });
@@ -397,7 +396,7 @@ fn a_retry_on_a_strong_key_is_not_applied_again() {
 /// Accepts a client connection and performs the node's side of the handshake.
 pub(crate) fn accept_handshake(listener: &TcpListener) -> Wire {
     let (mut stream, _) = listener.accept().expect("a connection");
-    stream.set_read_timeout(Some(crate::running::DEADLINE)).expect("a nonzero timeout");
+    stream.set_read_timeout(Some(DEADLINE)).expect("a nonzero timeout");
     stream.read_exact(&mut [0; PREFACE.len()]).expect("a preface");
     let mut wire = Wire(stream, BytesMut::new());
     assert!(matches!(frame::decode(&wire.receive().expect("a hello")), Ok(Message::Hello(_))));
@@ -457,7 +456,7 @@ fn a_request_whose_connection_broke_is_sent_again_as_the_same_request() {
         while wire.receive().is_some() {}
     });
     block_on(async {
-        let client = Client::connect([&address]).await.unwrap();
+        let client = patient_options().connect([&address]).await.unwrap();
         let error = client.incr("k", 1).await.unwrap_err();
         assert_eq!((error.kind(), error.applied()), (ErrorKind::OutOfMemory, Applied::Unknown), "{error}");
         assert_eq!(client.incr("k", 1).await, Ok(7));

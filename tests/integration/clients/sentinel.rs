@@ -115,7 +115,7 @@ fn the_port_reaches_no_data_channel_or_other_client() {
     let mut subscriber = subscribe(&node);
     assert_eq!(subscriber.ask("PSUBSCRIBE *"), "[psubscribe * :2]");
     assert_eq!(command(&node, "PUBLISH +switch-master forged"), ":0");
-    assert_eq!(command(&node, "CLIENT PAUSE 60000"), "+OK");
+    assert_eq!(command(&node, "CLIENT PAUSE 600000"), "+OK");
     assert_eq!(subscriber.ask("PING"), "[pong ]");
     assert!(subscriber.ask(GET_MASTER).starts_with("-ERR Can't execute 'sentinel|get-master-addr-by-name'"));
 }

@@ -30,7 +30,7 @@ fn every_change_through_any_node_invalidates() {
         assert_eq!([writer.ask(&select), read(&mut client, &select)], ["+OK"; 2]);
         for (k, write) in writes.iter().enumerate() {
             let key = format!("k{n}{k}");
-            for write in [write, "EXPIRE # 100", "DEL #"] {
+            for write in [write, "EXPIRE # 1000", "DEL #"] {
                 read(&mut client, &format!("TYPE {key}"));
                 assert!(!writer.ask(&write.replace('#', &key)).starts_with('-'), "{write}");
                 // A busy machine can cause a failover.

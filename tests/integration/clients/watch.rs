@@ -5,10 +5,9 @@ use std::io::BufRead;
 use std::time::Instant;
 
 use serde_json::Value;
-use trellis::client::Client;
 
 use crate::running::http::{self, Message};
-use crate::running::{Connection, DEADLINE, Node, send_inline, until};
+use crate::running::{Connection, DEADLINE, Node, patient_options, send_inline, until};
 
 pub(crate) struct Watch {
     stream: Connection,
@@ -124,7 +123,7 @@ fn streams_are_limited_and_end_when_the_node_stops() {
 #[tokio::test]
 async fn the_native_protocol_returns_batches() {
     let node = Node::start(&["0"]);
-    let client = Client::connect([&node.main]).await.unwrap();
+    let client = patient_options().connect([&node.main]).await.unwrap();
     let batch =
         async |cursor: &str| client.admin(None, format!("GET v1/watch?prefix=a%3A&cursor={cursor}")).await.unwrap().1;
     let first = batch("").await;

@@ -4,8 +4,6 @@ use tempfile::TempDir;
 
 use crate::running::{Client, Node, until};
 
-const QUICK: [&str; 6] = ["--threads", "1", "--heartbeat-interval", "100", "--failure-timeout", "1000"];
-
 fn await_reply(client: &mut Client, command: &str, reply: &str) {
     until(format!("{command} replies {reply}"), || (client.ask(command) == reply).then_some(()));
 }
@@ -41,7 +39,7 @@ fn untouched_fields_are_removed_in_steps_with_events() {
 
 #[test]
 fn expired_fields_are_invisible_while_no_quorum_can_remove_them() {
-    let nodes = Node::cluster_with(2, &QUICK);
+    let nodes = Node::cluster(2);
     let mut client = Client::at(&nodes[0].main, "all");
     await_reply(&mut client, "HMSET h a 1 b 2 c 3 kept 4", "+OK");
     client.pipeline(&["HSET gone f 1", "EXPIRE gone 1000", "TRELLIS CONSISTENCY one"]);
@@ -72,7 +70,7 @@ fn expired_fields_are_invisible_while_no_quorum_can_remove_them() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn the_next_coordinator_removes_expired_fields() {
-    let nodes = Node::cluster_with(3, &QUICK);
+    let nodes = Node::cluster(3);
     let mut client = Client::at(&nodes[0].main, "quorum");
     await_reply(&mut client, "HMSET kept f 1", "+OK");
     create_expiring(&mut client, 20, "v");

@@ -108,7 +108,7 @@ fn libraries_survive_a_crash_and_reach_a_new_node() {
 
 #[test]
 fn every_call_starts_with_the_state_that_the_top_level_left() {
-    let node = Node::start(&["0", "--threads", "1", "--script-time-limit", "300ms"]);
+    let node = Node::start(&["0", "--threads", "1", "--script-time-limit", "5s"]);
     let code = "local count, nested = 10, {list = {2, 1}}
         local function increment() count = count + 1 return count end
         redis.register_function('read', function() return {count, nested.list, tostring(nested.extra)} end)
@@ -140,7 +140,7 @@ fn every_call_starts_with_the_state_that_the_top_level_left() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn a_long_function_is_shown_and_killed_through_another_node() {
-    let nodes = Node::cluster_with(3, &["--script-time-limit", "60s"]);
+    let nodes = Node::cluster_with(3, &["--script-time-limit", "5m"]);
     let code = "redis.register_function('spin', function(keys) redis.call('set', keys[1], 1) while true do end end)";
     let (mut client, mut other) = (loaded(&nodes[0], "l", code), Client::of(&nodes[1].main));
     client.send(&["FCALL spin 1 k arg"]);

@@ -62,10 +62,10 @@ fn undeclared_keys_keep_the_order_of_pipelines_and_transactions() {
     }
 }
 
-#[test]
-fn a_stopped_script_leaves_nothing_in_memory_or_the_log() {
+/// Runs a script that writes and then reaches each ending, and expects its error and no trace of the writes.
+fn assert_undone(time_limit: &str, endings: &[(&str, &str)]) {
     let directory = tempfile::tempdir().expect("a directory");
-    let args = ["0", "--script-time-limit", "1s", "--data-dir", directory.path().to_str().expect("a UTF-8 path")];
+    let args = ["0", "--script-time-limit", time_limit, "--data-dir", directory.path().to_str().expect("a UTF-8 path")];
     let mut node = Node::start(&args);
     let mut client = connect(&node, "one");
     let fields: String = (0..2000).map(|n| format!(" {n} v")).collect();
@@ -74,22 +74,7 @@ fn a_stopped_script_leaves_nothing_in_memory_or_the_log() {
     let expected = ["v", ":50001", ":-1", "v", ":0"];
     let writes = "redis.call('hdel', '{t}h', 1) redis.call('append', '{t}s', 'y') redis.call('expire', '{t}s', 99) \
         redis.call('rename', '{t}d', '{t}n')";
-    for (ending, error) in [
-        ("redis.call('set', 'elsewhere', 1) while true do end", "time limit"),
-        ("local function f() while true do end end while true do xpcall(f, f) end", "time limit"),
-        ("while true do coroutine.resume(coroutine.create(function() while true do end end)) end", "time limit"),
-        ("pcall(string.find, ('a'):rep(99), ('a*'):rep(30) .. 'b')", "time limit"),
-        ("local s = ('x'):rep(1e7) while true do local _ = s:upper(), s:sub(2), s .. 'y' end", "time limit"),
-        ("pcall(table.insert, {}, -2^31, 1)", "time limit"),
-        (
-            "local function f(n) if n > 0 then coroutine.wrap(f)(n - 1) coroutine.wrap(f)(n - 1) end end f(90)",
-            "time limit",
-        ),
-        ("pcall(string.rep, 'x', 5e8)", "memory limit"),
-        ("pcall(string.rep, 'xx', 2^31 - 1)", "memory limit"),
-        ("pcall(loadstring('local s = ... return s' .. ('..s'):rep(150)), ('x'):rep(2e6))", "memory limit"),
-        ("local t = {} t[1] = t return t", "stack limit"),
-    ] {
+    for (ending, error) in endings {
         let reply = client.ask(&eval(&format!("{writes} {ending}"), "1 {t}"));
         assert!(reply.contains(error), "{ending}: {reply}");
         assert_eq!(client.pipeline(&reads), expected, "{ending}");
@@ -101,6 +86,34 @@ fn a_stopped_script_leaves_nothing_in_memory_or_the_log() {
     let mut client = connect(&node, "one");
     assert_eq!(client.pipeline(&reads), expected);
     assert_eq!(client.ask("GET kept"), "1");
+}
+
+#[test]
+fn a_script_that_runs_out_of_time_leaves_nothing_in_memory_or_the_log() {
+    let endings = [
+        ("redis.call('set', 'elsewhere', 1) while true do end", "time limit"),
+        ("local function f() while true do end end while true do xpcall(f, f) end", "time limit"),
+        ("while true do coroutine.resume(coroutine.create(function() while true do end end)) end", "time limit"),
+        ("pcall(string.find, ('a'):rep(99), ('a*'):rep(30) .. 'b')", "time limit"),
+        ("local s = ('x'):rep(1e7) while true do local _ = s:upper(), s:sub(2), s .. 'y' end", "time limit"),
+        ("pcall(table.insert, {}, -2^31, 1)", "time limit"),
+        (
+            "local function f(n) if n > 0 then coroutine.wrap(f)(n - 1) coroutine.wrap(f)(n - 1) end end f(90)",
+            "time limit",
+        ),
+    ];
+    assert_undone("1s", &endings);
+}
+
+#[test]
+fn a_script_that_runs_out_of_memory_leaves_nothing_in_memory_or_the_log() {
+    let endings = [
+        ("pcall(string.rep, 'x', 5e8)", "memory limit"),
+        ("pcall(string.rep, 'xx', 2^31 - 1)", "memory limit"),
+        ("pcall(loadstring('local s = ... return s' .. ('..s'):rep(150)), ('x'):rep(2e6))", "memory limit"),
+        ("local t = {} t[1] = t return t", "stack limit"),
+    ];
+    assert_undone("5m", &endings);
 }
 
 #[test]
@@ -153,7 +166,7 @@ fn a_chunk_keeps_its_name_while_the_collector_runs() {
           assert(problem:find('name' .. n .. ':1:', 1, true) == 1, problem)
         end
         return 1"#;
-    let node = Node::start(&["0"]);
+    let node = Node::start(&["0", "--script-time-limit", "5m"]);
     assert_eq!(connect(&node, "one").ask(&eval(source, "0")), ":1");
 }
 
@@ -229,7 +242,7 @@ fn libraries_survive_random_input_and_decode_their_own_output() {
           assert(struct.unpack('>Hc0', struct.pack('>Hc0', #key, key)) == key)
         end
         return 1"#;
-    let node = Node::start(&["0"]);
+    let node = Node::start(&["0", "--script-time-limit", "5m"]);
     let mut client = connect(&node, "one");
     for seed in 0..100 {
         assert_eq!(client.ask(&eval(source, &format!("0 {seed}"))), ":1", "seed {seed}");

@@ -5,10 +5,10 @@ use std::net::{TcpListener, TcpStream};
 
 use serde_json::{Value, json};
 use trellis::access::users::hash;
-use trellis::client::{ErrorKind, Options};
+use trellis::client::ErrorKind;
 
 use crate::running::http::{self, Message};
-use crate::running::{DEADLINE, Node, send_inline, until};
+use crate::running::{DEADLINE, Node, patient_options, send_inline, until};
 
 const PUBLISH: &str = r#"{"type":"publish","channel":"news"}"#;
 const LATER: &str = r#"{"route":"r","delay":"7d"}"#;
@@ -70,7 +70,7 @@ impl Receiver {
         listener.set_nonblocking(true).expect("an open socket");
         let url = format!("http://{}/", listener.local_addr().expect("an address"));
         let retry = json!({ "attempts": 2, "backoff": "10ms" });
-        (Self(listener), start(json!({ "type": "http", "url": url, "timeout": "1m", "retry": retry })))
+        (Self(listener), start(json!({ "type": "http", "url": url, "timeout": "10m", "retry": retry })))
     }
 
     fn accept(&self) -> Delivery {
@@ -324,7 +324,7 @@ async fn both_protocols_check_rights_and_keep_secrets() {
         ("reader", "GET", "routes/s", "", false),
     ] {
         let http = send(&node, &format!("Authorization: Bearer {user}:pw\r\n"), &format!("{method} /v1/{path}"), body);
-        let client = Options::default().user(user, "pw").connect([&node.main]).await.expect("a valid login");
+        let client = patient_options().user(user, "pw").connect([&node.main]).await.expect("a valid login");
         let native = client.admin(None, format!("{method} v1/{path}\n{body}")).await;
         let context = format!("{user} {method} {path}: {http:?} {native:?}");
         assert!(!context.contains("hidden"), "{context}");

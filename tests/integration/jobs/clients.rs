@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 use trellis::client::scheduler::{HookEvent, JobFilter, JobState, Missed, NewHook, NewJob, NewRoute, RouteTarget};
-use trellis::client::{Applied, Client, ErrorKind};
+use trellis::client::{Applied, ErrorKind};
 
 use crate::running::cli::{cli, cli_with, expect, row, stdout_of};
-use crate::running::{Node, program, until};
+use crate::running::{Node, patient_options, program, until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const SECRET: &str = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3";
@@ -35,7 +35,7 @@ fn fails(output: &Output, code: i32, reason: &str) {
 #[tokio::test]
 async fn client_manages_jobs() {
     let node = start();
-    let client = Client::connect([&node.main]).await.unwrap();
+    let client = patient_options().connect([&node.main]).await.unwrap();
     let job = NewJob::after("r", HOUR).meta(&u128::MAX).unwrap();
     let (first, again) = (client.put_job("c", &job).await.unwrap(), client.put_job("c", &job).await.unwrap());
     assert_eq!((&first.id, first.replaced, again.replaced), (&again.id, false, true));
@@ -63,7 +63,7 @@ async fn client_manages_jobs() {
 #[tokio::test]
 async fn client_manages_routes_and_hooks() {
     let node = Node::start(&["0"]);
-    let client = Client::connect([&node.main]).await.unwrap();
+    let client = patient_options().connect([&node.main]).await.unwrap();
     let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
     let new = NewRoute::http(&format!("http://{}/", receiver.local_addr().unwrap()));
     let new = new.secret(SECRET).header("x-token", SECRET).attempts(3).keep_done(HOUR);
@@ -84,7 +84,7 @@ async fn client_manages_routes_and_hooks() {
 #[cfg_attr(unoptimized, ignore = "slow")]
 async fn client_resends_a_job_when_a_node_crashes() {
     let nodes = Node::cluster(3);
-    let options = trellis::client::Options::default().timeout(trellis::client::TIMEOUT_MAX);
+    let options = patient_options();
     let client = options.connect(nodes.iter().map(|node| &node.main)).await.unwrap();
     client.put_route("r", &NewRoute::publish("news")).await.unwrap();
     client.get_many((0..50).map(|key| key.to_string())).await.unwrap();

@@ -33,7 +33,7 @@ impl Server {
     }
 
     fn route(&self) -> Json {
-        json!({"type": "http", "url": self.url(), "timeout": "60s", "retry": {"attempts": 1}})
+        json!({"type": "http", "url": self.url(), "timeout": "10m", "retry": {"attempts": 1}})
     }
 
     fn accept(&self) -> TcpStream {
@@ -161,7 +161,7 @@ fn a_closed_connection_costs_an_attempt_only_if_it_was_new() {
 #[test]
 fn a_hanging_endpoint_delays_no_other_route() {
     let (server, node) = (Server::new(), Node::start(&["0"]));
-    let route = json!({"type": "http", "url": server.url(), "timeout": "60s", "concurrency": 3});
+    let route = json!({"type": "http", "url": server.url(), "timeout": "10m", "concurrency": 3});
     create(&node, "PUT /v1/routes/hangs", &route);
     (0..20).for_each(|n| schedule(&node, "hangs", &n.to_string()));
     let _unanswered = [(); 3].map(|()| server.request());
@@ -309,12 +309,13 @@ fn commands_get_the_payload_and_are_killed_at_the_timeout() {
         r#"[commands]
         copy = ['sh', '-c', '(cat; echo "$1"; env) > "$0"', '{out}', '$HOME *']
         fail = ['sh', '-c', 'echo broken >&2; exit 3']
-        hang = ['sh', '-c', 'sleep 100 & echo $! > "$0"; wait', '{pid}']
+        hang = ['sh', '-c', 'sleep 900 & echo $! > "$0"; wait', '{pid}']
         absent = ['{out}.absent']"#
     );
     let mut node = Node::start_with_env(&[("TOKEN", "hunter2")], &["0", "--config", &file(&dir, "config", &config)]);
     for name in ["copy", "fail", "hang", "absent"] {
-        fire(&node, name, &json!({"type": "exec", "command": name, "timeout": "3s", "retry": {"attempts": 1}}));
+        let timeout = if name == "hang" { "5s" } else { "10m" };
+        fire(&node, name, &json!({"type": "exec", "command": name, "timeout": timeout, "retry": {"attempts": 1}}));
     }
     attempted(&node, "copy", "done");
     let seen = fs::read_to_string(out).unwrap();
@@ -332,10 +333,10 @@ fn commands_get_the_payload_and_are_killed_at_the_timeout() {
 fn a_stopping_node_finishes_deliveries_and_aborts_those_that_hang() {
     let (dir, server) = (TempDir::new().unwrap(), Server::new());
     let (pid, data) = (file(&dir, "pid", ""), dir.path().join("data"));
-    let config = format!(r#"commands.hang = ['sh', '-c', 'sleep 100 & echo $! > "$0"; wait', '{pid}']"#);
+    let config = format!(r#"commands.hang = ['sh', '-c', 'sleep 900 & echo $! > "$0"; wait', '{pid}']"#);
     let args = ["0", "--data-dir", data.to_str().unwrap(), "--config", &file(&dir, "config", &config)];
     let mut node = Node::start(&args);
-    fire(&node, "hang", &json!({"type": "exec", "command": "hang", "timeout": "60s"}));
+    fire(&node, "hang", &json!({"type": "exec", "command": "hang", "timeout": "10m"}));
     until("the command's start", || fs::read(&pid).unwrap().pop());
     fire(&node, "slow", &server.route());
     let (stream, _) = server.request();

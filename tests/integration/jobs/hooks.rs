@@ -22,7 +22,7 @@ impl Receiver {
     pub(crate) fn start(node: &Node) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("http://{}/", listener.local_addr().expect("it is bound"));
-        create(node, "PUT /v1/routes/r", &json!({"type": "http", "url": url, "timeout": "30s"}));
+        create(node, "PUT /v1/routes/r", &json!({"type": "http", "url": url, "timeout": "10m"}));
         let (sender, bodies) = mpsc::sync_channel(0);
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {

@@ -9,11 +9,11 @@ use rand::{Rng, SeedableRng};
 use ring::digest::{SHA256, digest};
 use serde_json::{Value as Json, json};
 use tempfile::tempdir;
-use trellis::client::{Client, ErrorKind, Options};
+use trellis::client::{Client, ErrorKind};
 
 use crate::running::cli::{cli, cli_with, expect, stdout_of};
 use crate::running::http::{self, Message};
-use crate::running::{Node, until};
+use crate::running::{Node, await_settled, patient_options, until};
 
 fn start(options: &[&str]) -> Node {
     let node = Node::start(&[&["0"], options, &["--threads", "1"]].concat());
@@ -114,7 +114,7 @@ async fn restricted_users_neither_list_nor_delete() {
     fs::write(&users, format!("{shop}\n[reader]\n{login}\nright = \"read\"\n")).unwrap();
     fs::write(&password, "secret").unwrap();
     let node = start(&["--users-file", users.to_str().unwrap(), "--password-file", password.to_str().unwrap()]);
-    let connect = async |user| -> Client { Options::default().user(user, "pw").connect([&node.main]).await.unwrap() };
+    let connect = async |user| -> Client { patient_options().user(user, "pw").connect([&node.main]).await.unwrap() };
     let (shop, reader) = (connect("shop").await, connect("reader").await);
     let (blob, mut received) = (shop.put_blob(&b"content"[..]).await.unwrap(), Vec::new());
     assert_eq!(shop.get_blob(blob.hash, &mut received).await.unwrap(), Some(blob));
@@ -148,12 +148,7 @@ fn a_flipped_byte_is_repaired_and_never_served() {
     let (dirs, (bytes, hash)) = ([tempdir().unwrap(), tempdir().unwrap()], content(10_000));
     let a = start(&["--data-dir", dirs[0].path().to_str().unwrap()]);
     let b = start(&[&a.main, "--data-dir", dirs[1].path().to_str().unwrap()]);
-    for node in [&a, &b] {
-        until("both members have the data", || {
-            let status = node.json("/v1/status");
-            (status["members"][1]["state"] == "alive" && status["under_replicated_partitions"] == 0).then_some(())
-        });
-    }
+    await_settled([&a, &b]);
     send(&a, "POST /v1/blobs", &bytes, 200);
     let flip = |node: usize| {
         let path = until("an intact chunk", || find_file(dirs[node].path(), &bytes));

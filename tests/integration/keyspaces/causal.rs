@@ -2,11 +2,10 @@
 
 use serde_json::Value as Json;
 use tempfile::tempdir;
-use trellis::client::Client;
 use trellis::client::keyspace::{Mode, NewKeyspace};
 
 use crate::running::cli::{cli, stdout_of};
-use crate::running::{Node, command, http, send_inline, until};
+use crate::running::{Node, command, http, patient_options, send_inline, until};
 
 const CREATE: &str = "keyspace create carts --prefix c: --mode causal";
 
@@ -65,7 +64,7 @@ fn siblings_survive_a_restart_and_resolve_on_each_protocol() {
 #[tokio::test]
 async fn backups_keep_siblings_and_a_drop_leaves_none() {
     let (node, directory) = (Node::start(&["0", "--threads", "1"]), tempdir().unwrap());
-    let client = Client::connect([&node.main]).await.unwrap();
+    let client = patient_options().connect([&node.main]).await.unwrap();
     let created = client.create_keyspace("carts", &NewKeyspace::new("c:", Mode::Causal)).await.unwrap();
     assert_eq!(client.keyspaces().await.unwrap(), [created]);
     for value in ["a", "b"] {

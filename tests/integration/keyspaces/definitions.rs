@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::{TempDir, tempdir};
 
 use crate::running::cli::{cli, row, stdout_of};
-use crate::running::{Node, command, until};
+use crate::running::{Node, await_settled, command};
 
 fn start(directory: &TempDir, id: &str, seed: Option<&Node>) -> Node {
     let path = directory.path().join(id);
@@ -16,12 +16,7 @@ fn start(directory: &TempDir, id: &str, seed: Option<&Node>) -> Node {
 fn pair(directory: &TempDir) -> [Node; 2] {
     let a = start(directory, "a", None);
     let b = start(directory, "b", Some(&a));
-    for node in [&a, &b] {
-        until("both members have the data", || {
-            let status = node.json("/v1/status");
-            (status["members"][1]["state"] == "alive" && status["under_replicated_partitions"] == 0).then_some(())
-        });
-    }
+    await_settled([&a, &b]);
     [a, b]
 }
 

@@ -3,10 +3,9 @@
 use std::path::Path;
 
 use tempfile::tempdir;
-use trellis::client::Client;
 
 use crate::running::cli::{cli, stdout_of};
-use crate::running::{Node, command, send_inline, until};
+use crate::running::{Node, command, patient_options, send_inline, until};
 
 fn start(directory: &Path) -> Node {
     Node::start(&[
@@ -148,7 +147,7 @@ async fn a_restore_recreates_the_keyspace_and_replaces_no_key() {
     stdout_of(&cli(&node.main, "keyspace drop i --force"));
     assert!(run("restore").status.success());
     assert!(run("restore --replace").status.success());
-    let client = Client::connect([&node.main]).await.unwrap();
+    let client = patient_options().connect([&node.main]).await.unwrap();
     assert!(client.set("i:a", "2").await.unwrap_err().is_immutable());
     assert!(node.http("GET", "/metrics").1.contains("\ntrellis_immutable_writes_refused_total 1\n"));
 

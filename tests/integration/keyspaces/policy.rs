@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value as Json, json};
 use tempfile::tempdir;
-use trellis::client::Client;
 
 use crate::running::cli::{cli, stdout_of};
-use crate::running::{Node, send_inline, until};
+use crate::running::{Node, await_settled, patient_options, send_inline, until};
 
 const LIMIT: [&str; 2] = ["--max-memory", "2097152"];
 
@@ -21,7 +20,7 @@ pub(crate) fn create(node: &Node, name: &str, mut definition: Json) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     until("the keyspace is created", || {
         runtime.block_on(async {
-            let client = Client::connect([&node.main]).await.ok()?;
+            let client = patient_options().connect([&node.main]).await.ok()?;
             let (status, body) = client.admin(None, format!("PUT v1/keyspaces/{name}\n{definition}")).await.ok()?;
             assert!(status < 300 || status == 503, "{body}");
             (status < 300).then_some(())
@@ -116,15 +115,10 @@ fn unevictable_keys_displace_the_cache_and_survive_a_lower_limit() {
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn a_returning_cache_gets_the_protected_writes_and_deletes_that_it_missed() {
     let dirs = [(); 2].map(|()| tempdir().expect("a directory"));
-    let is_complete = |node: &Node| {
-        let status = node.json("/v1/status");
-        let alive = status["members"].as_array()?.iter().filter(|member| member["state"] == "alive").count();
-        (alive == 2 && status["under_replicated_partitions"] == 0).then_some(())
-    };
     let first = start(dirs[0].path(), &LIMIT);
     let join = || {
         let second = start(dirs[1].path(), &[&first.main, LIMIT[0], LIMIT[1]]);
-        until("the cluster is complete", || is_complete(&first).and(is_complete(&second)));
+        await_settled([&first, &second]);
         second
     };
     let second = join();

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use crate::running::cli::{cli, cli_with, expect, stdout_of};
-use crate::running::{Node, program, send_inline, until};
+use crate::running::{Node, is_settled, program, send_inline, until};
 use serde_json::Value as Json;
 
 #[test]
@@ -57,7 +57,7 @@ fn member_transfers_its_data_leaves_and_rejoins() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn blocked_leave_names_the_peer_and_can_be_cancelled() {
-    let options = ["--heartbeat-interval", "100", "--failure-timeout", "1000", "--replication-factor", "2"];
+    let options = ["--replication-factor", "2"];
     let nodes = Node::cluster_with(3, &options);
     let ids: Vec<String> =
         nodes.iter().map(|node| node.json("/v1/status")["node_id"].as_str().expect("text").to_owned()).collect();
@@ -113,7 +113,7 @@ fn weight_change_is_planned_and_applied_at_runtime() {
     let at: Vec<&str> = nodes.iter().map(|node| node.main.as_str()).collect();
     let rests = || {
         until("rebalancing completes", || {
-            nodes.iter().all(|node| node.json("/v1/status")["under_replicated_partitions"] == 0).then_some(())?;
+            nodes.iter().all(|node| is_settled(&node.json("/v1/status"), nodes.len())).then_some(())?;
             let plan = nodes[0].json("/v1/plan");
             let is_done = |m: &Json| m["gets"]["partitions"] == 0 && m["gives"]["partitions"] == 0;
             plan["members"].as_array()?.iter().all(is_done).then_some(())

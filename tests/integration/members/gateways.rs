@@ -3,7 +3,7 @@
 use serde_json::Value as Json;
 
 use crate::running::cli::{cli, expect};
-use crate::running::{Node, send_inline, until};
+use crate::running::{Node, is_settled, send_inline, until};
 
 const KEYS: usize = 300;
 
@@ -33,7 +33,7 @@ fn await_placed(owners: &[&Node], others: &[&Node]) {
         let (owners, others): (Vec<Json>, Vec<Json>) =
             (owners.iter().map(page).collect(), others.iter().map(page).collect());
         let keys: u64 = owners.iter().filter_map(|status| status["keys"].as_u64()).sum();
-        let is_whole = |status: &Json| status["under_replicated_partitions"] == 0 && status["state"] == "active";
+        let is_whole = |status: &Json| is_settled(status, owners.len() + others.len());
         let is_even = |member: &Json| member["partitions"] == member["holds"] && member["state"] == "alive";
         let members = |status: &Json| status["members"].as_array().is_some_and(|all| all.iter().all(is_even));
         let rests = owners.iter().chain(&others).all(|status| is_whole(status) && members(status));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::running::cli::{cli, expect};
-use crate::running::{Client, Node, Reply, parse_metrics, until};
+use crate::running::{Client, Node, Reply, await_safe_to_stop, parse_metrics};
 
 const OPTIONS: [&str; 4] = ["--threads", "2", "--failure-timeout", "5000"];
 const QUEUES: usize = 16;
@@ -49,12 +49,7 @@ impl Worker {
 
 fn join(nodes: &[Node]) -> Node {
     let joined = Node::start(&[&["0", &nodes[0].main, "--node-id", "third"], &OPTIONS[..]].concat());
-    for node in nodes.iter().chain([&joined]) {
-        until("every replica is complete", || {
-            let status = node.json("/v1/status");
-            (status["members"].as_array()?.len() == 3 && status["safe_to_stop"] == true).then_some(())
-        });
-    }
+    await_safe_to_stop(nodes.iter().chain([&joined]));
     joined
 }
 

@@ -4,7 +4,7 @@
 use serde_json::Value as Json;
 
 use crate::running::cli::{cli, row, stdout_of};
-use crate::running::{Client, Node, parse_metrics, refused, send_raw, until};
+use crate::running::{Client, Node, await_settled, parse_metrics, refused, send_raw, until};
 
 fn start(id: &str, options: &[&str]) -> Node {
     Node::start(&[&["0"], options, &["--node-id", id, "--threads", "2"]].concat())
@@ -15,22 +15,12 @@ fn member(node: &Node, id: &str) -> Json {
     status["members"].as_array().into_iter().flatten().find(|member| member["id"] == id).cloned().unwrap_or_default()
 }
 
-fn await_complete(nodes: &[Node]) {
-    for node in nodes {
-        until("every member alive and complete", || {
-            let status = node.json("/v1/status");
-            let alive = status["members"].as_array()?.iter().filter(|member| member["state"] == "alive").count();
-            (alive == nodes.len() && status["under_replicated_partitions"] == 0).then_some(())
-        });
-    }
-}
-
 /// A public member and two outbound-only ones.
 fn behind_nat(options: &[&str]) -> [Node; 3] {
     let public = start("p", options);
     let [a, b] = ["a", "b"].map(|id| start(id, &[&[&public.main, "--outbound-only"], options].concat()));
     let nodes = [public, a, b];
-    await_complete(&nodes);
+    await_settled(&nodes);
     nodes
 }
 
@@ -115,7 +105,7 @@ fn invalid_settings_are_refused() {
 fn members_with_different_round_trips_serve_and_warn() {
     let near = start("near", &[]);
     let nodes = [start("far", &[&near.main, "--max-round-trip", "300ms"]), near];
-    await_complete(&nodes);
+    await_settled(&nodes);
     for (n, node) in nodes.iter().enumerate() {
         assert_eq!(Client::at(&node.main, "quorum").ask("INCR k"), format!(":{}", n + 1));
     }
@@ -142,7 +132,7 @@ fn local_reads_use_the_replica_in_the_same_zone() {
     let near = start("near", &[&[far.main.as_str()][..], &options("east")].concat());
     let gateway = start("gateway", &[&[far.main.as_str(), "--weight", "0"][..], &options("east")].concat());
     let nodes = [far, near, gateway];
-    await_complete(&nodes);
+    await_settled(&nodes);
     let local_reads = |node: &Node| parse_metrics(&node.http("GET", "/metrics").1)["trellis_local_reads_total"];
     let mut client = Client::of(&nodes[2].main);
     let read_all = |client: &mut Client, round: usize| {

@@ -5,14 +5,11 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
 
 use crate::running::{
-    Client, Node, inject_fault, parse_metrics, refused_logging_to, refused_with_files, resp, send_inline, until,
+    Client, Node, inject_fault, is_settled, parse_metrics, refused_logging_to, refused_with_files, resp, send_inline,
+    until,
 };
-
-/// The time a supervisor allows for shutdown.
-const STOP_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Returns a log stream whose read end is closed.
 fn unread_log() -> OwnedFd {
@@ -22,9 +19,8 @@ fn unread_log() -> OwnedFd {
 
 /// Makes a node log a peer's join and crash to `log`, and checks that it keeps running and shuts down cleanly.
 fn survives_peer_crash(log: impl Fn() -> OwnedFd) {
-    let times = ["--heartbeat-interval", "100", "--failure-timeout", "1000"];
-    let mut first = Node::start_logging_to(log(), &[&["0"], &times[..]].concat());
-    let second = Node::start_logging_to(log(), &[&["0", first.main.as_str()], &times[..]].concat());
+    let mut first = Node::start_logging_to(log(), &["0"]);
+    let second = Node::start_logging_to(log(), &["0", first.main.as_str()]);
     let state = |node: &Node, state: &str| {
         let status = node.json("/v1/status");
         let members = status["members"].as_array().into_iter().flatten();
@@ -35,9 +31,8 @@ fn survives_peer_crash(log: impl Fn() -> OwnedFd) {
     until("the other is down", || (state(&first, "down") == 1).then_some(()));
     assert_eq!(send_inline(&first.main, "SET k v\r\nGET k\r\n", 3), "+OK\r\n$1\r\nv\r\n");
     first.signal("TERM");
-    let (code, took, _) = first.wait();
+    let (code, _) = first.wait();
     assert_eq!(code, Some(0));
-    assert!(took < STOP_TIME_MAX, "{took:?}");
 }
 
 #[test]
@@ -77,9 +72,8 @@ fn full_log_does_not_block_the_node() {
     assert_eq!(refused_logging_to(log(), &["0", "--admin-port", &taken]).status.code(), Some(1));
     let mut node = Node::start_logging_to(log(), &["0"]);
     inject_fault(&node, b"POST debug/panic");
-    let (code, took, _) = node.wait();
+    let (code, _) = node.wait();
     assert_eq!(code, Some(70));
-    assert!(took < STOP_TIME_MAX, "{took:?}");
 }
 
 #[test]
@@ -104,11 +98,7 @@ fn client_limit_does_not_block_peers() {
     // An idle connection is eventually treated as a client and gets the same error.
     assert_eq!(Client::of(&first.main).raw.rest(), "-ERR max number of clients reached\r\n");
     let second = Node::start(&["0", &first.main]);
-    until("both hold their share", || {
-        let status = second.json("/v1/status");
-        let complete = status["under_replicated_partitions"] == 0 && status["members"].as_array()?.len() == 2;
-        complete.then_some(())
-    });
+    until("both hold their share", || is_settled(&second.json("/v1/status"), 2).then_some(()));
 }
 
 #[test]

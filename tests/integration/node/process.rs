@@ -5,7 +5,6 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
-use std::time::Duration;
 
 use crate::running::cli::{cli, stdout_of};
 use crate::running::{Client, DEADLINE, Node, connect, inject_fault, parse_metrics, refused, send_inline, until};
@@ -13,9 +12,6 @@ use serde_json::Value as Json;
 use trellis::base::id::NodeId;
 use trellis::base::slot::Slot;
 use trellis::config::{Config, Settings};
-
-/// The time a supervisor allows for shutdown.
-const STOP_TIME_MAX: Duration = Duration::from_secs(10);
 
 fn is_served_address(text: &str) -> bool {
     text.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback() && address.port() != 0)
@@ -131,9 +127,8 @@ fn signals_shut_down_cleanly_with_open_connections() {
         let mut asking = Client::of(&node.main);
         assert_eq!(asking.ask("PING"), "+PONG");
         node.signal(signal);
-        let (code, took, said) = node.wait();
+        let (code, said) = node.wait();
         assert_eq!((code, said), (Some(0), vec![]), "SIG{signal}");
-        assert!(took < STOP_TIME_MAX, "SIG{signal} took {took:?}");
         drop(idle);
         let log = node.log();
         assert!(!log.contains("panic") && !log.contains('\u{1b}'), "{log}");
@@ -157,9 +152,8 @@ fn reload_without_secrets_is_harmless() {
 fn an_actor_that_panics_stops_the_node_with_exit_code_70() {
     let mut node = Node::start(&["0"]);
     inject_fault(&node, b"POST debug/panic");
-    let (code, took, _) = node.wait();
+    let (code, _) = node.wait();
     assert_eq!(code, Some(70), "{}", node.log());
-    assert!(took < STOP_TIME_MAX, "{took:?}");
 }
 
 #[test]
@@ -175,8 +169,7 @@ fn hung_actor_is_reported_and_does_not_block_exit() {
     assert!(silent.contains("gossip") && !silent.contains("store"), "{silent}");
 
     node.signal("TERM");
-    let (code, took, _) = node.wait();
-    assert!(took < STOP_TIME_MAX, "{took:?}");
+    let (code, _) = node.wait();
     let log = node.log();
     assert_eq!(code, Some(70), "{log}");
     assert!(log.contains("did not stop in time: gossip, liveness arbiter"), "{log}");

@@ -4,13 +4,12 @@
 use std::net::TcpListener;
 use std::process::Command;
 
-use trellis::client::Client;
 use trellis::cluster::membership::{Member, Membership};
 use trellis::protocol::native::{Answer, Ask, Hello, Message, PREFACE, PeerHello, encode_payload, frame};
 
 use crate::clients::rust::accept_handshake;
 use crate::running::cli::cli;
-use crate::running::{Node, refused, resp, send_inline, send_raw};
+use crate::running::{Node, patient_options, refused, resp, send_inline, send_raw};
 
 const FIXTURES: &str = "tests/data/0.1.0";
 const PARTS: [&str; 2] = ["snapshot", "log"];
@@ -39,7 +38,7 @@ fn number(node: &Node, command: &str) -> u64 {
 pub(crate) fn assert_complete(node: &Node) {
     assert_eq!(number(node, "DBSIZE"), contents().len() as u64);
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(async {
-        let client = Client::connect([&node.main]).await.expect("the node answers");
+        let client = patient_options().connect([&node.main]).await.expect("the node answers");
         for (key, value) in contents() {
             let found = client.get(key.clone()).await.expect("the node answers");
             assert_eq!(found.as_deref(), Some(&value[..]), "{}", key.escape_ascii());
@@ -175,7 +174,8 @@ fn a_node_of_0_1_0_is_refused_with_the_upgrade_path() {
             for _ in 0..2 {
                 scope.spawn(|| answer_features(&listener, answer));
             }
-            refused(&["0", &old])
+            // The node starts if its seed is late, and this option makes it wait longer.
+            refused(&["0", &old, "--max-round-trip", "500ms"])
         });
         assert!(!output.status.success());
         assert_names_path(&output.stderr);

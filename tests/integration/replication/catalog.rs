@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde_json::Value as Json;
 
 use crate::running::cli::cli;
-use crate::running::{Client, Node, command, refused, until};
+use crate::running::{Client, Node, await_settled, command, refused, until};
 
 fn start_in(dir: &Path, seeds: &[&str]) -> Node {
     Node::start(&[&["0"], seeds, &["--data-dir", dir.to_str().expect("a UTF-8 path")]].concat())
@@ -19,23 +19,12 @@ fn await_ready(node: &Node) {
 }
 
 /// Waits until each node is ready and sees all of them alive.
-fn await_cluster(nodes: &[Node]) {
-    for node in nodes {
-        until("all members", || {
-            let status = node.json("/v1/status");
-            let alive = status["members"].as_array()?.iter().filter(|member| member["state"] == "alive").count();
-            (alive == nodes.len() && status["under_replicated_partitions"] == 0).then_some(())
-        });
-        await_ready(node);
-    }
-}
-
 fn durable_cluster(dirs: &[tempfile::TempDir]) -> Vec<Node> {
     let mut nodes = vec![start_in(dirs[0].path(), &[])];
     for dir in &dirs[1..] {
         nodes.push(start_in(dir.path(), &[&nodes[0].main]));
     }
-    await_cluster(&nodes);
+    await_settled(&nodes);
     nodes
 }
 
@@ -106,7 +95,7 @@ fn a_returning_member_admits_a_deleted_user_only_if_it_is_alone() {
         |node: &Node, line| Client::of(&node.main).pipeline(&["AUTH 'the password of default'", line]).remove(1);
     let mut nodes = vec![start(0, &[])];
     nodes.extend([1, 2].map(|n| start(n, &[&nodes[0].main])));
-    await_cluster(&nodes);
+    await_settled(&nodes);
     assert_eq!(as_admin(&nodes[0], "ACL SETUSER eve on >secret"), "+OK");
     nodes.pop();
     assert_eq!(as_admin(&nodes[0], "ACL DELUSER eve"), ":1");

@@ -21,7 +21,7 @@ fn write(to: &Node) {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn one_hint_per_key_is_stored_and_delivered() {
-    let options = ["--heartbeat-interval", "100", "--failure-timeout", "1000", "--threads", "2"];
+    let options = ["--threads", "2"];
     let mut nodes = Node::cluster_with(3, &options);
     let away = nodes.pop().expect("three nodes");
     away.signal("STOP");
@@ -48,7 +48,7 @@ fn one_hint_per_key_is_stored_and_delivered() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn member_catches_up_with_hints_disabled() {
-    let options = ["--heartbeat-interval", "100", "--failure-timeout", "1000", "--max-hints", "0"];
+    let options = ["--max-hints", "0"];
     let mut nodes = Node::cluster_with(2, &options);
     let away = nodes.pop().expect("two nodes");
     away.signal("STOP");

@@ -4,9 +4,9 @@
 use std::ops::Range;
 
 use crate::jobs::api::call;
-use crate::running::{Node, parse_metrics, send_inline, until};
+use crate::running::{Node, await_safe_to_stop, parse_metrics, send_inline, until};
 
-const OPTIONS: [&str; 4] = ["--threads", "1", "--failure-timeout", "2000"];
+const OPTIONS: [&str; 2] = ["--threads", "1"];
 /// Enough for several chunks.
 const FIELDS: usize = 3_000;
 
@@ -27,15 +27,6 @@ fn add_fields(node: &Node, level: &str, key: &str, fields: Range<usize>) {
     let pairs: Vec<_> = fields.map(|n| format!("f{n} {n:0100}")).collect();
     for pairs in pairs.chunks(250) {
         run(node, level, &format!("HSET {key} {}", pairs.join(" ")));
-    }
-}
-
-fn await_complete(nodes: &[Node]) {
-    for node in nodes {
-        until("every replica is complete", || {
-            let status = node.json("/v1/status");
-            (status["members"].as_array()?.len() == nodes.len() && status["safe_to_stop"] == true).then_some(())
-        });
     }
 }
 
@@ -100,7 +91,7 @@ fn joining_node_catches_up_with_a_busy_key() {
     nodes.push(Node::start(&[&["0", nodes[0].main.as_str()], &OPTIONS[..]].concat()));
     let mut fields = FIELDS;
     std::thread::scope(|scope| {
-        let join = scope.spawn(|| await_complete(&nodes));
+        let join = scope.spawn(|| await_safe_to_stop(&nodes));
         while !join.is_finished() {
             add_fields(&nodes[0], "quorum", "h", fields..fields + 1);
             fields += 1;
@@ -121,7 +112,7 @@ fn write_to_an_evicted_collection_keeps_its_elements() {
     for _ in 0..2 {
         nodes.push(Node::start(&[&["0", nodes[0].main.as_str(), "--max-memory", "2mb"], &OPTIONS[..]].concat()));
     }
-    await_complete(&nodes);
+    await_safe_to_stop(&nodes);
     let size = |n: usize| [5, 50, 700][n % 3];
     (0..18).for_each(|n| add_fields(&nodes[0], "all", &format!("h{n}"), 0..size(n)));
     for (added, level) in [(1, "one"), (2, "quorum")] {
@@ -151,7 +142,7 @@ fn new_owner_receives_each_key_once() {
     let mut nodes = Node::cluster_with(1, &OPTIONS);
     for_keys(&nodes[0], ("SET", "v"), 0..8_000, 1);
     nodes.push(join(&nodes[0], &OPTIONS));
-    await_complete(&nodes);
+    await_safe_to_stop(&nodes);
     assert_eq!(count(&nodes[1..], "sync_entries"), 8_000.0);
     // A comparison would send each key in both directions.
     assert!(count(&nodes[1..], "sync_bytes") < 8_000.0 * 300.0);
@@ -168,7 +159,7 @@ fn new_owner_receives_every_kind_of_entry() {
     });
     let mut nodes = Node::cluster_with(1, &options[0]);
     nodes.push(join(&nodes[0], &options[1]));
-    await_complete(&nodes);
+    await_safe_to_stop(&nodes);
     run(&nodes[0], "all", "SET {0}flushed v\nFLUSHALL\nSET {0}expiring v EXAT 99999999999");
     call(&nodes[0], "PUT /v1/routes/r", r#"{"type":"publish","channel":"news"}"#, 201);
     call(&nodes[0], "POST /v1/jobs/c", r#"[{"id":"j","route":"r","delay":"7d"}]"#, 201);
@@ -178,7 +169,7 @@ fn new_owner_receives_every_kind_of_entry() {
     add_fields(&nodes[0], "all", "{0}h", 0..FIELDS);
     run(&nodes[0], "all", "SETRANGE {0}s 2000000 x");
     nodes.push(join(&nodes[0], &OPTIONS));
-    await_complete(&nodes);
+    await_safe_to_stop(&nodes);
     assert!(count(&nodes[..2], "cold_values_written") > 0.0);
     // 703 values, the route and the job.
     assert!(count(&nodes[2..], "sync_entries") >= 705.0);

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Output, Stdio};
 
-use super::program;
+use super::{output_of, program, seen};
 
 /// Runs a command with `input` on standard input.
 pub(crate) fn cli_with(server: &str, args: &[&[u8]], input: &[u8]) -> Output {
@@ -19,7 +19,11 @@ pub(crate) fn cli_with(server: &str, args: &[&[u8]], input: &[u8]) -> Output {
         .expect("the process starts");
     // The process may exit without reading its input.
     let _ = child.stdin.take().expect("piped").write_all(input);
-    child.wait_with_output().expect("a clean exit")
+    let output = output_of(child);
+
+    let request = format!("{}, trellis-cli {server} {}", output.status, args.join(&b' ').escape_ascii());
+    seen::record(&request, [&output.stderr[..], &output.stdout].concat());
+    output
 }
 
 /// Runs a space-separated command line with no input.

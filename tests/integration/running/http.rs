@@ -7,8 +7,8 @@ use std::io::{self, BufRead, BufReader, Read};
 
 use serde_json::Value as Json;
 
-use super::Node;
 use super::connection::{Connection, read_line};
+use super::{Node, seen};
 
 const JSON: &str = "Content-Type: application/json\r\n";
 
@@ -74,6 +74,7 @@ pub(crate) fn send(node: &Node, request: &str, headers: &str, body: impl AsRef<[
     let mut reader = begin(node, request, &format!("{headers}Connection: close\r\n"), body).0;
     let mut response = Message::read_head(&mut reader).unwrap_or_else(|error| panic!("{request}: {error}"));
     reader.read_to_end(&mut response.body).expect("the node closes the connection");
+    seen::record(&format!("{} {request}, {}", node.admin, response.line), &response.body);
     response
 }
 

@@ -1,32 +1,44 @@
 //! Test harness that runs nodes as processes on free ports. Every wait is for an event or condition and has a deadline.
+//! A test that fails prints the logs of its nodes and the last replies that it received.
 
+mod admission;
 pub(crate) mod cli;
 mod connection;
 pub(crate) mod http;
 mod ports;
 pub(crate) mod resp;
+mod seen;
+mod settled;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, ChildStderr, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value as Json;
+use trellis::client::{Options, TIMEOUT_MAX};
 
+pub(crate) use admission::admit;
 pub(crate) use connection::{Connection, send_raw};
 pub(crate) use resp::{Client, Reply, check_replies, command, send_inline};
+pub(crate) use settled::{await_safe_to_stop, await_settled, is_settled};
 
-/// Time limit for any wait. Reaching it fails the test.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
+/// Time limit for any wait. It only catches a hang, so it is far above what a busy machine needs.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
 /// Shortest polling interval of [`until`].
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Builds a command without the caller's `TRELLIS_*` and `RUST_LOG` variables.
+/// Builds a command without the caller's `TRELLIS_*` and `RUST_LOG` variables, once the test is admitted.
 pub(crate) fn program(path: &std::path::Path) -> Command {
+    admit();
+
     let mut command = Command::new(path);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("TRELLIS_")) {
         command.env_remove(name);
@@ -64,8 +76,9 @@ pub(crate) struct Node {
     pub(crate) replica: String,
     /// The default user's `Authorization` header, including CRLF. Empty if no password is set.
     pub(crate) authorization: String,
-    lines: std::sync::Mutex<Receiver<String>>,
-    log: Option<JoinHandle<String>>,
+    lines: Mutex<Receiver<String>>,
+    log: Arc<Mutex<String>>,
+    log_reader: Option<JoinHandle<()>>,
 }
 
 impl Node {
@@ -99,15 +112,21 @@ impl Node {
                 let _ = to.send(line);
             }
         });
-        let log = std::thread::spawn(move || {
-            let mut text = String::new();
-            let _ = err.map(|mut err| err.read_to_string(&mut text));
-            text
-        });
+
+        let pid = child.id();
+        eprintln!("[{pid}] trellis {}", args.join(" "));
+        let log = Arc::default();
+        let log_reader = err.map(|err| read_log(pid, err, Arc::clone(&log)));
+
         let Ok(ready) = lines.recv_timeout(DEADLINE) else {
             let _ = child.kill();
-            panic!("{args:?}: no ready line: {}", log.join().unwrap_or_default());
+            if let Some(reader) = log_reader {
+                let _ = reader.join();
+            }
+            panic!("{args:?}: no ready line");
         };
+        eprintln!("[{pid}] {ready}");
+
         let field = |name: &str| {
             let found = ready.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
             found.unwrap_or_default().to_owned()
@@ -123,7 +142,8 @@ impl Node {
             child,
             ready,
             lines: lines.into(),
-            log: Some(log),
+            log,
+            log_reader,
         }
     }
 
@@ -132,7 +152,7 @@ impl Node {
         ports::release(&self.main);
     }
 
-    /// Starts `count` nodes and waits until the cluster is fully replicated.
+    /// Starts `count` nodes and waits until the cluster has settled.
     pub(crate) fn cluster(count: usize) -> Vec<Self> {
         Self::cluster_with(count, &[])
     }
@@ -144,14 +164,7 @@ impl Node {
             let seed = nodes[0].main.clone();
             nodes.push(Self::start(&[&["0", &seed], options].concat()));
         }
-        for node in &nodes {
-            until("every member alive and complete", || {
-                let status = node.json("/v1/status");
-                let members = status["members"].as_array()?;
-                let alive = members.iter().filter(|member| member["state"] == "alive").count();
-                (alive == count && status["under_replicated_partitions"] == 0).then_some(())
-            });
-        }
+        await_settled(&nodes);
         nodes
     }
 
@@ -174,9 +187,9 @@ impl Node {
         assert!(Command::new("sh").args(["-c", &kill]).status().expect("a shell").success());
     }
 
-    /// Waits for exit. Returns the exit code, the time waited and the output after the ready line.
-    pub(crate) fn wait(&mut self) -> (Option<i32>, Duration, Vec<String>) {
-        let (began, mut stdout_lines) = (Instant::now(), Vec::new());
+    /// Waits for exit. Returns the exit code and the output after the ready line.
+    pub(crate) fn wait(&mut self) -> (Option<i32>, Vec<String>) {
+        let mut stdout_lines = Vec::new();
         // Standard output closes when the process exits.
         loop {
             match self.lines.get_mut().unwrap().recv_timeout(DEADLINE) {
@@ -186,13 +199,49 @@ impl Node {
             }
         }
         let code = self.child.wait().expect("it has ended").code();
-        (code, began.elapsed(), stdout_lines)
+        (code, stdout_lines)
     }
 
     /// Returns the log. The process must have exited.
     pub(crate) fn log(&mut self) -> String {
-        self.log.take().map(|log| log.join().expect("the log is text")).unwrap_or_default()
+        if let Some(reader) = self.log_reader.take() {
+            reader.join().expect("the log is read");
+        }
+        self.log_so_far()
     }
+
+    /// Returns the lines of the log that have arrived.
+    pub(crate) fn log_so_far(&self) -> String {
+        self.log.lock().expect("the log is read").clone()
+    }
+}
+
+/// Appends a node's log to `log` and to the test's captured output, which `cargo test` shows after a failure.
+fn read_log(pid: u32, stderr: ChildStderr, log: Arc<Mutex<String>>) -> JoinHandle<()> {
+    std::thread::spawn(move || {
+        for line in BufReader::new(stderr).lines().map_while(Result::ok) {
+            eprintln!("[{pid}] {line}");
+            log.lock().expect("no reader panics").extend([&line, "\n"]);
+        }
+    })
+}
+
+/// Waits for a process to exit and returns its output. Kills it and panics after [`DEADLINE`].
+pub(crate) fn output_of(child: Child) -> Output {
+    let pid = Pid::from_raw(child.id().cast_signed());
+    let (sender, exited) = channel();
+    std::thread::spawn(move || sender.send(child.wait_with_output()));
+
+    let Ok(output) = exited.recv_timeout(DEADLINE) else {
+        let _ = kill(pid, Signal::SIGKILL);
+        panic!("the process did not exit: {:?}", exited.recv_timeout(DEADLINE));
+    };
+    output.expect("its output is readable")
+}
+
+/// The options of a Rust client that waits as long as it can.
+pub(crate) fn patient_options() -> Options {
+    Options::default().timeout(TIMEOUT_MAX)
 }
 
 /// Builds the `Authorization` header from the `--password-file` in `args`.
@@ -216,13 +265,22 @@ pub(crate) fn refused(args: &[&str]) -> Output {
 
 /// Like [`refused`], with a limit on open files.
 pub(crate) fn refused_with_files(limit: u32, args: &[&str]) -> Output {
-    trellis_with_files(limit, args).output().expect("a shell")
+    run_to_exit(trellis_with_files(limit, args).stderr(Stdio::piped()))
 }
 
 /// Like [`refused`], but sends standard error to `log`.
 pub(crate) fn refused_logging_to(log: impl Into<Stdio>, args: &[&str]) -> Output {
+    // Admission comes first, because the admitted tests need turns to finish.
+    let mut command = trellis(args);
     let _turn = ports::Turn::take(&[]);
-    trellis(args).stderr(log).output().expect("the node can be started")
+    run_to_exit(command.stderr(log))
+}
+
+fn run_to_exit(command: &mut Command) -> Output {
+    let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("the node can be started");
+    let output = output_of(child);
+    seen::record(&format!("trellis, {}", output.status), &output.stderr);
+    output
 }
 
 /// Connects and sets a read timeout.
@@ -233,6 +291,7 @@ pub(crate) fn connect(address: &str) -> TcpStream {
 }
 
 /// Polls until the closure returns `Some`. Panics after [`DEADLINE`].
+#[track_caller]
 pub(crate) fn until<T>(what: impl Display, mut poll: impl FnMut() -> Option<T>) -> T {
     let (_quiet, pause) = channel::<()>();
     let began = Instant::now();
@@ -251,7 +310,7 @@ pub(crate) fn until<T>(what: impl Display, mut poll: impl FnMut() -> Option<T>) 
 pub(crate) fn inject_fault(node: &Node, request: &'static [u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let client = trellis::client::Client::connect([&node.main]).await.expect("the node answers");
+        let client = patient_options().connect([&node.main]).await.expect("the node answers");
         // The node may stop before it replies.
         let _ = client.admin(Some(&node.main), request).await;
     });

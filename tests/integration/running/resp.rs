@@ -6,7 +6,7 @@ use std::io::{self, BufRead, Read};
 use bytes::Bytes;
 
 use super::connection::Connection;
-use super::{Node, until};
+use super::{Node, seen};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Reply {
@@ -52,13 +52,15 @@ impl Client {
     /// Like [`Client::ask`], but returns `None` if the connection fails.
     pub(crate) fn try_ask(&mut self, command: &str) -> Option<String> {
         self.raw.try_write(format!("{command}\r\n")).ok()?;
-        Some(self.read().ok()?.to_string())
+        let reply = self.read().ok()?.to_string();
+        seen::record(command, &reply);
+        Some(reply)
     }
 
     /// Pipelines inline commands and returns their replies.
     pub(crate) fn pipeline(&mut self, commands: &[&str]) -> Vec<String> {
         self.send(commands);
-        commands.iter().map(|_| self.reply()).collect()
+        commands.iter().map(|command| self.reply_to(command)).collect()
     }
 
     /// Pipelines commands whose arguments may hold any bytes.
@@ -74,8 +76,14 @@ impl Client {
 
     /// The next reply or push on one line. Empty if the node has closed the connection.
     pub(crate) fn reply(&mut self) -> String {
+        self.reply_to("an earlier command")
+    }
+
+    fn reply_to(&mut self, command: &str) -> String {
         let is_closed = self.raw.0.fill_buf().expect("the node answers").is_empty();
-        if is_closed { String::new() } else { self.read().expect("a whole reply").to_string() }
+        let reply = if is_closed { String::new() } else { self.read().expect("a whole reply").to_string() };
+        seen::record(command, &reply);
+        reply
     }
 
     pub(crate) fn read(&mut self) -> io::Result<Reply> {
@@ -115,10 +123,6 @@ pub(crate) fn command(node: &Node, line: &str) -> String {
 pub(crate) fn check_replies(nodes: usize, steps: &[(&str, &str)]) {
     let nodes = Node::cluster(nodes);
     let mut clients: Vec<_> = nodes.iter().map(|node| Client::at(&node.main, "quorum")).collect();
-    for client in &mut clients {
-        // A move between partitions is refused until the node knows that every member supports transactions.
-        until("transactions are enabled", || (client.ask("SMOVE absent other member") == ":0").then_some(()));
-    }
     for (step, (command, reply)) in steps.iter().enumerate() {
         assert_eq!(clients[step % nodes.len()].ask(command), *reply, "{command:.80}");
     }
@@ -130,5 +134,6 @@ pub(crate) fn send_inline(address: &str, commands: &str, lines: usize) -> String
     for _ in 0..lines {
         connection.0.read_line(&mut answers).expect("the node answers");
     }
+    seen::record(&format!("{address} {:.200}", commands.trim_end()), &answers);
     answers
 }

@@ -1,10 +1,10 @@
 //! Run-time users: replication, persistence, changes to open connections, and rules in scripts and other protocols.
 
 use serde_json::Value as Json;
-use trellis::client::{ErrorKind, Options};
+use trellis::client::ErrorKind;
 
 use super::{Secrets, runtime};
-use crate::running::{Client, Connection, Node, http, until};
+use crate::running::{Client, Connection, Node, http, patient_options, until};
 
 const NO_KEY: &str = "-NOPERM No permissions to access a key";
 
@@ -192,7 +192,7 @@ fn other_protocols_obey_the_rules() {
     items.expect("VA 1\r\nv\r\n");
 
     runtime().block_on(async {
-        let client = Options::default().user("app", "pw").connect([&node.main]).await.expect("the password is right");
+        let client = patient_options().user("app", "pw").connect([&node.main]).await.expect("the password is right");
         assert!(client.set("app:3", "1").await.is_ok() && client.put_blob(&b"content"[..]).await.is_ok());
         assert_eq!(client.set("other", "1").await.expect_err("the key is denied").kind(), ErrorKind::Denied);
         assert_eq!(client.incr("app:3", 1).await.expect_err("the command is denied").kind(), ErrorKind::Denied);

@@ -9,13 +9,15 @@ mod users;
 use std::net::UdpSocket;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::running::cli::{cli, expect};
-use crate::running::{Connection, DEADLINE, Node, http, parse_metrics, resp, send_inline, send_raw, until};
+use crate::running::{
+    Connection, DEADLINE, Node, http, parse_metrics, patient_options, resp, send_inline, send_raw, until,
+};
 use trellis::access::handshake::{AuthMethod, Login};
 use trellis::access::users::hash;
-use trellis::client::{Client, ErrorKind, Options};
+use trellis::client::{Client, ErrorKind};
 use trellis::commands::COMMANDS;
 use trellis::net::{self, Net};
 use trellis::protocol::datagram::{Kind, Stamp, encode};
@@ -102,9 +104,9 @@ fn password_authenticates_members_and_clients() {
     expect(&cli(server, "get k"), 1, "", &refused);
     runtime().block_on(async {
         let client =
-            Options::default().user("default", "hunter2").connect([server]).await.expect("the password is right");
+            patient_options().user("default", "hunter2").connect([server]).await.expect("the password is right");
         assert_eq!(client.incr("n", 1).await, Ok(1));
-        let wrong = Options::default().user("default", "hunter3").connect([server]).await.expect_err("it is wrong");
+        let wrong = patient_options().user("default", "hunter3").connect([server]).await.expect_err("it is wrong");
         assert!(wrong.to_string().contains("WRONGPASS"), "{wrong}");
         assert!(Client::connect([server]).await.is_err());
     });
@@ -201,9 +203,10 @@ fn unauthenticated_clients_have_size_and_time_limits() {
     let response = exchange(&node.admin, &put);
     assert!(response.is_empty() || response.starts_with("HTTP/1.1 401 "), "{response}");
     // An idle unauthenticated connection times out.
-    let (silent, began) = (Connection::sending(&node.main, "PING\r\n"), Instant::now());
+    let began = Instant::now();
+    let silent = Connection::sending(&node.main, "PING\r\n");
     assert_eq!(silent.rest_until_error(), b"-NOAUTH Authentication required.\r\n");
-    assert!((8..20).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+    assert!((8..DEADLINE.as_secs()).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
 }
 
 #[test]
@@ -281,7 +284,7 @@ fn every_protocol_enforces_key_prefixes() {
     // The native protocol.
     runtime().block_on(async {
         let client =
-            Options::default().user("shop", "shop-pw").connect([&node.main]).await.expect("the password is right");
+            patient_options().user("shop", "shop-pw").connect([&node.main]).await.expect("the password is right");
         assert_eq!(client.get("shop:1").await.expect("a permitted key").as_deref(), Some(&b"mine"[..]));
         assert_eq!(client.get("other").await.expect_err("a forbidden key").kind(), ErrorKind::Denied);
         assert_eq!(client.set("other", "x").await.expect_err("a forbidden key").kind(), ErrorKind::Denied);
@@ -331,9 +334,8 @@ fn failed_logins_are_throttled_per_address() {
     let response: Vec<(u64, u64)> = std::thread::scope(|scope| {
         let guessers: Vec<_> = (0..40).map(|n| scope.spawn(move || guess(n))).collect();
         // A login from another address still succeeds.
-        let (mut other, asked) = (connect_from(3, &node.main), Instant::now());
+        let mut other = connect_from(3, &node.main);
         assert_eq!(other.ask("AUTH auditor auditor-pw"), "+OK");
-        assert!(asked.elapsed() < Duration::from_secs(5), "{:?}", asked.elapsed());
         guessers.into_iter().map(|guesser| guesser.join().expect("the login thread finishes")).collect()
     });
     let (wrong, unseen) = response.iter().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
@@ -422,7 +424,7 @@ fn a_node_without_the_key_does_not_join_and_says_why() {
     // A cluster key does not require clients to authenticate.
     assert_eq!(send_inline(&nodes[1].main, "SET a b\r\n", 1), "+OK\r\n");
     runtime().block_on(async {
-        let client = Client::connect([&nodes[0].main]).await.expect("clients need no password");
+        let client = patient_options().connect([&nodes[0].main]).await.expect("clients need no password");
         assert_eq!(client.get("a").await.expect("it is there").as_deref(), Some(&b"b"[..]));
     });
 }

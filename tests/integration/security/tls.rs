@@ -6,13 +6,13 @@ use std::process::Output;
 use std::sync::Arc;
 
 use crate::running::cli::{cli_with, stdout_of};
-use crate::running::{Connection, DEADLINE, Node, until};
+use crate::running::{Connection, DEADLINE, Node, patient_options, until};
 use bytes::BytesMut;
 use trellis::access::handshake::AuthMethod;
 use trellis::access::keys::ClusterKeys;
 use trellis::base::op::{OpKind, OpRef};
 use trellis::base::reply::Wire;
-use trellis::client::{Level, Options};
+use trellis::client::Level;
 use trellis::config::secrets::{Secrets, TlsTexts};
 use trellis::net::handshake::handshake;
 use trellis::net::tls::TlsClientConfig;
@@ -234,17 +234,10 @@ fn client_certificate_authenticates_a_user() {
     let a = Node::start(&args.iter().map(String::as_str).collect::<Vec<_>>());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let shop = Options::default().tls(authority.client_config(Some("shop"))).connect([&a.main]).await;
+        let shop = patient_options().tls(authority.client_config(Some("shop"))).connect([&a.main]).await;
         let client = shop.expect("it is known by its certificate");
         assert!(client.set("shop:1", "x").await.is_ok() && client.set("other", "x").await.is_err());
-        assert!(
-            Options::default()
-                .tls(authority.client_config(Some("nobody")))
-                .timeout(DEADLINE)
-                .connect([&a.main])
-                .await
-                .is_err()
-        );
+        assert!(patient_options().tls(authority.client_config(Some("nobody"))).connect([&a.main]).await.is_err());
     });
 }
 
@@ -297,7 +290,7 @@ fn a_certificate_that_peers_would_reject_is_refused_at_check_start_and_reload() 
     other.issue("foreign", |_| ());
     let args = ours.node("a", "a", &[]);
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let node = Node::start_logging_to(std::fs::File::create(ours.path("log")).expect("a file"), &args);
+    let node = Node::start(&args);
     for (issuer, name, reason, is_valid_without_ca) in [
         (&ours, "expired", "expired", false),
         (&ours, "early", "not valid yet", false),
@@ -314,7 +307,7 @@ fn a_certificate_that_peers_would_reject_is_refused_at_check_start_and_reload() 
         let start = crate::running::refused(&args);
         assert!(String::from_utf8_lossy(&start.stderr).contains(reason), "{start:?}");
         node.signal("HUP");
-        until(reason, || ours.read("log").contains(reason).then_some(()));
+        until(reason, || node.log_so_far().contains(reason).then_some(()));
         assert_eq!(stdout_of(&ours.ask(&node, "put k v")), "OK\n");
     }
 }

@@ -94,7 +94,7 @@ fn cached_replies_are_isolated_per_user() {
         };
         let then = [
             Message::Proving(AuthMessage::Login { user, password }),
-            Message::Forward { id: 1, start_by: now + 5_000, forward },
+            Message::Forward { id: 1, start_by: u64::MAX / 2, forward },
         ];
         let response = native(&node, Hello { cluster: "trellis", peer: None }, &then);
         let answer = format!("${}\r\n{value}\r\n", value.len());

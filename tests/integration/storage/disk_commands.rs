@@ -11,7 +11,7 @@ use trellis::protocol::journal::{
 };
 
 use crate::running::cli::{cli, cli_with, row, stdout_of};
-use crate::running::{Client, Node, command, http, refused, until};
+use crate::running::{Client, Node, await_settled, command, http, is_settled, refused, until};
 use crate::storage::durable_types::call;
 
 const STRONG: [&str; 4] = ["--mode", "strong", "--fsync", "always"];
@@ -254,7 +254,7 @@ fn a_leaderless_member_with_a_damaged_snapshot_copies_the_other() {
     let await_copy = |node: &Node| {
         until("the copy", || {
             let status = node.json("/v1/status");
-            (status["under_replicated_partitions"] == 0 && status["keys"] == KEYS).then_some(())
+            (is_settled(&status, 2) && status["keys"] == KEYS).then_some(())
         });
     };
     fill(&first);
@@ -431,7 +431,7 @@ fn a_backup_says_that_it_has_only_some_partitions() {
     let lab = Lab::new();
     let first = lab.start("a", &["--replication-factor", "1"]);
     let second = lab.start("b", &[&first.main, "--replication-factor", "1"]);
-    until("the rebalancing", || (second.json("/v1/status")["under_replicated_partitions"] == 0).then_some(()));
+    await_settled([&first, &second]);
     stop(second);
     assert_has(&succeed(disk(&format!("backup {} {}", lab.path("b"), lab.path("out")))), "holds only part");
 }

@@ -4,14 +4,12 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::running::{Client, Node, refused, send_inline, until};
-
-const QUICK: [&str; 4] = ["--heartbeat-interval", "100", "--failure-timeout", "1000"];
+use crate::running::{Client, Node, await_settled, refused, send_inline, until};
 
 /// Starts a node with a data directory.
 fn start_durable(data_dir: &Path, more: &[&str]) -> Node {
     let data_dir = data_dir.to_str().expect("a UTF-8 path");
-    Node::start(&[&["0", "--data-dir", data_dir], &QUICK[..], more].concat())
+    Node::start(&[&["0", "--data-dir", data_dir], more].concat())
 }
 
 /// A node's main and admin addresses, as `host:port`.
@@ -21,7 +19,7 @@ type Address = (String, String);
 fn restart(data_dir: &Path, (main, admin): &Address, more: &[&str]) -> Node {
     let data_dir = data_dir.to_str().expect("a UTF-8 path");
     let [port, admin] = [main, admin].map(|address| address.rsplit(':').next().expect("host:port"));
-    Node::start(&[&[port, "--data-dir", data_dir, "--admin-port", admin], &QUICK[..], more].concat())
+    Node::start(&[&[port, "--data-dir", data_dir, "--admin-port", admin], more].concat())
 }
 
 fn addresses(nodes: &[Node]) -> Vec<Address> {
@@ -167,17 +165,7 @@ fn three_nodes_killed_at_once_under_load_have_everything_acknowledged_and_need_n
         let seed = nodes[0].main.clone();
         nodes.push(start_durable(data_dir.path(), &[&[seed.as_str()], &options[..]].concat()));
     }
-    let complete = |nodes: &[Node]| {
-        for node in nodes {
-            until("full replication", || {
-                let status = node.json("/v1/status");
-                let members = status["members"].as_array()?;
-                let alive = members.iter().filter(|member| member["state"] == "alive").count();
-                (alive == 3 && status["under_replicated_partitions"] == 0 && status["state"] == "active").then_some(())
-            });
-        }
-    };
-    complete(&nodes);
+    await_settled(&nodes);
     let mut writers: Vec<Writer> =
         (0..4).map(|number| Writer { number, keys: vec![(0, 0); 12], late: Vec::new() }).collect();
     for round in 0..4 {
@@ -195,7 +183,7 @@ fn three_nodes_killed_at_once_under_load_have_everything_acknowledged_and_need_n
         nodes = data_dirs.iter().zip(&addresses).map(|(data_dir, at)| restart(data_dir.path(), at, &options)).collect();
         // Alternate between checking immediately and after recovery.
         if round % 2 == 1 {
-            complete(&nodes);
+            await_settled(&nodes);
         }
         writers.iter().for_each(|writer| writer.check(&nodes[round % 3].main));
     }
@@ -210,10 +198,7 @@ fn two_of_three_that_return_take_writes_at_quorum_without_the_third() {
         let seed = nodes[0].main.clone();
         nodes.push(start_durable(data_dir.path(), &[&seed]));
     }
-    until("all hold everything", || {
-        let status = nodes[0].json("/v1/status");
-        (status["under_replicated_partitions"] == 0 && status["members"].as_array()?.len() == 3).then_some(())
-    });
+    await_settled(&nodes);
     assert_eq!(send_inline(&nodes[2].main, "TRELLIS CONSISTENCY quorum\r\nSET k before\r\n", 2), "+OK\r\n+OK\r\n");
     let addresses = addresses(&nodes);
     nodes.drain(..).for_each(kill);

@@ -6,7 +6,7 @@ use std::process::Command;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::running::{Client, Node, parse_metrics, send_inline, until};
+use crate::running::{Client, Node, await_settled, parse_metrics, send_inline, until};
 
 const OFFLOADING: [&str; 4] = ["--eviction", "disk", "--max-memory", "1mb"];
 const KEYS_PER_TYPE: u32 = 3;
@@ -96,13 +96,7 @@ fn a_replica_applies_deltas_to_offloaded_values_without_fetching_them() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let first = start(dirs[0].path(), &[]);
     let second = start(dirs[1].path(), &[&[first.main.as_str()], &OFFLOADING[..]].concat());
-    until("both members are complete", || {
-        let is_complete = |node: &Node| {
-            let status = node.json("/v1/status");
-            status["members"][1]["state"] == "alive" && status["under_replicated_partitions"] == 0
-        };
-        (is_complete(&first) && is_complete(&second)).then_some(())
-    });
+    await_settled([&first, &second]);
     call(&first, &random_writes(0));
     let counters = || ["deltas_applied", "cold_values_read", "values_fetched"].map(|name| metric(&second, name));
     // A stalled link causes a failover or repair, which may fetch values. Otherwise, a round must need no fetch.

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use tempfile::TempDir;
 
-use crate::running::{Client, Node, command, until};
+use crate::running::{Client, Node, await_safe_to_stop, command, until};
 
 const KEYS: usize = 200;
 /// Values of 4 kB that replace the whole contents of a cache.
@@ -27,7 +27,7 @@ impl Cluster {
         for n in 0..3 {
             cluster.nodes.push(cluster.start(n, cluster.nodes.first()));
         }
-        cluster.await_complete();
+        await_safe_to_stop(&cluster.nodes);
         cluster
     }
 
@@ -36,15 +36,6 @@ impl Cluster {
         let line = format!("0 {seed} --node-id n{n} --threads 1 --max-memory 2mb {}", self.options);
         let path = self.directory.as_ref().map(|directory| format!("--data-dir={}/{n}", directory.path().display()));
         Node::start(&line.split_whitespace().chain(path.as_deref()).collect::<Vec<_>>())
-    }
-
-    fn await_complete(&self) {
-        for node in &self.nodes {
-            until("every replica is complete", || {
-                let status = node.json("/v1/status");
-                (status["members"].as_array()?.len() == 3 && status["safe_to_stop"] == true).then_some(())
-            });
-        }
     }
 
     /// Sends a signal to a node and waits until the others consider it down.
@@ -119,7 +110,7 @@ fn a_restarted_replica_drops_values_whose_successors_were_evicted() {
     // Leaves room, so that the stale replica does not evict the old values by itself.
     cluster.run(0, "quorum", "DEL page#", 0..cluster.written);
     cluster.restart(2, 0);
-    cluster.await_complete();
+    await_safe_to_stop(&cluster.nodes);
     cluster.assert_nothing_old(&["one", "quorum", "all"]);
 }
 
@@ -137,7 +128,7 @@ fn a_paused_replica_drops_old_values_after_the_others_dropped_their_tombstones_a
     }
     cluster.nodes[2].signal("CONT");
     cluster.assert_nothing_old(&["quorum"]);
-    cluster.await_complete();
+    await_safe_to_stop(&cluster.nodes);
     cluster.assert_nothing_old(&["one", "all"]);
 }
 
@@ -184,7 +175,7 @@ fn hot_set_survives(policy: &str, durable: bool) {
         let hits = cluster.count(next, "one", "hot", "v");
         assert!(hits >= KEYS * 95 / 100, "{hits} hits without node {n}");
         cluster.restart(n, next);
-        cluster.await_complete();
+        await_safe_to_stop(&cluster.nodes);
         cluster.fill(TURNOVER / 4);
     }
     let hits = cluster.count(0, "one", "hot", "v");
@@ -231,7 +222,7 @@ fn invalidating_an_evicted_key_removes_the_copy_of_an_absent_replica() {
     // Leaves room, so that the returning node does not evict its old values.
     cluster.run(0, "quorum", "DEL page#", 0..TURNOVER);
     cluster.nodes[2].signal("CONT");
-    cluster.await_complete();
+    await_safe_to_stop(&cluster.nodes);
     for (prefix, command) in commands {
         assert_eq!(cluster.count(2, "all", prefix, "old"), 0, "{command}");
     }
@@ -255,7 +246,7 @@ fn queue_survives_beside_a_cache(policy: &str, durable: bool) {
     cluster.restart(2, 0);
     cluster.assert_nothing_old(&["quorum"]);
     cluster.fill_with_ttl(TURNOVER);
-    cluster.await_complete();
+    await_safe_to_stop(&cluster.nodes);
     for n in [0, 1] {
         let status = cluster.nodes[n].json("/v1/status");
         assert!(status["eviction"] == policy && status["memory_bytes"].as_u64() < Some(2_200_000), "{status}");
@@ -295,7 +286,7 @@ fn a_key_that_one_replica_has_without_a_ttl_is_copied_below_the_horizon_of_the_o
     cluster.fill_with_ttl(4 * TURNOVER);
     cluster.restart(2, 0);
     assert_eq!(cluster.count(0, "all", "job", "v"), KEYS);
-    cluster.await_complete();
+    await_safe_to_stop(&cluster.nodes);
     assert_eq!(cluster.count(1, "one", "job", "v"), KEYS);
 }
 

@@ -9,7 +9,7 @@ use trellis::disk::{Directory, OsFileSystem};
 use trellis::protocol::journal::Change;
 
 use crate::running::cli::{cli, cli_with, stdout_of};
-use crate::running::{Client, Node, command, until};
+use crate::running::{Client, Node, await_settled, command, until};
 
 const KEYS: usize = 50;
 
@@ -26,16 +26,6 @@ fn kill(node: Node) -> [String; 2] {
 
 fn restart(dir: &TempDir, name: &str, [main, admin]: [String; 2], args: &[&str]) -> Node {
     start(dir, name, &[&[main.as_str()], args, &["--admin-port", &admin]].concat())
-}
-
-fn wait_for_members(nodes: &[&Node]) {
-    for node in nodes {
-        until("every member alive and complete", || {
-            let status = node.json("/v1/status");
-            let alive = status["members"].as_array()?.iter().filter(|member| member["state"] == "alive").count();
-            (alive == nodes.len() && status["under_replicated_partitions"] == 0).then_some(())
-        });
-    }
 }
 
 fn fill(node: &Node) {
@@ -72,11 +62,11 @@ fn has_text(file: &Path, text: &str) -> bool {
 fn join_larger_cluster(dir: &TempDir, a: Node, options: &[&str]) -> [Node; 3] {
     let b = start(dir, "b", &[&["0"], options].concat());
     let c = start(dir, "c", &[&["0", &b.main], options].concat());
-    wait_for_members(&[&b, &c]);
+    await_settled([&b, &c]);
     assert_eq!(command(&b, "ACL SETUSER bob on"), "+OK");
     let a = restart(dir, "a", kill(a), &[&[b.main.as_str()], options].concat());
     until("the node ready", || cli(&a.main, "health").status.success().then_some(()));
-    wait_for_members(&[&a, &b, &c]);
+    await_settled([&a, &b, &c]);
     [a, b, c]
 }
 
@@ -113,7 +103,7 @@ fn a_forgotten_node_sets_its_data_aside_only_if_another_member_has_restarted() {
     let mut b = start(&dir, "b", &["0"]);
     let c = start(&dir, "c", &["0", &b.main]);
     let mut a = start(&dir, "a", &["0", &b.main]);
-    wait_for_members(&[&a, &b, &c]);
+    await_settled([&a, &b, &c]);
     fill(&a);
     for restarts in [false, true] {
         assert_eq!(command(&a, "SAVE"), "+OK");
@@ -123,9 +113,9 @@ fn a_forgotten_node_sets_its_data_aside_only_if_another_member_has_restarted() {
             b = restart(&dir, "b", kill(b), &[]);
         }
         until("`a` forgotten", || cli(&c.main, "forget a").status.success().then_some(()));
-        wait_for_members(&[&b, &c]);
+        await_settled([&b, &c]);
         a = restart(&dir, "a", ports, &[]);
-        wait_for_members(&[&a, &b, &c]);
+        await_settled([&a, &b, &c]);
     }
     assert_eq!(keys_in(&folder(&dir, &a, "it was forgotten")), KEYS);
 }

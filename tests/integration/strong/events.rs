@@ -9,7 +9,7 @@ use crate::clients::tracking::{read, tracker};
 use crate::clients::watch::Watch;
 use crate::jobs::hooks::Receiver;
 use crate::running::http::{create, send_json};
-use crate::running::{Client, Node, command, send_inline, until};
+use crate::running::{Client, Node, await_settled, command, send_inline, until};
 
 pub(crate) fn cluster(size: usize) -> (TempDir, Vec<Node>) {
     let (directory, mut nodes) = (tempfile::tempdir().expect("a directory"), Vec::<Node>::new());
@@ -20,12 +20,7 @@ pub(crate) fn cluster(size: usize) -> (TempDir, Vec<Node>) {
         args.extend(["--node-id", &id, "--data-dir", &path, "--threads", "2", "--memcached-port", "0"]);
         nodes.push(Node::start(&args));
     }
-    for node in &nodes {
-        until("every member is complete", || {
-            let status = node.json("/v1/status");
-            (status["members"].as_array()?.len() == size && status["under_replicated_partitions"] == 0).then_some(())
-        });
-    }
+    await_settled(&nodes);
     (directory, nodes)
 }
 

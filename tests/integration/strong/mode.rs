@@ -4,7 +4,7 @@ use serde_json::Value as Json;
 use tempfile::TempDir;
 
 use crate::running::cli::{cli, cli_with};
-use crate::running::{Client, Node, Reply, command, refused, until};
+use crate::running::{Client, Node, Reply, await_settled, command, refused, until};
 
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
@@ -40,13 +40,7 @@ impl Cluster {
         let seed = self.nodes.first().map(|node| node.main.as_str());
         let node = self.launch(&format!("n{}", 9 - self.nodes.len()), "0", seed);
         self.nodes.push(node);
-        for node in &self.nodes {
-            until("every member to be ready", || {
-                let status = node.json("/v1/status");
-                let is_whole = status["members"].as_array()?.len() == self.nodes.len();
-                (is_whole && status["under_replicated_partitions"] == 0 && status["not_ready"].is_null()).then_some(())
-            });
-        }
+        await_settled(&self.nodes);
     }
 
     fn await_voters(&self, count: usize) -> Vec<Json> {
@@ -92,7 +86,7 @@ fn commands_on_databases_are_atomic_in_transactions_and_scripts_through_a_follow
     let cluster = Cluster::strong(2, &[]);
     let client = &mut Client::of(&cluster.nodes[1].main);
     for (commands, reply) in [
-        ("MULTI, SET a 0, SELECT 1, RPUSH a x y, PEXPIRE a 100000, SELECT 2, SET a 2, SET b 2, EXEC, DBSIZE", ":2"),
+        ("MULTI, SET a 0, SELECT 1, RPUSH a x y, PEXPIRE a 1000000, SELECT 2, SET a 2, SET b 2, EXEC, DBSIZE", ":2"),
         ("MULTI, FLUSHDB, SET c 1, DBSIZE, WAIT 1 0, SELECT 0, STRLEN a, EXEC", "[+OK +OK :1 :1 +OK :1]"),
         ("MULTI, SWAPDB 0 1, LLEN a, PERSIST a, MOVE a 3, RANDOMKEY, EXEC", "[+OK :2 :1 :1 $-1]"),
         ("SELECT 3, WATCH a, SWAPDB 3 4, MULTI, PING, EXEC", "*-1"),

@@ -68,7 +68,7 @@ fn a_read_only_replica_port_refuses_writes_in_both_modes() {
 
 #[test]
 fn a_node_without_a_leader_does_not_call_itself_a_master() {
-    let mut cluster = Cluster::strong(3, &["--heartbeat-interval", "100", "--failure-timeout", "1000"]);
+    let mut cluster = Cluster::strong(3, &[]);
     assert!(cluster.nodes.iter().all(|node| command(node, "INFO replication").contains("role:master")));
     cluster.nodes.truncate(1);
     let info = || command(&cluster.nodes[0], "INFO replication");

@@ -2,7 +2,7 @@
 //! an error reply, so their requests are answered until the connection closes between two of them.
 //!
 //! Peers are served until the clients are gone. If they were refused earlier, they would choose another coordinator for
-//! keys that this node still coordinates for its own clients. Tested in `tests/integration/stock_clients.rs`.
+//! keys that this node still coordinates for its own clients. Tested in `tests/integration/clients/stock.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -13,7 +13,7 @@ use trellis::base::limits::OUTBOX_BYTES_MAX;
 use trellis::config::Config;
 use trellis::net::Net;
 
-use crate::running::{DEADLINE, until};
+use crate::running::{DEADLINE, admit, is_settled, until};
 
 /// A node that keeps its address and data directory across restarts.
 pub(super) struct Embedded {
@@ -26,6 +26,11 @@ pub(super) struct Embedded {
 impl Embedded {
     /// Starts a cluster and waits until it is fully replicated.
     pub(super) fn cluster(count: usize) -> Vec<Self> {
+        admit();
+
+        // The nodes log to the captured output of their test. Only the first call has an effect.
+        let _ = tracing_subscriber::fmt().with_ansi(false).with_test_writer().try_init();
+
         let mut nodes: Vec<Self> = Vec::new();
         for _ in 0..count {
             let directory = tempfile::tempdir().expect("a directory");
@@ -95,12 +100,7 @@ impl Drop for Embedded {
     }
 }
 
-/// Waits until every node knows that all of `nodes` are alive and hold their partitions.
+/// Waits until the cluster that consists of `nodes` has settled.
 pub(super) fn await_replicated(nodes: &[Embedded]) {
-    for node in nodes {
-        until("full replication", || {
-            let view = node.handles().view.load();
-            (view.peers().count() == nodes.len() && view.under_replicated() == 0).then_some(())
-        });
-    }
+    until("a settled cluster", || nodes.iter().all(|node| is_settled(&node.status(), nodes.len())).then_some(()));
 }

@@ -51,7 +51,7 @@ fn a_retried_incr_counts_once_although_its_first_coordinator_was_two_seconds_beh
     let attempt = |node: &Embedded, retry| {
         let forward = increment(&key, Level::Quorum, begun_ms, retry);
         let mut wire = Wire::to(&node.address);
-        wire.send(&Message::Relay { id: 1, start_by: node.handles().clock.unix_ms() + 1_000, forward });
+        wire.send(&Message::Relay { id: 1, start_by: u64::MAX / 2, forward });
         wire.receive().expect("a reply");
     };
     attempt(&nodes[0], false);
@@ -104,7 +104,7 @@ fn wait_covers_a_write_that_another_replica_coordinated() {
     clock.move_by(HOUR_MS);
     until("the second replica coordinates a write", || {
         let (mut wire, forward) = (Wire::to(&nodes[1].address), increment(&key, Level::One, clock.unix_ms(), false));
-        wire.send(&Message::Forward { id: 1, start_by: clock.unix_ms() + 1_000, forward });
+        wire.send(&Message::Forward { id: 1, start_by: u64::MAX / 2, forward });
         wire.receive().expect("a reply");
         (nodes[1].status()["keys"] == 1).then_some(())
     });

@@ -14,7 +14,7 @@ use std::process::Command;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
-use crate::running::{Client, Node, command, until};
+use crate::running::{Client, Node, await_safe_to_stop, command, until};
 
 const STRONG: [&str; 2] = ["--mode", "strong"];
 
@@ -108,9 +108,7 @@ impl Machines {
     }
 
     fn await_whole(&self) {
-        for id in self.nodes.keys() {
-            until("a whole cluster", || (self.is_ready(id) && self.status(id)["safe_to_stop"] == true).then_some(()));
-        }
+        await_safe_to_stop(self.nodes.values());
     }
 
     /// Waits until a field of the status contains `text`, and returns the field.

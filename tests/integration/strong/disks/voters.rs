@@ -33,7 +33,7 @@ fn a_voter_that_nothing_replaces_is_not_forgotten() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn one_of_two_voters_is_not_safe_to_stop() {
-    let mut machines = Machines::strong(&["a", "b", "c"], &["--failure-timeout", "2s"]);
+    let mut machines = Machines::strong(&["a", "b", "c"], &[]);
     machines.kill(&["c"]);
     until("forget", || cli(&machines.nodes["a"].main, "forget c").status.success().then_some(()));
     assert!(machines.await_text("b", "not_safe_to_stop", "only two voters").contains("add a third"));
