@@ -151,6 +151,35 @@ mod tests {
     use super::*;
 
     #[test]
+    fn released_bits_keep_their_meaning() {
+        let released = [
+            (7, "transactions"),
+            (8, "long-requests"),
+            (9, "conversion"),
+            (10, "catalog"),
+            (11, "sentinel"),
+            (12, "volatile-horizons"),
+            (13, "paths"),
+            (14, "strong-mode"),
+            (15, "wall-time"),
+            (16, "usable"),
+            (17, "settings"),
+            (18, "extended-commands"),
+            (19, "replica-port"),
+            (20, "replica-checks"),
+            (21, "large-values"),
+            (22, "strong-reads"),
+            (23, "search"),
+        ];
+        let current = Vec::from_iter(Feature::ALL.iter().map(|(feature, name)| (*feature as u32, *name)));
+        assert_eq!(current[..released.len()], released);
+
+        let flags =
+            [Features::FORMAT_7_IN_USE, Features::SEEDS_MET, Features::FORMAT_6_IN_USE, Features::FORMAT_4_IN_USE];
+        assert_eq!(flags, [60, 61, 62, 63].map(|bit| Features(1 << bit)));
+    }
+
+    #[test]
     fn the_round_trip_is_independent_of_other_bits() {
         let others = Features::supported().union(Features::FORMAT_4_IN_USE);
         assert_eq!(others.round_trip(), RoundTrip::DEFAULT);

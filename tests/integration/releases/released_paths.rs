@@ -1,4 +1,4 @@
-//! Compiles the public paths of releases 0.1.0 to 0.4.0. Never remove a name.
+//! Compiles the public paths of releases 0.1.0 to 0.5.0. Never remove a name.
 
 #![allow(deprecated, unused_imports)]
 
@@ -553,7 +553,24 @@ methods! {
     storage::ShardImage { take_part values }
 }
 
-// The methods of 0.3.0 and 0.4.0 that need type arguments.
+// New in 0.5.0.
+items! {
+    actors { offline }
+    actors::offline { BackupPart StoredData }
+    actors::store { enable_eager_purging }
+    config { StrongReads split_s3_url }
+    protocol::dump { CollectionPart split }
+}
+
+methods! {
+    actors::node::Node { must_restart refusal }
+    actors::offline::StoredData { allows_backup back_up damage losses notes omissions read repair summary }
+    actors::runtime::clock::Clock { slow_lease_clock }
+    protocol::dump::CollectionPart { to_block type_name }
+    storage::ShardImage { passing_parts take_collection_part }
+}
+
+// The methods of 0.3.0 to 0.5.0 that need type arguments.
 const _: () = {
     use trellis::protocol::rdb::{Reader, Writer};
     type Source = Reader<&'static [u8]>;
@@ -562,6 +579,7 @@ const _: () = {
         let _ = trellis::client::Error::unexpected(());
         let _ = (Source::is_aof_base, Source::take_libraries);
         let _ = (Sink::collection, Sink::finish, Sink::library, Sink::new, Sink::omitted_producers, Sink::string);
+        let _ = Sink::collection_part;
     };
 };
 
@@ -571,7 +589,7 @@ items! {
     actors::node { Delivered start_simulated start_with_receiver }
     actors::store { PeekWhole }
     base::plant { ExtraBug InjectedBug Plant }
-    disk { SimulatedDisks }
+    disk { SavedDisk SimulatedDisks }
     net { lose_datagrams }
 }
 
@@ -579,5 +597,5 @@ items! {
 methods! {
     base::plant::ExtraBug { ALL enable }
     base::plant::InjectedBug { ALL enable is_enabled is_sown sow }
-    disk::SimulatedDisks { chunks cut_power erase fill free mount }
+    disk::SimulatedDisks { chunks cut_power erase fail_raft_sync files fill free mount read restore save write }
 }
