@@ -1,4 +1,4 @@
-# Image with `trellis` and `trellis-cli`. From the repository root: docker build -f deploy/Dockerfile -t trellis:0.5.0 .
+# Image with `trellis` and `trellis-cli`. From the repository root: docker build -f deploy/Dockerfile -t trellis:0.6.0 .
 # To run it, set TRELLIS_ADVERTISE and provide a certificate and a password, as deploy/compose.yaml does.
 FROM rust:1.95-slim-trixie AS build
 WORKDIR /trellis

@@ -2,7 +2,7 @@
 # Clients connect to localhost:5000, 5001 or 5002, with the files ca.pem and password from /etc/trellis of any node.
 # See docs/guides/KUBERNETES.md#build-the-image.
 x-image: &image
-  image: trellis:0.5.0
+  image: trellis:0.6.0
   build:
     context: ..
     dockerfile: deploy/Dockerfile
