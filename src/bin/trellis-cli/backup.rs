@@ -49,6 +49,9 @@ const KEY_EXISTS: &str = "BUSYKEY";
 /// fails.
 const UNMARKED_MS: UnixMs = 30_000;
 
+/// How early a saved expiry time may be. Reading the exact one counts as a use of the key, which affects eviction.
+const EXPIRY_TOLERANCE_MS: u64 = 400;
+
 const BEGIN_RESTORE: &[u8] = b"POST v1/cluster/restore";
 const MARGIN_RENEWED_EVERY: Duration = Duration::from_secs(20);
 
@@ -155,6 +158,7 @@ async fn copy(
         let count = group.items.len() + group.collections.len();
         let keys = group.items.extract_if(.., |(key, _)| causal.contains(key)).map(|(key, _)| key).collect();
         to = siblings::save(cluster, to, keys, group.at).await?;
+        group.correct_ttls(cluster, EXPIRY_TOLERANCE_MS).await.map_err(|error| cluster.failure(&error))?;
         to = blocking(move || to.add(&group.items, group.at)?.add_collections(&group.collections, group.at)).await?;
         progress.advance(count);
     }

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use futures_util::stream::{self, Stream, TryStreamExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use trellis::base::database::stored_key;
+use trellis::base::database::{split, stored_key};
 use trellis::base::hlc::UnixMs;
+use trellis::base::limits::CLOCK_AHEAD_MAX;
 use trellis::client::{Error, ErrorKind, Item, Level, Value};
 use trellis::protocol::dump::CollectionPart;
 
@@ -74,8 +75,8 @@ pub(crate) struct Group {
     pub(crate) too_large: Option<Bytes>,
     /// A part of a large collection, which is alone in its group.
     pub(crate) part: Option<CollectionPart>,
-    /// The times to live count from exactly `at`.
-    pub(crate) is_exact: bool,
+    /// The times to live count from at most this long after `at`. `None` if they count from exactly then.
+    delay_ms: Option<u64>,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -94,7 +95,7 @@ pub(crate) fn of_keys(
         let budget = budget.clone();
         async move {
             let (too_large, _permit) = (keys.pop_if(|_| bytes > bytes_max), Some(budget.take(bytes).await));
-            let mut group = Group { too_large, is_exact: false, _permit, ..Group::exact_at(0) };
+            let mut group = Group { too_large, _permit, ..Group::exact_at(0) };
             group.read(cluster, keys).await.map(|()| group)
         }
     };
@@ -127,7 +128,7 @@ impl Group {
             collections: Vec::new(),
             too_large: None,
             part: None,
-            is_exact: true,
+            delay_ms: None,
             _permit: None,
         }
     }
@@ -148,6 +149,44 @@ impl Group {
                 Some((item, false)) => self.items.push((key, item)),
                 Some((item, true)) => self.collections.push((key, item)),
                 None => {}
+            }
+        }
+
+        if self.items.iter().chain(&self.collections).any(|(_, item)| item.ttl.is_some()) {
+            let now = with_retries(async || cluster.client.time().await).await?;
+            self.delay_ms = Some(now.saturating_sub(self.at));
+        }
+        Ok(())
+    }
+
+    /// Makes the times to live count from `at`, unless the read took less than `tolerance_ms`. An item has only its
+    /// remaining time, which is short by the time until the node read it.
+    pub(crate) async fn correct_ttls(&mut self, cluster: &Cluster, tolerance_ms: u64) -> Result<(), Error> {
+        let Some(delay_ms) = self.delay_ms.filter(|delay_ms| *delay_ms >= tolerance_ms) else { return Ok(()) };
+
+        let mut commands = Vec::new();
+        let mut ttls = Vec::new();
+        for (key, item) in self.items.iter_mut().chain(&mut self.collections) {
+            if let Some(ttl) = &mut item.ttl {
+                let (database, name) = split(key);
+                commands.push(vec![stored_key(database, b"PEXPIRETIME"), key.slice_ref(name)]);
+                ttls.push(ttl);
+            }
+        }
+        if commands.is_empty() {
+            return Ok(());
+        }
+
+        let ask = async || cluster.client.pipeline(commands.clone(), cluster.level).await.into_iter().collect();
+        let replies: Vec<Value> = with_retries(ask).await?;
+
+        let error_max = Duration::from_millis(delay_ms) + CLOCK_AHEAD_MAX;
+        for (ttl, reply) in ttls.into_iter().zip(replies) {
+            // A reply that is negative or further off belongs to a later write than the value does.
+            let Value::Int(expires_at @ 0..) = reply else { continue };
+            let exact = Duration::from_millis(expires_at.unsigned_abs().saturating_sub(self.at));
+            if exact.abs_diff(*ttl) <= error_max {
+                *ttl = exact;
             }
         }
         Ok(())

@@ -2,15 +2,13 @@
 
 use bytes::Bytes;
 
-use trellis::base::database::{split, stored_key};
 use trellis::base::hlc::UnixMs;
-use trellis::base::limits::CLOCK_AHEAD_MAX;
-use trellis::client::{Error, Value};
+use trellis::client::Error;
 use trellis::protocol::backup::ReadPart;
 
 use super::super::backup::{reason, send_encoded};
 use super::super::cluster::Cluster;
-use super::super::items::{Group, with_retries};
+use super::super::items::Group;
 use super::super::{Failure, archive};
 use super::omissions::key_name;
 
@@ -29,32 +27,14 @@ pub(super) enum Content {
 
 /// Takes the items out of a group.
 pub(super) async fn entries(cluster: &Cluster, group: &mut Group) -> Result<Vec<Entry>, Error> {
+    group.correct_ttls(cluster, 0).await?;
+
     let strings = group.items.drain(..).map(|(key, item)| (key, item.ttl, Content::String(item.value)));
     let others = group.collections.drain(..).map(|(key, item)| (key, item.ttl, Content::Collection(vec![item.value])));
     let mut entries = Vec::new();
     for (key, ttl, content) in strings.chain(others) {
         let expires_at = ttl.map(|ttl| group.at.saturating_add(ttl.as_millis() as UnixMs));
         entries.push(Entry { key, expires_at, content });
-    }
-    let command = |entry: &Entry| {
-        let (database, name) = split(&entry.key);
-        entry.expires_at.map(|_| vec![stored_key(database, b"PEXPIRETIME"), entry.key.slice_ref(name)])
-    };
-    let commands: Vec<_> = entries.iter().filter_map(command).collect();
-    if commands.is_empty() || group.is_exact {
-        return Ok(entries);
-    }
-    // An item has only its remaining time, so the sum above is early by the time until the node read it.
-    let ask = async || cluster.client.pipeline(commands.clone(), cluster.level).await.into_iter().collect();
-    let replies: Vec<Value> = with_retries(ask).await?;
-    let error_max = cluster.client.time().await?.saturating_sub(group.at) + CLOCK_AHEAD_MAX.as_millis() as UnixMs;
-    for (estimate, reply) in entries.iter_mut().filter_map(|entry| entry.expires_at.as_mut()).zip(replies) {
-        // Any other reply belongs to a later write than the value does.
-        if let Value::Int(exact @ 0..) = reply
-            && exact.unsigned_abs().abs_diff(*estimate) <= error_max
-        {
-            *estimate = exact.unsigned_abs();
-        }
     }
     Ok(entries)
 }
