@@ -101,6 +101,7 @@ pub(super) async fn join(arbiters: Vec<Arbiter>) -> Vec<String> {
         _ => format!("data or I/O arbiter {n}"),
     };
     let joined = arbiters.into_iter().enumerate().map(async |(n, arbiter)| {
+        let handle = arbiter.handle();
         let (ended, wait) = tokio::sync::oneshot::channel();
         // `join` may block forever, so run it on a detached thread.
         std::thread::spawn(move || ended.send(arbiter.join()));
@@ -110,6 +111,8 @@ pub(super) async fn join(arbiters: Vec<Arbiter>) -> Vec<String> {
                 tracing::error!("an arbiter ended in a panic");
                 None
             }
+            // The event loop has ended, and the thread is freeing the data. That takes seconds for a large store.
+            None if !handle.alive() => None,
             None => Some(name(n)),
         }
     });
@@ -126,4 +129,39 @@ async fn timeout_ignoring_pauses<T>(limit: Duration, future: impl Future<Output 
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+    use crate::actors::runtime::wait::wait_until_async;
+
+    /// Data whose `drop` lasts until the sender is gone.
+    struct SlowToFree(mpsc::Receiver<()>);
+
+    impl Drop for SlowToFree {
+        fn drop(&mut self) {
+            let _ = self.0.recv();
+        }
+    }
+
+    #[test]
+    fn an_arbiter_that_is_freeing_its_data_is_not_hung() {
+        actix::System::new().block_on(async {
+            let (_sender, receiver) = mpsc::channel();
+            let data = SlowToFree(receiver);
+            let arbiter = Arbiter::new();
+            arbiter.spawn(async move {
+                std::future::pending::<()>().await;
+                drop(data);
+            });
+
+            arbiter.stop();
+            wait_until_async(SLICE, &|| Box::pin(async { !arbiter.alive() })).await;
+
+            assert_eq!(join(vec![arbiter]).await, Vec::<String>::new());
+        });
+    }
 }
