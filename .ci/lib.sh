@@ -1,6 +1,6 @@
 # Installs and builds what the checks need, and loads the step runner. Source it from the repository root.
 
-# The commit of 0.5.0, from which upgrades are tested.
+# The commit of 0.5.0, from which upgrades are tested. tests/lifecycle/known_faults.py lists its faults.
 LAST_RELEASE=357c8228
 
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")

@@ -38,4 +38,6 @@ jobs:
         if: failure()
         with:
           name: logs
-          path: target/test-logs/
+          path: |
+            target/test-logs/
+            target/suites/*.log

@@ -28,7 +28,7 @@ SUBJECTS["clients"] = [
     full("http", "clients/check_http.py", "schemathesis", minutes=15),
     full("cluster", "clients/check_cluster_clients.py", f"redis-server {NODE}"),
     full("cluster_totals", "clients/check_cluster_totals.py", NODE),
-    full("control", "clients/check_control.py", "redis-server"),
+    full_alone("control", "clients/check_control.py", "redis-server"),
     full("pubsub", "clients/check_pubsub.py", NODE),
     full_alone("libraries", "clients/check_libraries.py", "php cc cargo"),
     full_alone("workload", f"clients/workload.py --client all --short {SEED}", NODE, evidence=rf"^all +{COUNT} +0$"),
@@ -64,7 +64,6 @@ SUBJECTS["jobs"] = [
 SUBJECTS["modules"] = [
     full("json_bloom", "clients/check_json_bloom.py", NODE),
     full("bloom_failover", "experiments/bloom.py --items 200000"),
-    full_alone("vector_failover", "experiments/vector_failover.py --vectors 4000"),
     full("semantic_cache", "applications/semantic_cache.py"),
     soak("bloom_failover", "experiments/bloom.py --items 1000000"),
     soak("vector_failover", "experiments/vector_failover.py --vectors 20000"),

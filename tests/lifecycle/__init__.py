@@ -1,0 +1,1 @@
+"""The lifecycle test. See README.md."""
