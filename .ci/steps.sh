@@ -99,7 +99,11 @@ pytest_step() {
 # lifecycle_steps TIER: the tests of one mode share a cluster, so they are repeated together.
 lifecycle_steps() {
     local pytest=(pytest tests/lifecycle --verbose --capture no -m "$1" ${state:+--no-skips})
-    [[ $EUID == 0 ]] || { skip lifecycle 'needs root'; return 0; }
+    if [[ $EUID != 0 ]]; then
+        skip 'lifecycle: lww' 'needs root'
+        skip 'lifecycle: strong' 'needs root'
+        return 0
+    fi
 
     step 'lifecycle: lww' "${pytest[@]}" -k lww
     step 'lifecycle: strong' "${pytest[@]}" -k 'not lww'
