@@ -103,7 +103,7 @@ impl Node {
     }
 
     fn spawn(command: &mut Command, args: &[&str]) -> Self {
-        let turn = ports::Turn::take(args);
+        let turn = ports::Turn::take(command, args);
         let mut child = command.stdout(Stdio::piped()).spawn().expect("the node can be started");
         let (out, err) = (child.stdout.take().expect("piped"), child.stderr.take());
         let (to, lines) = channel();
@@ -131,7 +131,7 @@ impl Node {
             let found = ready.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
             found.unwrap_or_default().to_owned()
         };
-        turn.finish(field("main"));
+        turn.finish(&[field("main"), field("admin")]);
         Self {
             main: field("main"),
             admin: field("admin"),
@@ -150,6 +150,7 @@ impl Node {
     /// Call this before the node restarts by itself.
     pub(crate) fn expect_restart(&self) {
         ports::release(&self.main);
+        ports::release(&self.admin);
     }
 
     /// Starts `count` nodes and waits until the cluster has settled.
@@ -272,7 +273,7 @@ pub(crate) fn refused_with_files(limit: u32, args: &[&str]) -> Output {
 pub(crate) fn refused_logging_to(log: impl Into<Stdio>, args: &[&str]) -> Output {
     // Admission comes first, because the admitted tests need turns to finish.
     let mut command = trellis(args);
-    let _turn = ports::Turn::take(&[]);
+    let _turn = ports::Turn::take(&mut command, args);
     run_to_exit(command.stderr(log))
 }
 
