@@ -109,12 +109,16 @@ fn filled(memory_bytes_max: usize, name: fn(u64) -> String, expiry: Expiry) -> S
 
 fn grow(watch: &mut Stopwatch, name: fn(u64) -> String) {
     let mut store = store(0);
-    (0..KEYS).for_each(|number| watch.set(&mut store, &small(name(number)), NOW));
+    for number in 0..KEYS {
+        watch.set(&mut store, &small(name(number)), NOW);
+    }
 }
 
 fn evict(watch: &mut Stopwatch) {
     let mut store = filled(64 << 20, spread, Expiry::Clear);
-    (KEYS..2 * KEYS).for_each(|number| watch.set(&mut store, &small(spread(number)), NOW));
+    for number in KEYS..2 * KEYS {
+        watch.set(&mut store, &small(spread(number)), NOW);
+    }
 }
 
 /// One large value evicts hundreds of thousands of small ones.

@@ -212,7 +212,9 @@ fn gossip(size: usize) -> [String; 6] {
 /// Prints a Markdown table row by row, because the last row takes minutes.
 fn print<const COLUMNS: usize>(title: &str, header: [&str; COLUMNS], row: impl Fn(usize) -> [String; COLUMNS]) {
     println!("{title}\n\n| {} |\n|{}", header.join(" | "), " ---: |".repeat(COLUMNS));
-    SIZES.into_iter().for_each(|size| println!("| {} |", row(size).join(" | ")));
+    for size in SIZES {
+        println!("| {} |", row(size).join(" | "));
+    }
     println!();
 }
 

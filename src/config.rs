@@ -343,7 +343,8 @@ impl Config {
 
     /// Checks constraints between settings.
     fn check_constraints(&self) -> Result<(), ConfigError> {
-        let (heartbeat, failure) = (self.heartbeat_interval, self.failure_timeout);
+        let heartbeat = self.heartbeat_interval;
+        let failure = self.failure_timeout;
         if self.host.is_unspecified() && self.advertise.is_none() {
             return Err(ConfigError::AdvertiseNeeded { host: self.host });
         }
@@ -445,7 +446,8 @@ fn milliseconds(
     let expected = "milliseconds, or a duration such as 500ms or 2s";
     let duration = parse_or(name, text, Duration::from_millis(default_ms), expected, parse_duration_or_ms)?;
     let value = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let (min, max) = (*range_ms.start(), *range_ms.end());
+    let min = *range_ms.start();
+    let max = *range_ms.end();
     if range_ms.contains(&value) { Ok(duration) } else { Err(ConfigError::OutOfRange { name, value, min, max }) }
 }
 
@@ -467,7 +469,10 @@ fn admin(text: Option<&str>, port: u16) -> Result<AdminPort, ConfigError> {
 fn refuse_unexpanded_paths(settings: &Settings) -> Result<(), ConfigError> {
     const PATHS: [&str; 8] =
         ["data-dir", "unix", "password-file", "users-file", "cluster-key-file", "tls-cert", "tls-key", "tls-ca"];
-    settings.given().filter(|(name, _)| PATHS.contains(name)).try_for_each(|(name, text)| path(name, text).map(drop))
+    for (name, text) in settings.given().filter(|(name, _)| PATHS.contains(name)) {
+        path(name, text).map(drop)?;
+    }
+    Ok(())
 }
 
 fn path(name: &'static str, text: &str) -> Result<PathBuf, ConfigError> {
@@ -497,14 +502,16 @@ fn value_bytes_max(text: Option<&str>) -> Result<usize, ConfigError> {
     let name = "max-value-size";
     let Some(text) = text else { return Ok(limits::VALUE_BYTES_DEFAULT) };
     let value = parse_size(text).ok_or_else(|| bad(name, text, SIZE))?;
-    let (min, max) = (VALUE_BYTES_LEAST, limits::VALUE_BYTES_MAX as u64);
+    let min = VALUE_BYTES_LEAST;
+    let max = limits::VALUE_BYTES_MAX as u64;
     let fits = usize::try_from(value).ok().filter(|_| (min..=max).contains(&value));
     fits.ok_or(ConfigError::OutOfRange { name, value, min, max })
 }
 
 fn seeds(texts: &[String]) -> Result<Vec<String>, ConfigError> {
     if texts.len() > SEEDS_MAX {
-        let (value, max) = (texts.len() as u64, SEEDS_MAX as u64);
+        let value = texts.len() as u64;
+        let max = SEEDS_MAX as u64;
         return Err(ConfigError::OutOfRange { name: "seeds", value, min: 0, max });
     }
     let whole = |text: &String| advertise(text).is_some_and(|seed| seed.port.is_some());

@@ -373,7 +373,9 @@ fn from_flags(
     }
     let file: FileSettings = flags.config.as_deref().map(toml_file::read).transpose()?.unwrap_or_default();
     let (mut file, mut services) = file.split();
-    flags.config.iter().for_each(|path| secrets::locate(path, &mut file, &mut services));
+    if let Some(path) = &flags.config {
+        secrets::locate(path, &mut file, &mut services);
+    }
     if let (Some(path), Err((index, reason))) = (&flags.config, declared::check(&services.keyspaces)) {
         return Err(toml_file::invalid_keyspace(path, index, reason));
     }

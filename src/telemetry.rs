@@ -235,7 +235,8 @@ mod tests {
 
     #[test]
     fn full_buffer_drops_lines_without_blocking() {
-        let (log, before) = (log(), LOG_LINES_DROPPED.load(Ordering::Relaxed));
+        let log = log();
+        let before = LOG_LINES_DROPPED.load(Ordering::Relaxed);
         let line = [[b'x'; 1023].as_slice(), b"\n"].concat();
         for _ in 0..PENDING_BYTES_MAX / line.len() + 3 {
             log.push(&line);

@@ -56,9 +56,9 @@ impl Cache for Store {
 /// Returns the hit ratio in percent, using the first third of the requests as warm-up.
 fn hits(cache: &mut impl Cache, keys: &[u64]) -> f64 {
     let (warm, counted) = keys.split_at(keys.len() / 3);
-    warm.iter().for_each(|key| {
+    for key in warm.iter() {
         cache.hit(*key);
-    });
+    }
     let hits = counted.iter().filter(|key| cache.hit(**key)).count();
     100.0 * hits as f64 / counted.len() as f64
 }
@@ -90,9 +90,9 @@ fn main() {
             // Size the store for `capacity` entries, then give the reference caches as many entries as it actually
             // holds.
             let mut sample = store(0, Eviction::Lru);
-            (0..capacity).for_each(|key| {
+            for key in 0..capacity {
                 sample.hit(key);
-            });
+            }
             let budget = sample.memory_bytes();
             let (mut lru, mut lfu) = (store(budget, Eviction::Lru), store(budget, Eviction::Lfu));
             let ours = [hits(&mut lru, &keys), hits(&mut lfu, &keys)];

@@ -130,7 +130,9 @@ impl TinyLfu {
         self.counted += 1;
         if self.counted >= 10 * self.main_max {
             self.counted /= 2;
-            self.sketch.iter_mut().for_each(|count| *count /= 2);
+            for count in self.sketch.iter_mut() {
+                *count /= 2;
+            }
         }
     }
 

@@ -33,7 +33,8 @@ mod tests {
     #[test]
     fn limits_rate_and_counts_suppressed_lines() {
         let mut budget = Budget::default();
-        let (mut written, mut suppressed) = (0u64, 0);
+        let mut written = 0u64;
+        let mut suppressed = 0;
         for ms in 0..60_000 {
             if let Some(before) = budget.take(ms) {
                 written += 1;

@@ -105,7 +105,9 @@ mod tests {
             log.entries.iter().map(|entry| (entry.id, entry.count)).collect::<Vec<_>>(),
             [(2, 1), (0, 2), (1, 1)]
         );
-        (0..=u8::MAX).for_each(|key| log.add(Denial::new("key", false, &[key], b"u"), "", 0));
+        for key in 0..=u8::MAX {
+            log.add(Denial::new("key", false, &[key], b"u"), "", 0);
+        }
         assert_eq!(log.entries.len(), ENTRIES_MAX);
     }
 }

@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn members_must_share_a_key() {
-        let (one, two) = (keys("one"), keys("two"));
+        let one = keys("one");
+        let two = keys("two");
         let welcomed = HandshakeInfo { node: "b".into(), incarnation: 2, now_ms: 3, was_challenged: true };
         assert!(matches!(meet(&one, &one, |_| {}), Ok(Step::Done(found)) if found == welcomed));
         assert!(matches!(meet(&one, &two, |_| {}), Err(HandshakeError::Refused(_))));

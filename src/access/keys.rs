@@ -117,7 +117,9 @@ pub(crate) fn rotate(accepted: &[Secret], current: &Secret, previous: Option<&Se
     let mut next = Vec::new();
     // Members that have yet to end the rotation still send with the old password.
     for password in [sending, current].into_iter().chain(previous).chain(accepted.first()) {
-        next.extend((!next.contains(password)).then(|| password.clone()));
+        if !next.contains(password) {
+            next.push(password.clone());
+        }
     }
     Some(next)
 }
@@ -148,7 +150,9 @@ impl ClusterKey {
             Side::Dials => b"dials",
             Side::Accepts => b"takes",
         });
-        nonces.iter().for_each(|nonce| mac.update(*nonce));
+        for nonce in &nonces {
+            mac.update(*nonce);
+        }
         mac.update(message);
         mac
     }
@@ -211,8 +215,10 @@ mod tests {
 
     #[test]
     fn proof_covers_side_nonces_and_message() {
-        let (one, two) = (keys(None, &[ONE], "a", 0), keys(None, &[TWO], "a", 0));
-        let (a, b) = ([1; 16], [2; 16]);
+        let one = keys(None, &[ONE], "a", 0);
+        let two = keys(None, &[TWO], "a", 0);
+        let a = [1; 16];
+        let b = [2; 16];
         let proof = one.first().prove(Side::Dials, [&a, &b], b"hello");
         assert!(one.first().is_proven(Side::Dials, [&a, &b], b"hello", &proof));
         assert!(!two.first().is_proven(Side::Dials, [&a, &b], b"hello", &proof));

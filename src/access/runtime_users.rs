@@ -17,7 +17,8 @@ impl RuntimeUsers {
     /// Adopts the stored users, which must be sorted by name. Changed rules apply to existing sessions, and removed
     /// users are revoked. Returns the changed users whose rules are unreadable; they have no access.
     pub(crate) fn update(&self, stored: &mut dyn Iterator<Item = (&str, &Bytes)>) -> Vec<String> {
-        let (mut users, mut unreadable) = (lock(&self.0), Vec::new());
+        let mut users = lock(&self.0);
+        let mut unreadable = Vec::new();
         let mut old = std::mem::take(&mut *users).into_iter().peekable();
         for (name, text) in stored {
             while let Some((removed, _)) = old.next_if(|(user, _)| user.name() < name) {
@@ -27,12 +28,16 @@ impl RuntimeUsers {
             let user = user.unwrap_or_else(|| Arc::new(User::with_rules(name, Rules::default())));
             if old_text.as_ref() != Some(text) {
                 let rules = Rules::from_text(text);
-                unreadable.extend(rules.is_none().then(|| name.to_owned()));
+                if rules.is_none() {
+                    unreadable.push(name.to_owned());
+                }
                 user.set_rules(rules.unwrap_or_default());
             }
             users.push((user, text.clone()));
         }
-        old.for_each(|(removed, _)| removed.revoke());
+        for (removed, _) in old {
+            removed.revoke();
+        }
         unreadable
     }
 

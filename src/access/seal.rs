@@ -145,7 +145,8 @@ impl Seals {
         let (head, body) = sealed.split_at(HEAD_BYTES);
         let id = u32::from_le_bytes(head[12..16].try_into().expect("four bytes"));
         let session_id = head[16..24].try_into().expect("eight bytes");
-        let (number, at_ms) = (number_at(head, 24), number_at(head, 32));
+        let number = number_at(head, 24);
+        let at_ms = number_at(head, 32);
         let key = keys.find(id).ok_or(Refused::Key)?;
         let known = self.senders.get(&(id, session_id));
         if known.is_some_and(|known| !known.is_new(number)) {
@@ -188,8 +189,10 @@ mod tests {
 
     #[test]
     fn datagram_opens_once_with_the_right_key() {
-        let (ours, others) = (keys(&["one"]), keys(&["two"]));
-        let (mut from, mut to) = (Seals::new(1), Seals::new(2));
+        let ours = keys(&["one"]);
+        let others = keys(&["two"]);
+        let mut from = Seals::new(1);
+        let mut to = Seals::new(2);
         let sealed = from.seal(&ours, 1_000, &envelope(b"secret"));
         assert!(!sealed.windows(6).any(|part| part == b"secret"));
         assert_eq!(to.open(&others, 1_000, &sealed), Err(Refused::Key));
@@ -203,7 +206,8 @@ mod tests {
     #[test]
     fn tampering_is_detected() {
         let ours = keys(&["one"]);
-        let (mut from, mut to) = (Seals::new(1), Seals::new(2));
+        let mut from = Seals::new(1);
+        let mut to = Seals::new(2);
         let sealed = from.seal(&ours, 1_000, &envelope(b"hi"));
         for at in 4..sealed.len() {
             let mut forged = sealed.clone();
@@ -231,7 +235,8 @@ mod tests {
     #[test]
     fn rotation_loses_no_datagram() {
         let steps = [keys(&["one"]), keys(&["one", "two"]), keys(&["two", "one"]), keys(&["two"])];
-        let (mut a, mut b) = (Seals::new(1), Seals::new(2));
+        let mut a = Seals::new(1);
+        let mut b = Seals::new(2);
         for pair in steps.windows(2) {
             let sealed = a.seal(&pair[0], 1, &envelope(b"old"));
             assert!(b.open(&pair[1], 1, &sealed).is_ok());
@@ -244,14 +249,18 @@ mod tests {
         #[test]
         fn reordering_within_window_is_accepted(order in prop::collection::vec(0usize..200, 1..400)) {
             let ours = keys(&["one"]);
-            let (mut from, mut to) = (Seals::new(1), Seals::new(2));
+            let mut from = Seals::new(1);
+            let mut to = Seals::new(2);
             let sent: Vec<Vec<u8>> = (0..200).map(|_| from.seal(&ours, 0, &envelope(b""))).collect();
-            let (mut taken, mut newest) = (std::collections::BTreeSet::new(), 0);
+            let mut taken = std::collections::BTreeSet::new();
+            let mut newest = 0;
             for n in order {
                 let is_taken = to.open(&ours, 0, &sent[n]).is_ok();
                 prop_assert_eq!(is_taken, !taken.contains(&n) && n + WINDOW as usize > newest);
                 newest = newest.max(n);
-                taken.extend(is_taken.then_some(n));
+                if is_taken {
+                    taken.insert(n);
+                }
             }
         }
 

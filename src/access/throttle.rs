@@ -100,7 +100,8 @@ mod tests {
     #[test]
     fn flood_is_throttled_per_origin() {
         let mut throttle = Throttle::default();
-        let (mut tried, mut refused) = (0, 0);
+        let mut tried = 0;
+        let mut refused = 0;
         // Ten thousand guesses a second from one address, for a minute.
         let mut due = std::collections::VecDeque::new();
         for now in 0..60_000u64 {
@@ -137,7 +138,8 @@ mod tests {
     proptest! {
         #[test]
         fn delay_is_bounded(steps in prop::collection::vec((0u64..1500, any::<bool>()), 1..200)) {
-            let (mut throttle, mut now) = (Throttle::default(), 0);
+            let mut throttle = Throttle::default();
+            let mut now = 0;
             for (ms, fails) in steps {
                 now += ms;
                 if let Ok(wait) = throttle.reserve_attempt(origin(1), now) {

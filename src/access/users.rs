@@ -301,7 +301,8 @@ mod tests {
 
     #[test]
     fn reload_revokes_only_changed_users() {
-        let (one, two) = (hash(b"one", [1; 16]), hash(b"two", [2; 16]));
+        let one = hash(b"one", [1; 16]);
+        let two = hash(b"two", [2; 16]);
         let read = |hash: &str| written(hash, "read", None);
         let before = secrets(Some("x"), &[("same", read(&one)), ("moved", read(&one)), ("gone", read(&one))]);
         let before = Users::new(&before, &key()).unwrap();

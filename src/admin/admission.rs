@@ -25,7 +25,8 @@ struct OverLimit;
 
 /// Returns the function to call for each new connection. An admitted one holds its permits until it closes.
 pub(super) fn admit(handles: &Handles) -> impl Fn(&dyn Any, &mut Extensions) + Send + Sync + use<> {
-    let (tracker, admitted) = (handles.census.clone(), Arc::new(()));
+    let tracker = handles.census.clone();
+    let admitted = Arc::new(());
     move |_, data| {
         let count = Arc::strong_count(&admitted);
         let client = (OWN_MAX < count && count <= ADMITTED_MAX).then(|| tracker.clone().admit_client()).flatten();

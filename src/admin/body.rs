@@ -40,7 +40,8 @@ impl BodyBudget {
         if announced.is_some_and(|bytes| bytes > bytes_max as u64) {
             return Err(ApiError::LargeValue(bytes_max));
         }
-        let (mut value, share) = (Vec::new(), Share::of(self.0.clone()));
+        let mut value = Vec::new();
+        let share = Share::of(self.0.clone());
         loop {
             let allowed = Duration::from_secs((value.len() / CLIENT_BYTES_PER_SEC_MIN) as u64);
             let next = timeout_at(since + CLIENT_REQUEST_TIMEOUT + allowed, body.next()).await;
@@ -112,7 +113,8 @@ mod tests {
         assert!(
             matches!(read, Err(ApiError::Slow)) && began.elapsed() < CLIENT_REQUEST_TIMEOUT + Duration::from_secs(1)
         );
-        let (began, steady) = (Instant::now(), stream::iter(chunks(&[CLIENT_BYTES_PER_SEC_MIN * 2])));
+        let began = Instant::now();
+        let steady = stream::iter(chunks(&[CLIENT_BYTES_PER_SEC_MIN * 2]));
         let late = stream::once(async {
             tokio::time::sleep(CLIENT_REQUEST_TIMEOUT + Duration::from_secs(1)).await;
             Ok(Bytes::from_static(b"x"))

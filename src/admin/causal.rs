@@ -39,7 +39,9 @@ async fn serve(
     http: HttpRequest,
     body: web::Payload,
 ) -> Result<HttpResponse, ApiError> {
-    let (key, context, is_put) = (keys::key(&http)?, context(&http)?, http.method() == Method::PUT);
+    let key = keys::key(&http)?;
+    let context = context(&http)?;
+    let is_put = http.method() == Method::PUT;
     if !is_causal(&handles, http.uri().path()) {
         return Err(ApiError::malformed("`trellis-context` is valid only in a causal keyspace"));
     } else if [IF_MATCH, IF_NONE_MATCH].iter().any(|name| http.headers().contains_key(name)) {
@@ -94,7 +96,8 @@ fn values(handles: &Handles, siblings: &[Sibling]) -> HttpResponse {
         return response.content_type("application/octet-stream").body(ResponseBody::new(handles, only.value.clone()));
     }
     let describe = |sibling: &Sibling| {
-        let (value, version) = (base64::encode(&sibling.value), sibling.version.to_text());
+        let value = base64::encode(&sibling.value);
+        let version = sibling.version.to_text();
         json!({ "value_base64": value, "version": version, "ttl_ms": ttl_ms(sibling) })
     };
     let body = json!({ "siblings": siblings.iter().map(describe).collect::<Value>() }).to_string();

@@ -83,7 +83,8 @@ fn read_list(mut line: &[u8], tags: &mut Vec<Tag>) -> Option<()> {
         let is_weak = line.starts_with(b"W/");
         let quoted = line.strip_prefix(b"W/").unwrap_or(line).strip_prefix(b"\"")?;
         let end = memchr::memchr(b'"', quoted)?;
-        let (opaque, rest) = (&quoted[..end], quoted[end + 1..].trim_ascii_start());
+        let opaque = &quoted[..end];
+        let rest = quoted[end + 1..].trim_ascii_start();
         let is_allowed = |byte: &u8| *byte > b' ' && *byte != 0x7f;
         if !opaque.iter().all(is_allowed) || !matches!(rest, [] | [b',', ..]) || tags.len() == TAGS_MAX {
             return None;

@@ -73,7 +73,8 @@ async fn write(
     request: &HttpRequest,
     body: web::Payload,
 ) -> Result<HttpResponse, ApiError> {
-    let (key, is_put) = (keys::key(request)?, request.method() == Method::PUT);
+    let key = keys::key(request)?;
+    let is_put = request.method() == Method::PUT;
     let names = ["ttl", "if_head", "signer", "signature", "db", "consistency"];
     let query = Query::parse(request.query_string(), if is_put { &names[..] } else { &names[1..] })?;
     let head = query.read("if_head", "64 hexadecimal digits", parse)?;

@@ -22,7 +22,8 @@ const LISTED_MAX: usize = 200;
 
 pub(super) async fn list(handles: web::Data<Handles>, request: HttpRequest) -> Result<HttpResponse, ApiError> {
     Query::parse(request.query_string(), &[])?;
-    let (user, all) = (request.extensions().get::<Arc<User>>().cloned(), handles.catalog().indexes().load_full());
+    let user = request.extensions().get::<Arc<User>>().cloned();
+    let all = handles.catalog().indexes().load_full();
     let is_visible =
         |it: &&Arc<Definition>| user.as_ref().is_none_or(|user| may_describe_index(user, (&it.name, &it.prefixes)));
     let visible = Vec::from_iter(all.iter().filter(is_visible));

@@ -57,7 +57,11 @@ fn element_json(bytes: &[u8]) -> Json {
 /// Appends the scalars of a reply to a row.
 fn flatten(reply: &Value, row: &mut Vec<Json>) {
     match reply {
-        Value::Array(values) => values.iter().for_each(|value| flatten(value, row)),
+        Value::Array(values) => {
+            for value in values {
+                flatten(value, row);
+            }
+        }
         Value::Bulk(bytes) | Value::Simple(bytes) => row.push(element_json(bytes)),
         Value::Int(number) => row.push(number.to_string().into()),
         _ => {}
@@ -68,7 +72,9 @@ fn flatten(reply: &Value, row: &mut Vec<Json>) {
 fn rows(values: &[Value], width: usize) -> Vec<Json> {
     let row = |values: &[Value]| {
         let mut row = Vec::new();
-        values.iter().for_each(|value| flatten(value, &mut row));
+        for value in values {
+            flatten(value, &mut row);
+        }
         row.into()
     };
     values.chunks(width).map(row).collect()
@@ -129,7 +135,8 @@ impl KeyReader<'_> {
 
     /// Returns the rows from `cursor` onwards, and the next cursor.
     async fn page(&self, kind: &str, length: u64, cursor: &str) -> Result<(Vec<Json>, Option<String>), ApiError> {
-        let (count, bad_cursor) = (PAGE_ELEMENTS.to_string(), || ApiError::malformed("`cursor` is invalid"));
+        let count = PAGE_ELEMENTS.to_string();
+        let bad_cursor = || ApiError::malformed("`cursor` is invalid");
         let is_cursor = |number: &str| number.parse::<u64>().is_ok();
         let range = match kind {
             "stream" if cursor.splitn(2, '-').all(is_cursor) => Some(("XRANGE", "+".to_owned(), "COUNT")),
@@ -181,7 +188,8 @@ pub(super) async fn inspect(
     request: HttpRequest,
 ) -> Result<HttpResponse, ApiError> {
     let query = Query::parse(request.query_string(), PARAMETERS)?;
-    let (key, database) = (Bytes::copy_from_slice(query.value("key").unwrap_or_default()), query.database()?);
+    let key = Bytes::copy_from_slice(query.value("key").unwrap_or_default());
+    let database = query.database()?;
     if key.len() > KEY_BYTES_MAX {
         return Err(ApiError::LongKey);
     }

@@ -30,12 +30,16 @@ pub(super) struct KeyDetails {
 
 /// Returns the details of the first keys: at least one batch, and all if there is time.
 pub(super) async fn read(handles: &Handles, database: u8, keys: &[Bytes]) -> Result<Vec<KeyDetails>, ApiError> {
-    let (began, mut details) = (handles.clock.monotonic(), Vec::with_capacity(keys.len()));
+    let began = handles.clock.monotonic();
+    let mut details = Vec::with_capacity(keys.len());
     for batch in keys.chunks(BATCH_OPS_MAX / READS.len()) {
         let ops = batch.iter().flat_map(|key| READS.map(|act| Op::new(stored_key(database, key), act)));
         let replies = handles.read_all("http_details", ops.collect()).await.map_err(|_| ApiError::Gone)?;
-        let (mut encoded, mut reader) = (BytesMut::new(), ReplyReader::new(COMMAND_BYTES_MAX));
-        replies.slices(0..replies.replies()).for_each(|piece| encoded.extend_from_slice(piece));
+        let mut encoded = BytesMut::new();
+        let mut reader = ReplyReader::new(COMMAND_BYTES_MAX);
+        for piece in replies.slices(0..replies.replies()) {
+            encoded.extend_from_slice(piece);
+        }
         let values = Vec::from_iter(std::iter::from_fn(|| reader.next(&mut encoded).ok().flatten()));
         match &values[..] {
             [Value::Error(text)] => return Err(ApiError::from_reply(text)),

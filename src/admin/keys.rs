@@ -111,7 +111,9 @@ impl KeyRequest {
 pub(super) async fn ask_resp(handles: &Handles, key: &[u8], request: HttpKeyRequest) -> Result<Value, ApiError> {
     let reply = handles.ask(key, request).await.map_err(|_| ApiError::Gone)?;
     let mut encoded = BytesMut::new();
-    reply.slices(0..reply.replies()).for_each(|piece| encoded.extend_from_slice(piece));
+    for piece in reply.slices(0..reply.replies()) {
+        encoded.extend_from_slice(piece);
+    }
     match ReplyReader::new(COMMAND_BYTES_MAX).next(&mut encoded).ok().flatten().ok_or_else(unexpected)? {
         Value::Error(text) => Err(ApiError::from_reply(&text)),
         reply => Ok(reply),
@@ -136,7 +138,8 @@ pub(super) async fn read(
 ) -> Result<HttpResponse, ApiError> {
     let key = key(&request)?;
     let query = Query::parse(request.query_string(), &["consistency"])?;
-    let (level, preconditions) = (level(&query)?, ReadPreconditions::from_headers(request.headers())?);
+    let level = level(&query)?;
+    let preconditions = ReadPreconditions::from_headers(request.headers())?;
     budget.check()?;
     let op = Op::new(key, OpKind::Item(ItemOpKind::Read));
     let reply = KeyRequest { name: "http_get", op, level }.send(&handles).await?;
@@ -208,7 +211,8 @@ pub(super) async fn delete(handles: web::Data<Handles>, request: HttpRequest) ->
         WritePrecondition::Mode(_) => return Err(ApiError::malformed("`if-none-match` is not valid on DELETE")),
         precondition => precondition,
     };
-    let (act, options) = (ItemOpKind::Remove, ItemOptions::default());
+    let act = ItemOpKind::Remove;
+    let options = ItemOptions::default();
     let change = Change { name: "http_delete", act, key, data: Vec::new(), options, level };
     match change.send(precondition, &handles).await?.0 {
         ItemOutcome::Done => Ok(HttpResponse::NoContent().finish()),

@@ -59,7 +59,8 @@ impl ListParams {
     fn read(request: &HttpRequest, handles: &Handles) -> Result<Self, ApiError> {
         let query = Query::parse(request.query_string(), PARAMETERS)?;
         let database = query.database()?;
-        let (prefix, pattern) = (query.value("prefix"), query.value("match"));
+        let prefix = query.value("prefix");
+        let pattern = query.value("match");
         if prefix.is_some() && pattern.is_some() {
             return Err(ApiError::malformed("`prefix` cannot be combined with `match`"));
         }
@@ -145,7 +146,8 @@ pub(super) async fn list(
 ) -> Result<HttpResponse, ApiError> {
     let params = ListParams::read(&request, &handles)?;
     budget.check()?;
-    let (mut keys, mut cursor) = (Vec::new(), params.cursor);
+    let mut keys = Vec::new();
+    let mut cursor = params.cursor;
     let began = handles.clock.monotonic();
     loop {
         let (next, found) = step(&handles, &params, cursor, params.limit - keys.len()).await?;

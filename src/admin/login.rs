@@ -139,7 +139,8 @@ fn challenge(error: Error) -> HttpResponse {
 /// Checks the user's permissions. Keys are decoded as in the `keys` module. A write to anything but a key or a
 /// job needs admin rights.
 fn authorize(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
-    let (path, reads) = (request.uri().path(), [Method::GET, Method::HEAD].contains(request.method()));
+    let path = request.uri().path();
+    let reads = [Method::GET, Method::HEAD].contains(request.method());
     if let Some(text) = path.strip_prefix(PREFIX).or_else(|| path.strip_prefix(super::history::PREFIX)) {
         // The handler rejects a malformed key with a more specific error.
         return query::key(text).map_or(Ok(()), |key| equivalents::resource(user, &key, request.method().as_str()));

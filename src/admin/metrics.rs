@@ -98,7 +98,8 @@ impl Page {
 
     fn add_memory(&mut self, handles: &Handles) {
         let chunks = handles.services().blobs.get().map_or(0, |blobs| blobs.chunks.memory_bytes());
-        let (memory, policy) = (handles.live.memory.total(), Family::<[(&str, &str); 1], Gauge>::default());
+        let memory = handles.live.memory.total();
+        let policy = Family::<[(&str, &str); 1], Gauge>::default();
         policy.get_or_create(&[("policy", handles.live.effective_policy().name())]).set(1);
         self.0.register("eviction_policy", "1 for the policy in effect at the memory limit", policy);
         self.gauge("unevictable_bytes", "The part of memory_bytes that the policy cannot free", memory.unevictable);
@@ -148,7 +149,8 @@ impl Page {
         let paths = Family::<[(&str, String); 2], Gauge>::default();
         let round_trips = Family::<[(&str, String); 1], Gauge<f64, AtomicU64>>::default();
         for (ix, peer) in view.peers() {
-            let ((path, rtt), member) = (path_and_rtt(view, ix), ("member", peer.member.id.to_string()));
+            let (path, rtt) = path_and_rtt(view, ix);
+            let member = ("member", peer.member.id.to_string());
             paths.get_or_create(&[member.clone(), ("path", path.map_or("none", Path::name).to_owned())]).set(1);
             if let Some(rtt) = rtt {
                 round_trips.get_or_create(&[member]).set(rtt.as_secs_f64());
@@ -231,7 +233,8 @@ impl Page {
             );
         }
         let Some(backups) = &handles.live.backups else { return };
-        let (last, now) = (LastBackup::of(&handles.catalog().load()), handles.clock.wall_ms());
+        let last = LastBackup::of(&handles.catalog().load());
+        let now = handles.clock.wall_ms();
         let overdue_ms = now.saturating_sub(last.due(&backups.schedule, handles.clock.started_wall_ms(), now));
         let time_ms = last.time.unwrap_or(0);
         self.seconds("backup_last_success_timestamp_seconds", "When the last complete backup began, or 0", time_ms);
@@ -284,7 +287,8 @@ impl EncodeMetric for CommandLatencies {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         for (command, histogram) in &self.0 {
             let buckets: Vec<_> = (0..BUCKETS).map(upper_bound).zip(histogram.buckets).collect();
-            let (labels, sum) = ([("command", *command)], histogram.sum_us as f64 / 1e6);
+            let labels = [("command", *command)];
+            let sum = histogram.sum_us as f64 / 1e6;
             encoder.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, histogram.count(), &buckets, None)?;
         }
         Ok(())

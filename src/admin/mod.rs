@@ -68,8 +68,10 @@ pub fn serve(listener: PlainListener, handles: Handles) -> io::Result<ServerHand
     end_stalled(&listener, CLIENT_STALL_TIMEOUT)?;
     limit_unsent(&listener)?;
     set_keepalive(&listener)?;
-    let (admit, data) = (admission::admit(&handles), web::Data::new(handles));
-    let (tls, clock) = (data.identity.tls.clone(), data.clock);
+    let admit = admission::admit(&handles);
+    let data = web::Data::new(handles);
+    let tls = data.identity.tls.clone();
+    let clock = data.clock;
     let app = move || {
         App::new()
             .app_data(data.clone())

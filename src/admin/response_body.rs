@@ -32,7 +32,8 @@ struct Unsent {
 impl ResponseBody {
     /// Creates a body that counts in full until its last piece is sent, since the pieces share one allocation.
     pub(super) fn new(handles: &Handles, bytes: Bytes) -> Self {
-        let (len, backlog) = (bytes.len() as u64, Backlog::new(handles.services().replies.clone()));
+        let len = bytes.len() as u64;
+        let backlog = Backlog::new(handles.services().replies.clone());
         backlog.set(bytes.len());
         let unsent = Rc::new(Unsent { bytes: RefCell::new(Some(bytes)), backlog });
         if unsent.backlog.is_counted() {

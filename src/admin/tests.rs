@@ -71,7 +71,8 @@ macro_rules! with_node {
             let config = Config::new(&settings, 1).expect("settings");
             let bound = node::bind(&config, Net::Os).await.expect("a free port");
             let clock = Clock::os();
-            let (outbox_bytes_max, rounds) = (OUTBOX_BYTES_MAX, true);
+            let outbox_bytes_max = OUTBOX_BYTES_MAX;
+            let rounds = true;
             let world = World { net: Net::Os, clock, seed: 1, outbox_bytes_max, rounds, threads: false };
             let node = node::start(bound, &config, world, None).await.expect("a node");
             let handles = web::Data::new(node.handles.clone());
@@ -208,7 +209,9 @@ fn failed_preconditions_change_nothing() {
 
 /// Pages through `query` and returns all keys and the size of the largest page.
 async fn listed(service: &impl AsyncFn(TestRequest) -> Served, query: &str) -> (Vec<Json>, usize) {
-    let (mut keys, mut cursor, mut largest) = (Vec::new(), String::new(), 0);
+    let mut keys = Vec::new();
+    let mut cursor = String::new();
+    let mut largest = 0;
     loop {
         let page = ask(service, &format!("GET /v1/kv?{query}&cursor={cursor}"), &[], b"").await;
         assert_eq!(page.status, 200);

@@ -303,7 +303,8 @@ mod tests {
 
     #[test]
     fn counters_add_up_by_name() {
-        let (mut a, mut b) = (Counters::default(), Counters::default());
+        let mut a = Counters::default();
+        let mut b = Counters::default();
         a.inc(Counter::Busy);
         b.add(Counter::Busy, 2);
         b.inc(Counter::Hits);

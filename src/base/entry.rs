@@ -97,7 +97,8 @@ impl EntryRef<'_> {
         let soonest = now.saturating_add(CLOCK_AHEAD_MAX.as_millis() as u64);
         let outlasts =
             |entry: &EntryRef<'_>| matches!(entry.body, BodyRef::Live { deadline: Some(at), .. } if at > soonest);
-        let (ours, theirs) = (self.as_of(now), other.as_of(now));
+        let ours = self.as_of(now);
+        let theirs = other.as_of(now);
         match (ours.body, theirs.body) {
             (BodyRef::Tombstone, _) if ours.version == theirs.version && outlasts(&theirs) => Ordering::Less,
             (_, BodyRef::Tombstone) if ours.version == theirs.version && outlasts(&ours) => Ordering::Greater,
@@ -183,7 +184,9 @@ mod tests {
     proptest! {
         #[test]
         fn merge_is_commutative_associative_and_idempotent(a in entry(), b in entry(), c in entry()) {
-            let (a, b, c) = (a.as_ref(), b.as_ref(), c.as_ref());
+            let a = a.as_ref();
+            let b = b.as_ref();
+            let c = c.as_ref();
             prop_assert_eq!(merge(a, b), merge(b, a));
             prop_assert_eq!(merge(merge(a, b), c), merge(a, merge(b, c)));
             prop_assert_eq!(merge(a, a), a);

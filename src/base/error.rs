@@ -244,7 +244,8 @@ impl OwnedError {
 
     pub(crate) fn get(&self) -> RequestError<'_> {
         let text = |at, len| self.line.get(at..at + len).and_then(|text| str::from_utf8(text).ok()).unwrap_or_default();
-        let (kind, message) = (Kind::from_word(text(0, self.word_len)), text(self.word_len + 1, self.message_len));
+        let kind = Kind::from_word(text(0, self.word_len));
+        let message = text(self.word_len + 1, self.message_len);
         RequestError { kind, reason: self.reason, message, outcome: self.outcome }
     }
 }

@@ -11,7 +11,8 @@ const STEPS_PER_PATTERN_BYTE: usize = 256;
 /// Whether `text` matches `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     // Backtracking to the last star is sufficient (Kirk Krauss, "Matching Wildcards", 2008).
-    let (mut p, mut t) = (0, 0);
+    let mut p = 0;
+    let mut t = 0;
     let mut star: Option<(usize, usize)> = None;
     let mut steps_left = STEPS_PER_TEXT_BYTE * text.len() + STEPS_PER_PATTERN_BYTE * pattern.len();
     while t < text.len() {
@@ -51,8 +52,10 @@ fn matches_in_parallel(pattern: &[u8], text: &[u8]) -> bool {
     let words = pattern.len() / 64 + 1;
     let set_bit = |bits: &mut [u64], n: usize| bits[n / 64] |= 1 << (n % 64);
     // The positions that each byte may enter, and those that a star follows.
-    let (mut enters, mut stays) = (vec![0; 256 * words], vec![0; words]);
-    let (mut p, mut elements) = (0, 0);
+    let mut enters = vec![0; 256 * words];
+    let mut stays = vec![0; words];
+    let mut p = 0;
+    let mut elements = 0;
     while p < pattern.len() {
         if pattern[p] == b'*' {
             set_bit(&mut stays, elements);
@@ -159,7 +162,8 @@ mod tests {
     proptest! {
         #[test]
         fn both_algorithms_agree(pattern in r"[ab*?\[\]^\\-]{0,9}", text in "[ab*]{0,7}") {
-            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+            let pattern = pattern.as_bytes();
+            let text = text.as_bytes();
             prop_assert_eq!(matches_in_parallel(pattern, text), matches(pattern, text));
         }
 

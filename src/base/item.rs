@@ -233,7 +233,8 @@ impl ItemOptions {
                 BYTES_MAX => options.bytes_max = u32::from_le_bytes(take(from)?),
                 ONLY_CAS => options.only = Some(Precondition::Cas(u64::from_le_bytes(take(from)?))),
                 ONLY_VERSION => {
-                    let (time, origin) = (u64::from_le_bytes(take(from)?), u32::from_le_bytes(take(from)?));
+                    let time = u64::from_le_bytes(take(from)?);
+                    let origin = u32::from_le_bytes(take(from)?);
                     options.only = Some(Precondition::Version(Version { time, origin }));
                 }
                 CAS => options.cas = Some(NonZeroU64::new(u64::from_le_bytes(take(from)?))?),

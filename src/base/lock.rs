@@ -90,7 +90,9 @@ impl LockActivity {
     pub(crate) const LOCKED: u64 = u64::MAX;
 
     pub(crate) fn set(&self, slots: &SlotSet, until_us: u64) {
-        slots.iter().for_each(|slot| self.0[usize::from(slot.0)].store(until_us, Ordering::Release));
+        for slot in slots.iter() {
+            self.0[usize::from(slot.0)].store(until_us, Ordering::Release);
+        }
     }
 
     pub(crate) fn locked_until_us(&self, slot: Slot) -> u64 {

@@ -128,7 +128,8 @@ impl NodeMemory {
 
     /// What one command may use while it runs, so that the process stays below twice the limit.
     pub(crate) fn spare_bytes(&self) -> usize {
-        let (limit, data) = (self.limit.load(Relaxed), self.totals[0].load(Relaxed));
+        let limit = self.limit.load(Relaxed);
+        let data = self.totals[0].load(Relaxed);
         if limit == 0 {
             return usize::MAX;
         }
@@ -187,7 +188,8 @@ impl Account {
     /// Replaces this account's use, and returns that of all the others.
     pub(crate) fn report(&mut self, own: MemoryUse) -> MemoryUse {
         let old = std::mem::replace(&mut self.own, own);
-        let (before, now) = (old.to_array(), own.to_array());
+        let before = old.to_array();
+        let now = own.to_array();
         let others = MemoryUse::from_array(std::array::from_fn(|n| {
             let total = &self.node.totals[n];
             // Atomic addition wraps, so a wrapped difference subtracts.
@@ -223,11 +225,13 @@ mod tests {
 
     #[test]
     fn accounts_share_one_limit_and_wake_the_stores_once() {
-        let (node, wakes) = (Arc::<NodeMemory>::default(), Arc::new(AtomicUsize::new(0)));
+        let node = Arc::<NodeMemory>::default();
+        let wakes = Arc::new(AtomicUsize::new(0));
         let counted = wakes.clone();
         node.on_excess(move || _ = counted.fetch_add(1, Relaxed));
         node.set_limit(1_600, Eviction::Lru);
-        let (mut cache, mut strong) = (Account::new(node.clone()), Account::new(node.clone()));
+        let mut cache = Account::new(node.clone());
+        let mut strong = Account::new(node.clone());
         cache.report(MemoryUse { bytes: 1_000, unevictable: 100, ..MemoryUse::default() });
         assert_eq!((strong.report(MemoryUse::fixed(600)).bytes, strong.unevictable_max()), (1_000, Some(1_400)));
         assert_eq!(wakes.load(Relaxed), 0);

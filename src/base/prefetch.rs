@@ -21,7 +21,8 @@ pub(crate) fn prefetch<T>(at: *const T) {
 #[inline]
 pub(crate) fn prefetch_all<T: ?Sized>(value: &T) {
     let start = std::ptr::from_ref(value).cast::<u8>();
-    let (mut line, end) = (start.map_addr(|at| at & !(CACHE_LINE_BYTES - 1)), start.wrapping_add(size_of_val(value)));
+    let mut line = start.map_addr(|at| at & !(CACHE_LINE_BYTES - 1));
+    let end = start.wrapping_add(size_of_val(value));
     while line < end {
         prefetch(line);
         line = line.wrapping_add(CACHE_LINE_BYTES);

@@ -205,7 +205,8 @@ mod tests {
     fn higher_levels_include_lower_ones() {
         let may =
             |right| [Right::Read, Right::Write, Right::Admin].map(|needed| user(right, &[]).unwrap().needs(needed));
-        let (yes, no) = (Ok(()), Err(Denied::Command));
+        let yes = Ok(());
+        let no = Err(Denied::Command);
         assert_eq!(may(Right::Read), [yes, no, no]);
         assert_eq!(may(Right::Write), [yes, yes, no]);
         assert_eq!(may(Right::Admin), [yes, yes, yes]);

@@ -226,7 +226,8 @@ mod tests {
     proptest! {
         #[test]
         fn it_behaves_like_a_btree_map(steps in prop::collection::vec((0..6, 0..16u8, any::<u8>()), 0..60)) {
-            let (mut map, mut model) = (VecMap::new(), BTreeMap::new());
+            let mut map = VecMap::new();
+            let mut model = BTreeMap::new();
             for (action, key, value) in steps {
                 match action {
                     0 | 1 => prop_assert_eq!(map.insert(key, value), model.insert(key, value)),

@@ -111,9 +111,11 @@ impl Client {
         mut progress: impl FnMut(u64),
     ) -> Result<Blob, TransferError> {
         let is_member = self.inner.table().members().contains(&upload.node);
-        let (mut node, id) = (if is_member { upload.node.clone() } else { self.upload_node()? }, upload.id);
+        let mut node = if is_member { upload.node.clone() } else { self.upload_node()? };
+        let id = upload.id;
         let mut received: u64 = self.upload_request(&mut node, Request::Offset { upload: id }).await?;
-        let (mut digest, mut start) = (Context::new(&SHA256), 0);
+        let mut digest = Context::new(&SHA256);
+        let mut start = 0;
         loop {
             let mut part = Vec::with_capacity(PART_BYTES_MAX);
             let length = (&mut content).take(PART_BYTES_MAX as u64).read_to_end(&mut part).await? as u64;

@@ -77,7 +77,9 @@ pub(super) async fn execute(inner: &Inner, ops: Vec<Op>, options: CallOptions) -
     let mut parts = [Level::One, Level::Quorum, Level::All].map(|level| (level, Vec::new()));
     let part_of = |op: &Op| table.keyspace_levels.of(&op.key).unwrap_or(table.level) as usize;
     let order: Vec<usize> = ops.iter().map(part_of).collect();
-    ops.into_iter().zip(&order).for_each(|(op, part)| parts[*part].1.push(op));
+    for (op, part) in ops.into_iter().zip(&order) {
+        parts[*part].1.push(op);
+    }
     let results = join_all(parts.map(|(level, ops)| execute_at(inner, ops, level, options))).await;
     let mut results: Vec<_> = results.into_iter().map(Vec::into_iter).collect();
     order.into_iter().filter_map(|part| results[part].next()).collect()
@@ -91,7 +93,8 @@ async fn execute_at(inner: &Inner, ops: Vec<Op>, level: Level, options: CallOpti
         let groups = split(inner, &table, std::mem::take(&mut left));
         let sent = groups.into_iter().map(|(to, group)| send_group(inner, &table, to, group, level, options));
         let mut begins_until = clock::now();
-        let (mut is_elsewhere, mut is_stale) = (false, false);
+        let mut is_elsewhere = false;
+        let mut is_stale = false;
         for (attempt_outcome, mut group) in join_all(sent).await.into_iter().flatten() {
             match attempt_outcome {
                 AttemptOutcome::Replies(replies) => {
@@ -106,14 +109,18 @@ async fn execute_at(inner: &Inner, ops: Vec<Op>, level: Level, options: CallOpti
                     }
                 }
                 AttemptOutcome::Elsewhere => {
-                    (is_elsewhere, is_stale) = (true, true);
+                    is_elsewhere = true;
+                    is_stale = true;
                     left.append(&mut group);
                 }
                 AttemptOutcome::Held => left.append(&mut group),
                 AttemptOutcome::Unknown { until } => {
-                    (is_elsewhere, is_stale) = (true, true);
+                    is_elsewhere = true;
+                    is_stale = true;
                     begins_until = begins_until.max(until);
-                    group.iter_mut().for_each(|pending| pending.is_unknown = true);
+                    for pending in &mut group {
+                        pending.is_unknown = true;
+                    }
                     left.append(&mut group);
                 }
             }
@@ -177,9 +184,12 @@ async fn send_group(
         None => (true, inner.any_node()),
     };
     let Some(node) = node else { return vec![(AttemptOutcome::Elsewhere, group)] };
-    let (mut done, mut is_answered, mut group) = (Vec::new(), true, group.into_iter().peekable());
+    let mut done = Vec::new();
+    let mut is_answered = true;
+    let mut group = group.into_iter().peekable();
     while group.peek().is_some() {
-        let (mut part, mut bytes) = (Vec::new(), 0);
+        let mut part = Vec::new();
+        let mut bytes = 0;
         while let Some(pending) = group.next_if(|pending| fits(part.len(), bytes, &pending.op)) {
             bytes += op_bytes(&pending.op);
             part.push(pending);
@@ -235,7 +245,9 @@ async fn send(
     };
     let left = options.deadline.saturating_duration_since(clock::now());
     let begun_ms = part.iter().map(|pending| pending.begun_ms).fold(link.node_time_ms(options.begun), u64::min);
-    part.iter_mut().for_each(|pending| pending.begun_ms = begun_ms);
+    for pending in part.iter_mut() {
+        pending.begun_ms = begun_ms;
+    }
     let forward = Forward {
         epoch: table.epoch,
         timeout_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
@@ -274,7 +286,8 @@ async fn send(
 fn read(inner: &Inner, table: &Table, node: &Node, payload: &Bytes, wanted: usize) -> AttemptOutcome {
     match frame::decode(payload) {
         Ok(Message::Forwarded { result: Ok(Replies { marks, bytes }), .. }) if marks.len() == wanted => {
-            let (mut replies, mut start) = (Vec::with_capacity(wanted), 0);
+            let mut replies = Vec::with_capacity(wanted);
+            let mut start = 0;
             for (end, _) in marks {
                 let reply = bytes.get(start..end as usize).map(|reply| Reply::read(&payload.slice_ref(reply)));
                 replies.push(reply.unwrap_or_else(|| Err(Error::unexpected("truncated replies"))));
@@ -362,14 +375,17 @@ mod tests {
     proptest! {
         #[test]
         fn requests_are_bounded_and_none_is_empty(sizes in prop::collection::vec(0usize..600_000, 1..40)) {
-            let (mut count, mut bytes) = (0, 0);
+            let mut count = 0;
+            let mut bytes = 0;
             for op in sizes.into_iter().map(op) {
                 if !fits(count, bytes, &op) {
                     prop_assert!(count > 0);
-                    (count, bytes) = (0, 0);
+                    count = 0;
+                    bytes = 0;
                 }
                 prop_assert!(fits(count, bytes, &op));
-                (count, bytes) = (count + 1, bytes + op_bytes(&op));
+                count += 1;
+                bytes += op_bytes(&op);
                 prop_assert!(count == 1 || count <= REQUEST_OPS_MAX && bytes <= REQUEST_BYTES_TARGET);
             }
         }

@@ -178,7 +178,11 @@ impl Client {
                     results[*index] = value(reply);
                 }
             }
-            Err(error) => indices.iter().for_each(|index| results[*index] = Err(error.clone())),
+            Err(error) => {
+                for index in indices {
+                    results[*index] = Err(error.clone());
+                }
+            }
         }
     }
 

@@ -291,7 +291,8 @@ impl Inner {
         read: impl Fn(Answer<'_>) -> Option<Result<T, Error>>,
     ) -> Result<T, Error> {
         let call = Call::ask(ask);
-        let (mut busy, mut last) = (0, None);
+        let mut busy = 0;
+        let mut last = None;
         for attempt in 0..retry::ATTEMPTS_MAX {
             let node = only.map(|only| self.node(only)).or_else(|| self.any_node());
             let answer = match &node {

@@ -125,7 +125,8 @@ impl Link {
     }
 
     async fn greet(mut stream: Stream, options: &Options) -> Result<Self, ClientError> {
-        let (pass, cluster) = (options.credentials.clone(), options.cluster.as_str());
+        let pass = options.credentials.clone();
+        let cluster = options.cluster.as_str();
         let mut sent_at = clock::now();
         let mut buf = BytesMut::with_capacity(READ_CHUNK_BYTES);
         let welcomed = handshake(&mut stream, &mut buf, (pass, cluster, None), || sent_at = clock::now()).await?;
@@ -247,7 +248,8 @@ async fn write(mut to: impl AsyncWriteExt + Unpin, shared: &Shared, progress: &N
 const PING_ID: u64 = 0;
 
 async fn read(mut from: impl AsyncReadExt + Unpin, buf: BytesMut, shared: &Shared, progress: &Notify) {
-    let (mut frames, mut silences) = (Assembly::new(buf), 0);
+    let mut frames = Assembly::new(buf);
+    let mut silences = 0;
     loop {
         loop {
             match frames.cut(FRAME_BYTES_MAX) {
@@ -406,7 +408,9 @@ mod tests {
         let address = listener.address().unwrap().unwrap().to_string();
         tokio::spawn(async move {
             let mut stream = Listener::accept(&listener).await.unwrap();
-            let (mut buf, mut held, mut is_pinged) = (BytesMut::new(), Vec::new(), false);
+            let mut buf = BytesMut::new();
+            let mut held = Vec::new();
+            let mut is_pinged = false;
             while held.len() < CLIENT_INFLIGHT_FRAMES_MAX && stream.read_buf(&mut buf).await.is_ok_and(|read| read > 0)
             {
                 if buf.starts_with(&PREFACE) {

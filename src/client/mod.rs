@@ -180,7 +180,8 @@ impl Client {
         let deadline = self.deadline(RequestOverrides::default());
         let _permit = self.inner.reserve(1, path.as_ref().len(), deadline).await?;
         let is_change = ["POST ", "PUT ", "DELETE "].iter().any(|method| path.as_ref().starts_with(method.as_bytes()));
-        let (node, is_retryable) = (node.map(Address::from), !is_change);
+        let node = node.map(Address::from);
+        let is_retryable = !is_change;
         let read = |answer: Answer<'_>| match answer {
             Answer::Admin { status, body } => Some(Ok((status, serde_json::from_slice(body).ok()?))),
             _ => None,
@@ -197,9 +198,12 @@ impl Client {
         if ops.is_empty() {
             return Ok(Vec::new());
         }
-        let (begun, deadline) = (clock::now(), self.deadline(overrides));
+        let begun = clock::now();
+        let deadline = self.deadline(overrides);
         let value_bytes_max = self.inner.table().value_bytes_max;
-        ops.iter().try_for_each(|op| check(op, value_bytes_max))?;
+        for op in &ops {
+            check(op, value_bytes_max)?;
+        }
         let bytes = ops.iter().map(op_bytes).sum();
         let _permit = self.inner.reserve(ops.len(), bytes, deadline).await?;
         let level = overrides.level.or(self.inner.options.consistency);

@@ -124,7 +124,8 @@ impl Node {
                 let link = Arc::new(link);
                 state.links.push(link.clone());
                 state.backoff.succeeded();
-                (state.failure, state.avoided_until) = (None, None);
+                state.failure = None;
+                state.avoided_until = None;
                 Ok(link)
             }
             Err(error) => {

@@ -88,12 +88,15 @@ mod tests {
 
         #[test]
         fn backoff_grows_up_to_its_limit(jitter in prop::collection::vec(0f64..1.0, 1..40)) {
-            let (mut backoff, now) = (Backoff::default(), Instant::now());
+            let mut backoff = Backoff::default();
+            let now = Instant::now();
             prop_assert!(backoff.is_over(now));
             for (n, jitter) in jitter.into_iter().enumerate() {
                 backoff.failed(now, jitter);
                 let ceiling = BACKOFF[0].saturating_mul(1 << n.min(16)).min(BACKOFF[1]);
-                prop_assert!(!backoff.is_over(now + ceiling / 2 - Duration::from_millis(1)) && backoff.is_over(now + ceiling));
+                prop_assert!(
+                    !backoff.is_over(now + ceiling / 2 - Duration::from_millis(1)) && backoff.is_over(now + ceiling)
+                );
             }
             backoff.succeeded();
             prop_assert!(backoff.is_over(now));

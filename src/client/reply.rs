@@ -130,7 +130,8 @@ mod tests {
             prop::collection::vec(any::<u8>(), 0..40),
             any::<u8>().prop_map(|byte| vec![byte; LARGE_VALUE_BYTES + 1]),
         ]) {
-            let (value, mut encoded) = (Value::Bulk(bytes.into()), Vec::new());
+            let value = Value::Bulk(bytes.into());
+            let mut encoded = Vec::new();
             value.encode(Wire::Item, &mut encoded);
             prop_assert_eq!(Reply::read(&encoded.into()), Ok(Reply::Value(value)));
         }

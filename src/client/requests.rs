@@ -199,7 +199,8 @@ impl Client {
 
     /// Stores a value. By default, this replaces any existing value and clears its expiry time.
     pub fn set(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Set {
-        let (key, value) = (bytes(key), value.into());
+        let key = bytes(key);
+        let value = value.into();
         let client = self.clone();
         Set {
             client,

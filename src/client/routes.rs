@@ -115,7 +115,8 @@ mod tests {
             partition in 0..PARTITIONS,
             avoided in any::<[bool; 3]>(),
         ) {
-            let (routes, names) = (routes(serving), ["a:1", "b:2", "c:3"]);
+            let routes = routes(serving);
+            let names = ["a:1", "b:2", "c:3"];
             let table = Table::from_routes(&routes).unwrap();
             let is_avoided = |member: &str| names.iter().zip(avoided).any(|(name, avoided)| *name == member && avoided);
             let chosen = table.choose(Partition(partition), is_avoided).map(|member| member.to_string());

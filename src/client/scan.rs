@@ -44,7 +44,8 @@ impl Client {
     /// Streams the stored keys of all databases whose user's key matches, reading as many replicas as `level` requires.
     #[doc(hidden)]
     pub fn scan_databases(&self, pattern: &[u8], level: Level) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
-        let (client, pattern) = (self.clone(), Bytes::copy_from_slice(pattern));
+        let client = self.clone();
+        let pattern = Bytes::copy_from_slice(pattern);
         let level = Some(level).filter(|level| *level != Level::One);
         let counted = async move {
             let databases = stream::iter(0..client.databases().await?);

@@ -21,7 +21,8 @@ type Script = dyn FnMut(&Forward<'_>) -> Vec<String> + Send;
 async fn node(script: Box<Script>) -> String {
     let listener = Net::Os.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let address = listener.address().unwrap().unwrap().to_string();
-    let (at, script) = (address.clone(), Arc::new(Mutex::new(script)));
+    let at = address.clone();
+    let script = Arc::new(Mutex::new(script));
     tokio::spawn(async move {
         while let Ok(stream) = Listener::accept(&listener).await {
             tokio::spawn(serve(stream, at.clone(), script.clone()));
@@ -65,7 +66,8 @@ async fn serve(mut stream: Stream, address: String, script: Arc<Mutex<Box<Script
 }
 
 fn response_frame(id: u64, replies: &[String]) -> Bytes {
-    let (mut marks, mut bytes) = (Vec::new(), Vec::new());
+    let mut marks = Vec::new();
+    let mut bytes = Vec::new();
     for reply in replies {
         bytes.extend_from_slice(reply.as_bytes());
         marks.push((bytes.len() as u32, ReplyKind::Value));
@@ -110,7 +112,8 @@ async fn a_new_client_gives_up_a_silent_seed() {
 async fn retried_operations_keep_their_order() {
     for refusal in [BUSY, LATE] {
         let stored: Arc<Mutex<HashMap<Vec<u8>, Vec<u8>>>> = Arc::default();
-        let (store, mut is_first) = (stored.clone(), true);
+        let store = stored.clone();
+        let mut is_first = true;
         let address = node(Box::new(move |forward| {
             let refuses = std::mem::take(&mut is_first);
             let mut store = store.lock().unwrap();

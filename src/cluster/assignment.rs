@@ -185,7 +185,9 @@ impl Assignments for Coordinators<'_> {
 
     fn each_from(&self, from: usize, mut visit: impl FnMut(Transfer)) {
         for (partition, row) in self.rows().filter(|(_, row)| row[0] == from) {
-            row[1..].iter().for_each(|&to| visit(self.input.pass(partition, from, to)));
+            for &to in &row[1..] {
+                visit(self.input.pass(partition, from, to));
+            }
         }
     }
 

@@ -83,7 +83,9 @@ fn shift<B: Assignments>(board: &mut B, start: usize, direction: Direction, fits
             .filter(|pass| fits(far_end(**pass, direction), board.loads()[far_end(**pass, direction)]));
         if let Some(&last) = fitting.min_by_key(|pass| (pass.cost, pass.partition, far_end(**pass, direction))) {
             board.pass(last);
-            chain.into_iter().for_each(|pass| board.pass(pass));
+            for pass in chain {
+                board.pass(pass);
+            }
             return true;
         }
         for pass in next.into_iter().flatten() {

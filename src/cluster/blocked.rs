@@ -67,7 +67,9 @@ impl ClientQueues {
         for (n, wait) in waits.iter().enumerate() {
             let queue = self.get(wait).filter(|queue| queue.clients.len() > EXACT_MAX)?;
             let age_us = queue.tried_us.and_then(|us| wait.ticket.arrived_us.checked_sub(us));
-            indexes.extend(age_us.is_none_or(|age| age >= ATTEMPT_VALID_US).then_some(n));
+            if age_us.is_none_or(|age| age >= ATTEMPT_VALID_US) {
+                indexes.push(n);
+            }
         }
         Some(indexes)
     }
@@ -161,8 +163,11 @@ mod tests {
 
     #[test]
     fn clients_of_a_long_queue_come_and_go_without_events() {
-        let (mut queues, mut events) = (ClientQueues::default(), Events::new());
-        (0..100).for_each(|n| queues.join(&wait(n), true, &mut events));
+        let mut queues = ClientQueues::default();
+        let mut events = Events::new();
+        for n in 0..100 {
+            queues.join(&wait(n), true, &mut events);
+        }
         assert_eq!(std::mem::take(&mut events).len(), EXACT_MAX);
         for n in 100..1_000 {
             assert_eq!(queues.keys_to_try(&[wait(n)]), Some(vec![]));
@@ -178,7 +183,9 @@ mod tests {
     #[test]
     fn an_empty_key_counts_only_for_earlier_clients() {
         let mut queues = ClientQueues::default();
-        [1, 3].iter().for_each(|n| queues.join(&wait(*n), true, &mut Events::new()));
+        for n in &[1, 3] {
+            queues.join(&wait(*n), true, &mut Events::new());
+        }
         queues.note_empty(&wait(1), 2);
         assert_eq!([1, 3].map(|n| queues.was_empty(&wait(n))), [true, false]);
     }
@@ -190,9 +197,14 @@ mod tests {
             initial in 0..80u64,
             steps in prop::collection::vec((0..6u8, any::<prop::sample::Index>()), 0..300),
         ) {
-            let (mut queues, mut events) = (ClientQueues::default(), Events::new());
-            let (mut clients, mut registrations, mut woken) = (Vec::from_iter(0..initial), BTreeSet::new(), None);
-            clients.iter().for_each(|n| queues.join(&wait(*n), true, &mut events));
+            let mut queues = ClientQueues::default();
+            let mut events = Events::new();
+            let mut clients = Vec::from_iter(0..initial);
+            let mut registrations = BTreeSet::new();
+            let mut woken = None;
+            for n in &clients {
+                queues.join(&wait(*n), true, &mut events);
+            }
             for (n, (step, index)) in (initial..).zip(steps) {
                 match (step, woken) {
                     (0 | 1, _) => {

@@ -179,7 +179,9 @@ mod tests {
     fn older_members_are_not_told() {
         let busy = Busy::default();
         let _thread = busy.add_thread(ms(0));
-        (0..=400).step_by(40).for_each(|now| _ = busy.check(false, ms(now)));
+        for now in (0..=400).step_by(40) {
+            busy.check(false, ms(now));
+        }
         assert!(!busy.was_announced(ms(400), ms(400)));
     }
 

@@ -98,7 +98,8 @@ mod tests {
     #[test]
     fn a_feature_follows_upgrade_and_rollback() {
         let id: NodeId = "a".parse().unwrap();
-        let (mut membership, mut table) = (Membership::default(), FeatureTable::default());
+        let mut membership = Membership::default();
+        let mut table = FeatureTable::default();
         for (incarnation, upgraded) in [(1, false), (2, true), (3, false)] {
             let member = Member { incarnation, ..Member::new(id.clone(), "a:1".into()) };
             membership.join(member.clone()).unwrap();

@@ -36,7 +36,9 @@ impl Absences {
         let last_tick_ms = std::mem::replace(&mut self.last_tick_ms, wall_ms);
         if wall_ms.abs_diff(last_tick_ms) > ABSENT_MS || !sees_majority(view) {
             // A paused or isolated node has missed failures and writes, so restart the timers.
-            self.since.values_mut().for_each(|since| *since = uptime);
+            for since in self.since.values_mut() {
+                *since = uptime;
+            }
         }
         for (_, peer) in view.others() {
             match peer.liveness {
@@ -139,7 +141,8 @@ mod tests {
     /// A restart between two ticks must not cause a live member to be forgotten.
     #[test]
     fn restarted_member_is_not_absent() {
-        let (mut absences, wall_ms) = (Absences::default(), |second| second * 1_000);
+        let mut absences = Absences::default();
+        let wall_ms = |second| second * 1_000;
         absences.record_liveness(&id("b"), true, Duration::from_secs(1));
         absences.tick(&view(&["a", "b", "c"], &["c"]), Duration::from_secs(1), wall_ms(1));
         for second in 2..20 {

@@ -106,7 +106,9 @@ mod tests {
         freezes.note_running(ms(100));
         freezes.note_replaced(ms(4_000), "");
         assert_eq!(freezes.latest(), Freeze { ended: ms(4_000), replaced: ms(4_000) });
-        (12..20).for_each(|n| freezes.note_running(ms(n * 500)));
+        for n in 12..20 {
+            freezes.note_running(ms(n * 500));
+        }
         freezes.note_replaced(ms(10_000), "");
         assert_eq!(freezes.latest(), Freeze { ended: ms(6_000), replaced: ms(4_000) });
     }

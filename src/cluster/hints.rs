@@ -77,7 +77,8 @@ fn bytes_of(key: &[u8]) -> usize {
 impl Hints {
     /// Creates a store of at most `bytes_max` bytes; 0 disables hints. `hash_seed` must be secret from clients.
     pub fn new(bytes_max: usize, hash_seed: u64) -> Self {
-        let (hash, targets) = (FixedState::with_seed(hash_seed), VecMap::new());
+        let hash = FixedState::with_seed(hash_seed);
+        let targets = VecMap::new();
         Self { bytes_max, bytes: 0, hash, next_page: 1, targets, counters: Counters::default() }
     }
 
@@ -335,14 +336,18 @@ mod tests {
             steps in prop::collection::vec(step(), 1..200),
         ) {
             let mut hints = Hints::new(room * ONE, 7);
-            let (mut model, mut pages) = (Model::new(), BTreeMap::<PeerIx, Page>::new());
+            let mut model = Model::new();
+            let mut pages = BTreeMap::<PeerIx, Page>::new();
             let mut now = Moment::ZERO;
             for step in steps {
                 match step {
                     Step::Note(peer, key, time) => {
-                        let (peer, key) = (PeerIx(peer), vec![key]);
+                        let peer = PeerIx(peer);
+                        let key = vec![key];
                         give_up(&mut model, hints.expire(peer, now));
-                        prop_assert!(model.iter().all(|((known, _), (_, at))| *known != peer || *at + HINT_AGE_MAX >= now));
+                        prop_assert!(
+                            model.iter().all(|((known, _), (_, at))| *known != peer || *at + HINT_AGE_MAX >= now)
+                        );
                         let noted = model.entry((peer, key.clone())).or_default();
                         *noted = (noted.0.max(time), now);
                         give_up(&mut model, hints.store(peer, &key, version(time), now));

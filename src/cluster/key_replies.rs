@@ -119,7 +119,8 @@ mod tests {
                 let owners: Peers = (0..5).map(PeerIx).collect();
                 let route = Route { holders: owners.clone(), owners, ..Route::default() };
                 let start = || KeyReplies::new(&route, level, PeerIx(0), tombstone(ours), 0);
-                let (mut lazy, mut eager) = (start(), start());
+                let mut lazy = start();
+                let mut eager = start();
                 eager.evaluate();
                 let stale = |read: &KeyRead| read.heard().filter(|peer| read.lacks(*peer)).collect::<Vec<_>>();
                 for (peer, time) in (1..).map(PeerIx).zip(theirs) {

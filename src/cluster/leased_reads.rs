@@ -71,8 +71,10 @@ mod tests {
     #[test]
     fn read_covers_only_its_leased_keys_on_their_route_for_a_short_time() {
         let op = |key: &'static str, act| Op { key: key.into(), act, value: Bytes::new() };
-        let (route, moved) = (Route::default(), Route { mark: 1, ..Route::default() });
-        let (mut reads, now) = (LeasedReads::default(), Moment::ZERO);
+        let route = Route::default();
+        let moved = Route { mark: 1, ..Route::default() };
+        let mut reads = LeasedReads::default();
+        let now = Moment::ZERO;
         reads.remember(&[op("a", OpKind::Append), op("b", OpKind::Get)], &[&route; 2], Version::ZERO, now);
         let append = [op("a", OpKind::Append)];
         assert!(reads.find(&append, &[&route], now).is_some());

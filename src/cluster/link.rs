@@ -55,7 +55,8 @@ impl Default for Link {
 
 impl Link {
     pub(crate) fn new(round_trip: RoundTrip) -> Self {
-        let (phase, ping_after) = (Phase::Closed { until: Moment::ZERO }, LINK_SILENCE_MAX / 2);
+        let phase = Phase::Closed { until: Moment::ZERO };
+        let ping_after = LINK_SILENCE_MAX / 2;
         Self { phase, generation: 0, quiet_since: Moment::ZERO, pinged: false, stalled: false, round_trip, ping_after }
     }
 
@@ -297,7 +298,9 @@ mod tests {
     proptest! {
         #[test]
         fn link_stalls_only_after_timeout(steps in prop::collection::vec((0u8..4, 0u64..150), 1..60)) {
-            let (mut link, mut now, mut alive) = (open_since(0), 0, 0);
+            let mut link = open_since(0);
+            let mut now = 0;
+            let mut alive = 0;
             for (step, pause) in steps {
                 now += pause;
                 match step {

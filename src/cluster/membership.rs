@@ -355,7 +355,9 @@ impl Membership {
         if self.members.len() - tombstones > MEMBERS_MAX {
             return Err(Refused::TooManyMembers);
         }
-        self.members.iter().try_for_each(|(id, member)| member.validate(id))?;
+        for (id, member) in &self.members {
+            member.validate(id)?;
+        }
         match self.members.first_key_value() {
             Some((id, _)) if self.floor > EPOCH_MAX => Err(Refused::BadRevision(id.clone())),
             _ => Ok(()),
@@ -475,7 +477,8 @@ impl Membership {
 
     fn advance(&mut self, id: &NodeId, to: MemberState) -> Result<bool, Refused> {
         let by = if to == MemberState::Forgotten { FORGOTTEN_STEP } else { 1 };
-        let (epoch, superseded) = (self.epoch() + by, self.superseded().into_iter().cloned().collect::<Vec<_>>());
+        let epoch = self.epoch() + by;
+        let superseded = self.superseded().into_iter().cloned().collect::<Vec<_>>();
         let member = self.members.get_mut(id).ok_or_else(|| Refused::Unknown(id.clone()))?;
         if member.state >= to {
             return Ok(false);
@@ -487,9 +490,12 @@ impl Membership {
             member.state = to;
         })?;
         // Forget superseded members at this address, which would otherwise regain their partitions.
-        let (mut formers, there) = (superseded, self.members[id].address.clone());
+        let mut formers = superseded;
+        let there = self.members[id].address.clone();
         formers.retain(|other| to > MemberState::Leaving && self.members[other].address == there);
-        formers.iter().try_for_each(|former| self.advance(former, MemberState::Forgotten).map(drop))?;
+        for former in &formers {
+            self.advance(former, MemberState::Forgotten).map(drop)?;
+        }
         self.drop_old_tombstones();
         Ok(true)
     }

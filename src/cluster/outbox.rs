@@ -151,7 +151,8 @@ impl Outbox {
     /// Removes all outstanding records after a link failure and marks their partitions diverged.
     pub fn lose_all(&mut self) -> Lost {
         let mut lost = Lost::default();
-        let (open, encoded) = (std::mem::take(&mut self.open_records), std::mem::take(&mut self.open));
+        let open = std::mem::take(&mut self.open_records);
+        let encoded = std::mem::take(&mut self.open);
         self.open_awaited = false;
         let open = RecordBatch { sequence: self.next_sequence, records: open, encoded: encoded.into() };
         for batch in std::mem::take(&mut self.sent).into_iter().chain([open]) {
@@ -269,7 +270,8 @@ mod tests {
         #[test]
         fn byte_count_tracks_outstanding_records(steps in prop::collection::vec((0u8..4, 1usize..200), 1..200)) {
             let mut outbox = Outbox::new(500);
-            let (mut open, mut sent) = (0usize, std::collections::VecDeque::new());
+            let mut open = 0usize;
+            let mut sent = std::collections::VecDeque::new();
             let mut fits = true;
             for (step, size) in steps {
                 match step {

@@ -52,7 +52,9 @@ mod tests {
         fn a_partition_is_readable_soon_after_its_write_is_confirmed_and_never_before(
             steps in prop::collection::vec((0u16..16, any::<bool>()), 1..200),
         ) {
-            let (mut own, mut round, mut written) = (OwnWrites::default(), 0u64, std::collections::BTreeMap::new());
+            let mut own = OwnWrites::default();
+            let mut round = 0u64;
+            let mut written = std::collections::BTreeMap::new();
             for (partition, round_ends) in steps {
                 own.in_flight.insert(Partition(partition));
                 written.insert(partition, round + 1);

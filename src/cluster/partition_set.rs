@@ -143,7 +143,8 @@ mod tests {
     proptest! {
         #[test]
         fn it_behaves_like_a_set(a in prop::collection::btree_set(0..PARTITIONS, 0..80), b in prop::collection::btree_set(0..PARTITIONS, 0..80)) {
-            let (x, y) = (set(&a), set(&b));
+            let x = set(&a);
+            let y = set(&b);
             prop_assert_eq!(x.iter().map(|p| p.0).collect::<BTreeSet<_>>(), a.clone());
             prop_assert_eq!(usize::from(x.count()), a.len());
             prop_assert_eq!(x.union(&y), set(&(&a | &b)));

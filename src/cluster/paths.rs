@@ -100,7 +100,8 @@ impl UdpState {
     /// Records that the member had received `arrived` datagrams after `sent` were sent.
     pub(crate) fn confirm(&mut self, sent: u64, arrived: u64) {
         if arrived != self.arrived {
-            (self.arrived, self.sent_at_last_arrival) = (arrived, sent);
+            self.arrived = arrived;
+            self.sent_at_last_arrival = sent;
         }
         self.is_blocked = sent >= self.sent_at_last_arrival + LOST_DATAGRAMS_MAX;
     }
@@ -136,11 +137,17 @@ impl PathState {
     pub(crate) fn change(&mut self, change: Change, now: Moment) {
         let before = self.path();
         match change {
-            Change::Connected => (self.outbound, self.relay) = (Outbound::Connected, None),
+            Change::Connected => {
+                self.outbound = Outbound::Connected;
+                self.relay = None;
+            }
             Change::Disconnected => self.outbound = Outbound::Dialling,
             Change::DialFailed { .. } if self.has_indirect_path() => self.outbound = Outbound::Blocked,
             Change::DialFailed { is_refused } => self.outbound = Outbound::Failed { is_refused },
-            Change::Inbound(true) => (self.has_inbound, self.relay) = (true, None),
+            Change::Inbound(true) => {
+                self.has_inbound = true;
+                self.relay = None;
+            }
             Change::Inbound(false) => self.has_inbound = false,
             // The first relay to answer is the fastest. It is kept while it works.
             Change::Answered(relay) if self.needs_relay() && self.relay().is_none_or(|known| known == relay) => {

@@ -82,11 +82,17 @@ pub(super) fn fair_shares(weights: &[u64], zones: &[usize], zone_count: usize, c
     };
     let per_zone = |values: &[u64]| {
         let mut sums = vec![0u64; zone_count];
-        zones.iter().zip(values).for_each(|(&zone, value)| sums[zone] += value);
+        for (&zone, value) in zones.iter().zip(values) {
+            sums[zone] += value;
+        }
         sums
     };
     let mut shares = vec![0; weights.len()];
-    let mut add = |part: Vec<u64>| shares.iter_mut().zip(part).for_each(|(share, part)| *share += part);
+    let mut add = |part: Vec<u64>| {
+        for (share, part) in shares.iter_mut().zip(part) {
+            *share += part;
+        }
+    };
     let total = copies as u64 * ONE_COPY;
     if zone_count >= copies {
         // At most one copy in a zone.

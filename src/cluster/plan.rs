@@ -162,7 +162,8 @@ pub fn pending(view: &View, sizes: &Sizes) -> Plan {
     for partition in Partition::all() {
         let route = view.route(partition);
         let names = |peers: &[PeerIx]| peers.iter().filter_map(|ix| Some(view.peer(*ix)?.member.id.clone())).collect();
-        let (holders, owners): (Vec<NodeId>, Vec<NodeId>) = (names(&route.holders), names(&route.owners));
+        let holders: Vec<NodeId> = names(&route.holders);
+        let owners: Vec<NodeId> = names(&route.owners);
         put(&mut plan, &holders, &owners, sizes.of(partition));
     }
     plan

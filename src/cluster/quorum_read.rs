@@ -87,8 +87,10 @@ impl KeyRead {
     pub fn new(required: Required, me: PeerIx, ours: Option<Entry>, now: UnixMs) -> Self {
         let mut tally = Tally::new(required.clone());
         tally.acknowledge(me);
-        let (newer, theirs) = (None, VecMap::new());
-        let (remembered, known) = (BTreeMap::new(), Vec::new());
+        let newer = None;
+        let theirs = VecMap::new();
+        let remembered = BTreeMap::new();
+        let known = Vec::new();
         let (ours, horizon, volatile_horizon) = split_horizons(ours);
         Self {
             now,

@@ -85,7 +85,8 @@ pub(crate) fn problems(view: &View, now: Moment) -> Vec<String> {
 pub(crate) fn warnings(view: &View) -> Vec<String> {
     let own = view.round_trip_of(view.me).unwrap_or_default();
     let describe = |(ix, peer): (PeerIx, &Peer)| {
-        let (id, state) = (&peer.member.id, view.path_to(ix));
+        let id = &peer.member.id;
+        let state = view.path_to(ix);
         let path = if view.is_public(ix) { state.as_ref().and_then(|state| state.path()) } else { None };
         let indirect = path.filter(|path| *path != Path::Direct);
         let differing = view.round_trip_of(ix).filter(|theirs| *theirs != own);

@@ -58,7 +58,9 @@ impl Ring {
         let mut members: Vec<RingMember> = joined.iter().map(|member| RingMember::of(member)).collect();
         for row in owners.chunks_exact(copies.max(1)) {
             members[usize::from(row[0])].firsts += 1;
-            row.iter().for_each(|&owner| members[usize::from(owner)].places += 1);
+            for &owner in row {
+                members[usize::from(owner)].places += 1;
+            }
         }
         Self { epoch: membership.epoch(), members, copies, owners }
     }

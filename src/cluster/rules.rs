@@ -114,7 +114,8 @@ impl Rule {
         self.stage = self.stage.later(other.stage);
         self.roles = self.roles.take().max(other.roles.clone());
         if order(other) > order(self) {
-            (self.revision, self.keyspace) = (other.revision, other.keyspace.clone());
+            self.revision = other.revision;
+            self.keyspace = other.keyspace.clone();
         }
         self.keyspace.epochs = epochs;
     }
@@ -274,8 +275,10 @@ mod tests {
         fn tables_converge(steps in prop::collection::vec((0..3usize, 0..9u8, 0..6usize), 0..80)) {
             let mut tables = <[RuleTable; 3]>::default();
             for (node, action, choice) in steps {
-                let (before, other) = (tables[node].clone(), tables[choice % 3].clone());
-                let (table, id) = (&mut tables[node], before.rules.keys().nth(choice % 2).copied().unwrap_or(0));
+                let before = tables[node].clone();
+                let other = tables[choice % 3].clone();
+                let table = &mut tables[node];
+                let id = before.rules.keys().nth(choice % 2).copied().unwrap_or(0);
                 match action {
                     0 => _ = table.add(Keyspace { is_converting: choice < 3, ..Keyspace::default() }, &[node as u8]),
                     1 => _ = table.advance(id, Stage::Prepared),
@@ -298,7 +301,8 @@ mod tests {
 
     #[test]
     fn leaders_rotate_across_keyspaces() {
-        let (mut table, mut groups) = (RuleTable::default(), Vec::new());
+        let mut table = RuleTable::default();
+        let mut groups = Vec::new();
         for shards in [1, 0, 1, 4, 1] {
             let id = table.add(Keyspace { shards, ..Keyspace::default() }, b"node");
             groups.extend(table.rules[&id].keyspace.groups());

@@ -145,7 +145,9 @@ impl Statuses {
         self.own.is_stopping = true;
         self.own.revision += 1;
         // The stop must not wait for earlier announcements.
-        self.others.iter_mut().for_each(|known| known.is_being_asked = false);
+        for known in &mut self.others {
+            known.is_being_asked = false;
+        }
     }
 
     /// The entry of a member's current incarnation, if that has reported.
@@ -194,7 +196,9 @@ impl Statuses {
         }
         if view.is_in_minority() {
             // This node is probably the one that is cut off, so the others keep their places.
-            self.others.iter_mut().for_each(|known| known.failed_with = None);
+            for known in &mut self.others {
+                known.failed_with = None;
+            }
         }
         let Some(me) = view.peer(view.me) else { return Vec::new() };
         let mut due = Vec::new();
@@ -229,7 +233,8 @@ impl Statuses {
         if known.status.incarnation == status.incarnation {
             known.acknowledged = known.acknowledged.max(sent.status.revision);
             if known.failed_with.is_none() || known.failed_with == sent.failed_with {
-                (known.is_failed, known.failed_with) = (false, None);
+                known.is_failed = false;
+                known.failed_with = None;
             }
         }
     }
@@ -302,7 +307,8 @@ impl Statuses {
         };
         let is_in_cluster = !view.is_stopped() && view.missing_seeds.is_empty();
         let master = instance(master_peer, None, can_serve && !lacks_majority(view, level) && is_in_cluster);
-        let (mut replicas, mut sentinels) = (Vec::new(), Vec::new());
+        let mut replicas = Vec::new();
+        let mut sentinels = Vec::new();
         for (ix, peer) in public_members(view) {
             let fitness = self.fitness(view, ix, peer);
             let is_successor = |(other, it): (PeerIx, &Peer)| {
@@ -413,7 +419,9 @@ mod tests {
         }
 
         fn converge(&mut self) {
-            (0..6).for_each(|turn| self.announce(turn % 3, true, true));
+            for turn in 0..6 {
+                self.announce(turn % 3, true, true);
+            }
         }
 
         fn masters(&self) -> [String; 3] {
@@ -467,7 +475,8 @@ mod tests {
             cluster.converge();
             let masters = cluster.masters();
             prop_assert!(masters.iter().all(|master| *master == masters[0]));
-            let ready: Vec<_> = (0..3).filter(|node| cluster.statuses[*node].is_ready()).map(|node| NAMES[node]).collect();
+            let ready: Vec<_> =
+                (0..3).filter(|node| cluster.statuses[*node].is_ready()).map(|node| NAMES[node]).collect();
             prop_assert!(ready.is_empty() || ready.contains(&masters[0].as_str()));
             prop_assert!((0..3).all(|node| cluster.statuses[node].poll(&cluster.views[node]).is_empty()));
         }

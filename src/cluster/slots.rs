@@ -36,7 +36,8 @@ pub fn ranges(view: &View) -> Vec<SlotRange> {
     let mut ranges: Vec<SlotRange> = Vec::new();
     for partition in Partition::all() {
         let route = view.route(partition);
-        let (serving, absent) = (serving(view, route), absent(view, route));
+        let serving = serving(view, route);
+        let absent = absent(view, route);
         let last = Slot(partition.first_slot().0 + SLOTS_PER_PARTITION - 1);
         match ranges.last_mut() {
             Some(range) if range.serving == serving && range.absent == absent => range.last = last,
@@ -98,7 +99,8 @@ pub fn evened(mut ranges: Vec<SlotRange>) -> Vec<SlotRange> {
 /// Each Trellis node answers for the whole cluster, so redis-py must ask only one.
 pub fn introduced(ranges: Vec<SlotRange>) -> Vec<SlotRange> {
     let mut known: BTreeSet<PeerIx> = BTreeSet::new();
-    let (mut ordered, mut left) = (Vec::with_capacity(ranges.len()), ranges);
+    let mut ordered = Vec::with_capacity(ranges.len());
+    let mut left = ranges;
     while !left.is_empty() {
         let before = ordered.len();
         let mut later = Vec::new();
@@ -124,7 +126,8 @@ pub fn introduced(ranges: Vec<SlotRange>) -> Vec<SlotRange> {
 /// first appear as a primary is listed as a replica in the ranges of the first primary.
 pub(crate) fn all_introduced(ranges: Vec<SlotRange>) -> Vec<SlotRange> {
     let mut ranges = introduced(ranges);
-    let (mut known, mut primaries) = (BTreeSet::<PeerIx>::new(), Vec::<PeerIx>::new());
+    let mut known = BTreeSet::<PeerIx>::new();
+    let mut primaries = Vec::<PeerIx>::new();
     for range in &ranges {
         primaries.extend(range.serving.first().filter(|leader| !known.contains(leader)));
         known.extend(&range.serving);
@@ -266,7 +269,8 @@ mod tests {
     fn only_one_member_first_appears_as_primary() {
         for members in [3, 4, 6, 40] {
             let ordered = introduced(placed(&names(members), 3));
-            let (mut seen, mut led_first) = (BTreeSet::new(), 0);
+            let mut seen = BTreeSet::new();
+            let mut led_first = 0;
             for range in &ordered {
                 led_first += usize::from(seen.insert(range.serving[0]));
                 seen.extend(range.serving.iter().copied());

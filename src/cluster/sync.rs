@@ -216,7 +216,8 @@ impl Planner {
             && self.discovery_until.is_some_and(|until| until <= now)
             && Partition::all().all(is_unheld)
         {
-            (self.bootstrap_id, self.held) = (Some(self.started_ms), PartitionSet::FULL);
+            self.bootstrap_id = Some(self.started_ms);
+            self.held = PartitionSet::FULL;
         }
     }
 
@@ -290,7 +291,9 @@ impl Planner {
         self.turns.retain(|peer| alive(view, peer).is_some());
         if let Some(round) = &mut self.round {
             round.left.retain(|peer, _| alive(view, *peer).is_some());
-            round.left.iter_mut().for_each(|(peer, left)| *left = shared_with(view, *peer, left));
+            for (peer, left) in &mut round.left {
+                *left = shared_with(view, *peer, left);
+            }
         }
     }
 
@@ -309,7 +312,8 @@ impl Planner {
         if let Some((_, peer)) = theirs.filter(|_| outweighed || self.bootstrap_id.is_none()) {
             self.bootstrap_id = Some(peer.member.held.founding);
             if outweighed {
-                (self.held, self.recovered) = (PartitionSet::EMPTY, PartitionSet::EMPTY);
+                self.held = PartitionSet::EMPTY;
+                self.recovered = PartitionSet::EMPTY;
                 self.pairs.clear();
                 self.in_flight.clear();
                 self.foreign = PartitionSet::FULL;
@@ -322,7 +326,8 @@ impl Planner {
     fn reset_if_forgotten(&mut self, view: &View) {
         if view.lapses > self.lapses {
             self.lapses = view.lapses;
-            (self.held, self.recovered) = (PartitionSet::EMPTY, PartitionSet::EMPTY);
+            self.held = PartitionSet::EMPTY;
+            self.recovered = PartitionSet::EMPTY;
             self.pairs.clear();
             self.in_flight.clear();
             self.was_forgotten = true;

@@ -111,7 +111,8 @@ impl SystemClocks {
             ))
         });
         let describe = |(peer, ms): (PeerIx, i64)| {
-            let (id, direction) = (&view.peer(peer)?.member.id, if ms > 0 { "ahead of" } else { "behind" });
+            let id = &view.peer(peer)?.member.id;
+            let direction = if ms > 0 { "ahead of" } else { "behind" };
             Some(format!("the system clock of `{id}` is {:.0} s {direction} the cluster's", ms.abs() as f64 / 1_000.0))
         };
         self.differing().filter_map(describe).chain(stuck).collect()

@@ -146,10 +146,12 @@ mod tests {
             answers in prop::collection::vec((0usize..4, 0u32..4, any::<bool>()), 0..40),
         ) {
             let route = Route { owners: peers(&[1, 2, 3]), holders: peers(&[1, 2, 0]), ..Route::default() };
-            let (tally, mut shared) = (Tally::new(route.required(Level::Quorum)), SharedTallies::default());
+            let tally = Tally::new(route.required(Level::Quorum));
+            let mut shared = SharedTallies::default();
             let mut writes = vec![(shared.insert(tally.clone()), tally); 4];
             for (write, peer, yes) in answers {
-                let ((index, tally), peer) = (&mut writes[write], PeerIx(peer));
+                let (index, tally) = &mut writes[write];
+                let peer = PeerIx(peer);
                 *index = shared.after(*index, peer, yes);
                 let expected = if yes { tally.acknowledge(peer) } else { tally.fail(peer) };
                 prop_assert_eq!(shared.progress(*index), expected);
@@ -171,12 +173,22 @@ mod tests {
             for (peer, yes) in answers {
                 let peer = PeerIx(peer);
                 first.entry(peer).or_insert(yes);
-                if yes { tally.acknowledge(peer) } else { tally.fail(peer) };
+                if yes {
+                    tally.acknowledge(peer)
+                } else {
+                    tally.fail(peer)
+                };
             }
             let count = |set: &Peers, wanted: bool| set.iter().filter(|p| first.get(p) == Some(&wanted)).count();
             let met = required.sets.iter().all(|(set, n)| count(set, true) >= *n);
             let lost = required.sets.iter().any(|(set, n)| set.len() - count(set, false) < *n);
-            let expected = if met { Progress::Met } else if lost { Progress::Unmeetable } else { Progress::Pending };
+            let expected = if met {
+                Progress::Met
+            } else if lost {
+                Progress::Unmeetable
+            } else {
+                Progress::Pending
+            };
             prop_assert_eq!(tally.progress(), expected);
         }
     }

@@ -270,7 +270,8 @@ impl View {
     pub(crate) fn set_rules(&mut self, rules: Arc<RuleTable>) {
         let is_stopped = |id| rules.has_mark(Mark::Stopped, id) && !rules.has_mark(Mark::Deliberate, id);
         self.standby.set_stopped(!rules.is_empty() && self.bootstrap().is_some_and(is_stopped));
-        (self.keyspaces, self.rules) = (Arc::new(rules.keyspaces()), rules);
+        self.keyspaces = Arc::new(rules.keyspaces());
+        self.rules = rules;
     }
 
     /// Returns true if the cluster has met an older one of the same name, and serves no requests.
@@ -350,7 +351,9 @@ impl View {
     /// Makes a member the last choice as coordinator.
     pub(crate) fn ask_last(&mut self, id: &NodeId) {
         let last = self.find(id).map(|(ix, _)| ix);
-        self.routes.iter_mut().for_each(|route| route.serving.sort_by_key(|peer| Some(*peer) == last));
+        for route in &mut self.routes {
+            route.serving.sort_by_key(|peer| Some(*peer) == last);
+        }
     }
 
     /// Where a partition's requests go.
@@ -518,12 +521,13 @@ impl ViewBuilder {
         let sets = |of: fn(&Member) -> PartitionSet| -> Vec<(PeerIx, PartitionSet)> {
             peers.iter().map(|(ix, peer)| (*ix, of(&peer.member))).filter(|(_, set)| !set.is_empty()).collect()
         };
-        let (kept, lost) = (sets(Member::held_before), sets(Member::lost));
+        let kept = sets(Member::held_before);
+        let lost = sets(Member::lost);
         let held = claims(&peers, &membership.superseded());
         // Partitions with the same owners and claims share a route, so only a few dozen routes are built.
         let reported: Vec<&PartitionSet> = held.iter().chain(&kept).chain(&lost).map(|(_, set)| set).collect();
-        let (mut routes, mut numbers) =
-            (Vec::new(), HashMap::<(&[u16], SmallVec<[u64; 2]>), u16, FixedState>::default());
+        let mut routes = Vec::new();
+        let mut numbers = HashMap::<(&[u16], SmallVec<[u64; 2]>), u16, FixedState>::default();
         let route_of: Box<[u16]> = Partition::all()
             .map(|partition| {
                 let bits = |sets: &[&PartitionSet]| {
@@ -541,7 +545,8 @@ impl ViewBuilder {
                 })
             })
             .collect();
-        let (me, superseded) = (PeerIx(0), membership.superseded().into_iter().map(|id| self.numbers[id]).collect());
+        let me = PeerIx(0);
+        let superseded = membership.superseded().into_iter().map(|id| self.numbers[id]).collect();
         let mut view = View {
             epoch: membership.epoch(),
             me,

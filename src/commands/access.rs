@@ -29,8 +29,13 @@ pub const TOO_MANY: &str = "BUSY too many wrong passwords came from this address
 
 fn op(user: &User, op: &Op) -> Result<(), Denied> {
     equivalents::operation(user, op)?;
-    generic::other_stored_keys(op).try_for_each(|other| key(user, &other, op.act.writes()))?;
-    generic::pattern_prefixes(op).into_iter().try_for_each(|prefix| key(user, prefix, false))
+    for other in generic::other_stored_keys(op) {
+        key(user, &other, op.act.writes())?;
+    }
+    for prefix in generic::pattern_prefixes(op) {
+        key(user, prefix, false)?;
+    }
+    Ok(())
 }
 
 /// Checks that `user` may make this request.
@@ -291,7 +296,9 @@ mod tests {
 
     #[test]
     fn readers_cannot_write_and_writers_cannot_administer() {
-        let (reads, writes, admin) = (user(Right::Read, &[]), user(Right::Write, &[]), user(Right::Admin, &[]));
+        let reads = user(Right::Read, &[]);
+        let writes = user(Right::Write, &[]);
+        let admin = user(Right::Admin, &[]);
         for line in ["SET a v", "DEL a", "GETDEL a", "INCR a", "EXPIRE a 1", "FLUSHALL", "PUBLISH a b", "COPY a b"] {
             assert_eq!((check(&reads, line), check(&writes, line)), (Err(Denied::Command), Ok(())), "{line}");
         }

@@ -46,7 +46,10 @@ pub(super) fn parse(args: &[Bytes]) -> Result<Parsed, ErrorText> {
 
 fn run(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let (_, operator) = operator(args[2]).ok_or(MALFORMED)?;
-    let (mut result, mut any, mut several, mut processed) = (Vec::new(), Vec::new(), Vec::new(), 0);
+    let mut result = Vec::new();
+    let mut any = Vec::new();
+    let mut several = Vec::new();
+    let mut processed = 0;
     for (n, key) in args[3..].iter().enumerate() {
         tx.on(key, |tx| {
             let value = tx.string(Access::Read)?.map_or(&[][..], |stored| stored.value);

@@ -248,7 +248,8 @@ pub(crate) fn run_bitfield(tx: &mut dyn Transaction, operations: &[u8], may_writ
     let end = checked_len(end, tx.value_bytes_max() + FIELD_BYTES_MAX)?;
     // As in Redis, the string grows to cover the farthest write, even if that write fails.
     let value = tx.get(Access::Update).map_or(&[][..], |stored| stored.value);
-    let (mut changed, mut written) = (value.len() < end, BTreeMap::new());
+    let mut changed = value.len() < end;
+    let mut written = BTreeMap::new();
     let mut results = Vec::with_capacity(fields.len());
     for field in &fields {
         // Work on a copy of the field's bytes, which includes the writes of earlier operations.
@@ -336,7 +337,8 @@ mod tests {
 
     #[test]
     fn bits_and_ranges_are_understood() {
-        let (start, end) = (0, -1);
+        let start = 0;
+        let end = -1;
         let byte = BitUnit::Byte;
         for (line, act) in [
             ("SETBIT k 4294967295 1", OpKind::SetBit { at: 4_294_967_295, on: true }),
@@ -354,7 +356,8 @@ mod tests {
     #[test]
     fn operations_on_fields_are_understood() {
         let field = |signed, bits, offset, verb, overflow| Field { signed, bits, offset, verb, overflow };
-        let (wrap, fail) = (Overflow::Wrap, Overflow::Fail);
+        let wrap = Overflow::Wrap;
+        let fail = Overflow::Fail;
         for (line, act, fields) in [
             ("BITFIELD k", OpKind::BitFieldGet, vec![]),
             ("BITFIELD k overflow SAT", OpKind::BitFieldGet, vec![]),

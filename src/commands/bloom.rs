@@ -118,7 +118,9 @@ fn add(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> R
 
 /// `BF.INSERT key [CAPACITY n] [ERROR rate] [EXPANSION factor] [NOCREATE] [NONSCALING] ITEMS item...`
 fn insert(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (mut options, mut creates, mut rest) = (Options::DEFAULT, true, args[2..].iter());
+    let mut options = Options::DEFAULT;
+    let mut creates = true;
+    let mut rest = args[2..].iter();
     loop {
         let mut next = || rest.next().ok_or_else(|| wrong_arity("bf.insert"));
         match next()? {
@@ -152,9 +154,11 @@ fn add_items(
     if items.len() > 1 {
         // The limits apply to the chain as it will be if every item is new.
         let mut chain = read(tx, Access::Update)?.map_or_else(create, |(chain, _)| Ok(chain))?;
-        let (mut room, mut bytes) = (chain.last().capacity.saturating_sub(chain.last().items), chain.last().bytes);
+        let mut room = chain.last().capacity.saturating_sub(chain.last().items);
+        let mut bytes = chain.last().bytes;
         while room < items.len() as u64 && chain.grow().is_ok() {
-            (room, bytes) = (room + chain.last().capacity, bytes + chain.last().bytes);
+            room += chain.last().capacity;
+            bytes += chain.last().bytes;
         }
         check_probes(&chain, items.len())?;
         // Each bit may be the first of its block.
@@ -162,7 +166,8 @@ fn add_items(
         tx.check_growth((bits * BLOCK_MEMORY).min(2 * bytes as usize + bits))?;
     }
     tx.update(CollectionType::Bloom, |editor| {
-        let (mut chain, mut results) = (Chain::of(editor.view()).map_or_else(create, Ok)?, 0);
+        let mut chain = Chain::of(editor.view()).map_or_else(create, Ok)?;
+        let mut results = 0;
         let added = chain.add(editor, items, &mut |is_new| {
             results += 1;
             out.boolean(is_new);
@@ -189,7 +194,9 @@ fn add_items(
 /// `BF.EXISTS key item` and `BF.MEXISTS key item...`. As in Redis, a key of another type has no items.
 fn exists(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let filter = read(tx, Access::Read).or_else(|error| if is_wrong_type(&error) { Ok(None) } else { Err(error) })?;
-    filter.iter().try_for_each(|(chain, _)| check_probes(chain, args.len() - 2))?;
+    if let Some((chain, _)) = &filter {
+        check_probes(chain, args.len() - 2)?;
+    }
     if !is(args[0], "bf.exists") {
         out.array(args.len() - 2);
     }
@@ -265,7 +272,8 @@ fn scan_dump(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>
 /// `BF.LOADCHUNK key cursor chunk`, with a reply of `BF.SCANDUMP`.
 fn load_chunk(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     const EVENT: &str = "bf.loadchunk";
-    let (cursor, chunk) = (number::integer(args[2]).ok_or("ERR Second argument must be numeric")?, args[3]);
+    let cursor = number::integer(args[2]).ok_or("ERR Second argument must be numeric")?;
+    let chunk = args[3];
     out.ok();
     let chain = match read(tx, Access::Update)? {
         Some((chain, _)) => chain,

@@ -101,7 +101,8 @@ fn client_setname(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 }
 
 fn client_setinfo(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    let (what, text) = (take(args, 2), take(args, 3));
+    let what = take(args, 2);
+    let text = take(args, 3);
     let of_library = [("lib-name", true), ("lib-ver", false)].into_iter().find(|(name, _)| is(&what, name));
     let Some((name, is_name)) = of_library else {
         let shown = c_text(&what, usize::MAX);
@@ -143,7 +144,8 @@ fn client_kill(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> 
 
 /// Parses the options of `CLIENT KILL` into a filter and the seconds of `MAXAGE`.
 pub(crate) fn kill_options(options: &[Bytes]) -> Result<(KillFilter, Option<u64>), ErrorText> {
-    let (mut filter, mut age_s) = (KillFilter { skip_me: true, ..KillFilter::default() }, None);
+    let mut filter = KillFilter { skip_me: true, ..KillFilter::default() };
+    let mut age_s = None;
     for option in options.chunks(2) {
         let [name, value] = option else { return Err(SYNTAX.into()) };
         let value = value.clone();

@@ -132,7 +132,8 @@ fn count_in_slot(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 }
 
 fn keys_in_slot(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    let (number, count) = (integer(&args[2])?, integer(&args[3])?);
+    let number = integer(&args[2])?;
+    let count = integer(&args[3])?;
     let (Some(slot), Ok(count)) = (slot(number), u64::try_from(count)) else {
         return Err("ERR Invalid slot or number of keys".into());
     };

@@ -84,7 +84,9 @@ pub(crate) fn scope(request: &mut Request, database: u8) -> Result<(), ErrorText
 
 fn scope_keys<'a>(keys: impl IntoIterator<Item = &'a mut Bytes>, database: u8) {
     if database != 0 {
-        keys.into_iter().for_each(|key| *key = stored_key(database, key));
+        for key in keys {
+            *key = stored_key(database, key);
+        }
     }
 }
 
@@ -92,7 +94,8 @@ fn scope_multi_key(command: &mut MultiKeyCommand, database: u8) -> Result<(), Er
     match command {
         MultiKeyCommand::Copy { from, to, .. } | MultiKeyCommand::Rename { from, to, .. } if is_reserved(to) => {
             let (destination, key) = split(to);
-            (*from, *to) = (stored_key(database, from), stored_key(destination, key));
+            *from = stored_key(database, from);
+            *to = stored_key(destination, key);
             if from == to {
                 return Err(SAME_OBJECT.into());
             }

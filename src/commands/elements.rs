@@ -26,7 +26,8 @@ pub(super) struct ScanOptions<'a> {
 
 impl<'a> ScanOptions<'a> {
     pub(crate) fn parse(args: &[&'a [u8]], kind: CollectionType) -> Result<Self, ErrorText> {
-        let (mut options, mut args) = (Self { pattern: None, count: 10, with_values: true }, args.iter().copied());
+        let mut options = Self { pattern: None, count: 10, with_values: true };
+        let mut args = args.iter().copied();
         while let Some(name) = args.next() {
             if is(name, "count") {
                 let count = integer(args.next().ok_or(SYNTAX)?)?;

@@ -43,7 +43,8 @@ fn check(rules: &Rules, commands: &[&str], has_keys: &dyn Fn(&Selector) -> bool)
 /// A write also needs read access, because its reply may depend on the old value.
 fn check_key(rules: &Rules, commands: &[&str], stored_key: &[u8]) -> Result<(), Denied> {
     let writes = commands.iter().any(|name| lookup(name.as_bytes()).is_some_and(|command| command.writes()));
-    let (key, access) = (database::split(stored_key).1, KeyAccess { reads: true, writes });
+    let key = database::split(stored_key).1;
+    let access = KeyAccess { reads: true, writes };
     check(rules, commands, &|selector| selector.allows_key(key, access))
 }
 
@@ -176,7 +177,8 @@ mod tests {
     fn an_operation_needs_its_command_and_its_key() {
         let user = user("+get +set +getdel ~a %R~r %W~w");
         let check = |key: &'static str, act| operation(&user, &Op::new(key.into(), act));
-        let (read, put) = (OpKind::Item(ItemOpKind::Read), OpKind::Item(ItemOpKind::Put));
+        let read = OpKind::Item(ItemOpKind::Read);
+        let put = OpKind::Item(ItemOpKind::Put);
         assert_eq!([check("a", read), check("a", put), check("r", OpKind::Item(ItemOpKind::Fetch))], [Ok(()); 3]);
         assert_eq!([check("b", read), check("r", put), check("w", put)], [Err(Denied::Key); 3]);
         assert_eq!([check("a", OpKind::Delete), check("a", OpKind::Append)], [Err(Denied::Command); 2]);

@@ -98,10 +98,13 @@ impl<'a> Invocation<'a> {
             (flags != 0 || !client.monitor.is_empty()).then(|| [&key_count[..], &[flags], client.monitor].concat());
         let key_count = with_client.as_deref().unwrap_or(&key_count);
         let sha_and_name = script.function.as_ref().map(|name| [&script.sha[..], name.as_bytes()].concat());
-        let (sha, source) = (sha_and_name.as_deref().unwrap_or(&script.sha), &script.source[..]);
+        let sha = sha_and_name.as_deref().unwrap_or(&script.sha);
+        let source = &script.source[..];
         let mut parts = SmallVec::<[&[u8]; 32]>::from_slice(others);
         parts.extend([NAME, &[], sha, if omits_source { &[] } else { source }, &rights, key_count]);
-        keys.iter().chain(args).for_each(|part| parts.push(part));
+        for part in keys.iter().chain(args) {
+            parts.push(part);
+        }
         let value = arena.join(generic::encoded_bytes_max(&parts), |out| generic::put_parts(out, others.len(), &parts));
         Op { key: arena.copy(key), act: OpKind::Command { writes }, value }
     }
@@ -166,7 +169,8 @@ impl<'a> Call<'a> {
     pub(crate) fn decode_any(op: &'a Op) -> Option<Self> {
         let mut rest = arguments(&op.value)?;
         let inputs = Some(rest.next()?).filter(|it| !it.is_empty()).and_then(|it| decode_payload(it).ok());
-        let ((sha, name), source) = (rest.next()?.split_at_checked(size_of::<Sha>())?, rest.next()?);
+        let (sha, name) = rest.next()?.split_at_checked(size_of::<Sha>())?;
+        let source = rest.next()?;
         let entry_point = if name.is_empty() { EntryPoint::Script } else { EntryPoint::Function(name) };
         let user = match rest.next()? {
             [] => None,
@@ -296,7 +300,8 @@ pub(crate) fn run_beside(op: &mut Op, key: &Bytes) {
     let (database, name) = database::split(key);
     if is_keyless(op) && database == database::split(&op.key).0 {
         let value = encode_parts(1, &[name].into_iter().chain(parts(&op.value[1..])).collect::<ArgRefs<'_>>());
-        (op.key, op.value) = (key.clone(), value);
+        op.key = key.clone();
+        op.value = value;
     }
 }
 
@@ -315,7 +320,8 @@ pub(crate) fn next_attempt(op: &Op, reply: &[u8]) -> Option<Op> {
     let encoded =
         BASE64_STANDARD.decode(reply.strip_prefix(b"-")?.strip_prefix(RERUN.as_bytes())?.trim_ascii_end()).ok()?;
     let mut found = parts(&encoded);
-    let (inputs, mut all) = (found.next(), found.collect::<Vec<_>>());
+    let inputs = found.next();
+    let mut all = found.collect::<Vec<_>>();
     let Some((inputs, &first)) = inputs.zip(all.first()) else { return Some(op.clone()) };
     let mut rest = &op.value[..];
     let declared = all.len() + take_varint(&mut rest)?;

@@ -126,12 +126,10 @@ mod tests {
 
     #[test]
     fn conditions_compare_with_the_present_deadline() {
-        let (nx, xx, gt, lt) = (
-            ExpireWhen { no_deadline: true, ..ExpireWhen::default() },
-            ExpireWhen { deadline: true, ..ExpireWhen::default() },
-            ExpireWhen { later: true, ..ExpireWhen::default() },
-            ExpireWhen { earlier: true, ..ExpireWhen::default() },
-        );
+        let nx = ExpireWhen { no_deadline: true, ..ExpireWhen::default() };
+        let xx = ExpireWhen { deadline: true, ..ExpireWhen::default() };
+        let gt = ExpireWhen { later: true, ..ExpireWhen::default() };
+        let lt = ExpireWhen { earlier: true, ..ExpireWhen::default() };
         for (when, present, expected) in [
             (ExpireWhen::default(), None, true),
             (nx, None, true),

@@ -129,7 +129,9 @@ fn parse_policy(arg: &[u8]) -> Result<Policy, &'static str> {
 }
 
 fn parse_list(options: &[Bytes]) -> Result<Subcommand, ErrorText> {
-    let (mut options, mut pattern, mut with_code) = (options.iter(), None, false);
+    let mut options = options.iter();
+    let mut pattern = None;
+    let mut with_code = false;
     while let Some(option) = options.next() {
         if !with_code && is(option, "withcode") {
             with_code = true;

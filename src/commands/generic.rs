@@ -49,7 +49,9 @@ pub(super) fn encode(command: &Command, args: &mut Args) -> Result<Parsed, Error
     }
     let mut value = Vec::with_capacity(bytes);
     put_varint(&mut value, others.len());
-    parts.for_each(|part| put_bytes(&mut value, part));
+    for part in parts {
+        put_bytes(&mut value, part);
+    }
     let act = OpKind::Command { writes: command.writes() };
     Ok(Parsed::Request(Request::One(Op { key: take(args, *first), act, value: value.into() })))
 }

@@ -90,8 +90,10 @@ impl<'a> Options<'a> {
 
 /// `INCREX key [BYINT|BYFLOAT n] [LBOUND n] [UBOUND n] [SATURATE] [EX|PX|EXAT|PXAT time | PERSIST] [ENX]`
 fn run(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (options, now) = (Options::parse(&args[2..])?, tx.now());
-    let ((lower, upper), context) = (options.bounds()?, Context { now, value_bytes_max: usize::MAX });
+    let options = Options::parse(&args[2..])?;
+    let now = tx.now();
+    let (lower, upper) = options.bounds()?;
+    let context = Context { now, value_bytes_max: usize::MAX };
     let deadline = match options.expiry {
         Some((format, time)) => Some(tx.deadline(expiry_args::positive(time, format, "increx", &context)?)),
         None if options.keeps_expiry => return Err("ERR ENX flag requires an expiration".into()),

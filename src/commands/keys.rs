@@ -66,7 +66,10 @@ fn keys_matching(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 
 fn scan(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let cursor = number::cursor(&args[1]).ok_or("ERR invalid cursor")?;
-    let (mut pattern, mut count, mut nothing, mut replicas) = (None, SCAN_COUNT_DEFAULT, false, false);
+    let mut pattern = None;
+    let mut count = SCAN_COUNT_DEFAULT;
+    let mut nothing = false;
+    let mut replicas = false;
     let mut action = Action::List;
     let mut at = 2;
     while at < args.len() {
@@ -82,7 +85,8 @@ fn scan(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         } else if is(&args[at], "type") {
             let names = CollectionType::ALL.map(CollectionType::name);
             let name = names.into_iter().chain(["string"]).find(|name| is(&args[at + 1], name));
-            (action, nothing) = (name.map_or(Action::List, Action::ListType), name.is_none());
+            action = name.map_or(Action::List, Action::ListType);
+            nothing = name.is_none();
         } else if is(&args[at], "from") && is(&args[at + 1], "replicas") {
             replicas = true;
         } else {

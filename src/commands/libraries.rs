@@ -37,7 +37,8 @@ pub(crate) fn parse_header(source: &[u8]) -> Result<String, ErrorText> {
         return Err("ERR Missing library metadata".into());
     }
     let line = &source[..memchr::memchr(b'\n', source).ok_or(INVALID_HEADER)?];
-    let (words, mut name) = (inline::split(line).map_err(|_| INVALID_HEADER)?, None);
+    let words = inline::split(line).map_err(|_| INVALID_HEADER)?;
+    let mut name = None;
     for word in &words[1..] {
         match word.split_at_checked("name=".len()).filter(|(key, _)| is(key, "name=")) {
             Some((_, value)) if name.is_none() => name = Some(value),
@@ -88,7 +89,9 @@ impl Library {
             (Value::bulk("engine"), Value::bulk("LUA")),
             (Value::bulk("functions"), Value::Array(self.functions.iter().map(Function::describe).collect())),
         ];
-        fields.extend(with_code.then(|| (Value::bulk("library_code"), Value::Bulk(self.source.clone()))));
+        if with_code {
+            fields.push((Value::bulk("library_code"), Value::Bulk(self.source.clone())));
+        }
         Value::Map(fields)
     }
 }
@@ -147,7 +150,8 @@ impl Edit {
             }
             Self::Delete(_) => return Err("ERR Library not found".into()),
         };
-        let (mut added, mut values) = (Libraries::default(), BTreeMap::new());
+        let mut added = Libraries::default();
+        let mut values = BTreeMap::new();
         for library in self.added() {
             if values.insert(Bytes::from(library.name.clone()), library.encode()).is_some() {
                 return Err(already_exists(&library.name));
@@ -155,7 +159,8 @@ impl Edit {
             added.require_new_functions(library)?;
             added.index(library);
         }
-        let (mut changes, mut kept) = (Vec::new(), Libraries::default());
+        let mut changes = Vec::new();
+        let mut kept = Libraries::default();
         for (name, value) in catalog.iter(Section::Libraries) {
             match (policy, values.get(name.as_bytes())) {
                 (Policy::Flush, _) => changes.push(change(name, None)),
@@ -163,7 +168,11 @@ impl Edit {
                     return Err(format!("ERR Library {quote}{name}{quote} already exists").into());
                 }
                 (_, Some(_)) => {}
-                (_, None) => Library::decode(name, value).iter().for_each(|library| kept.index(library)),
+                (_, None) => {
+                    if let Some(library) = &Library::decode(name, value) {
+                        kept.index(library);
+                    }
+                }
             }
         }
         for library in self.added() {
@@ -235,7 +244,9 @@ impl Libraries {
     pub(crate) fn to_rdb(&self) -> Vec<u8> {
         let write = || {
             let mut file = Writer::new(Vec::new(), Target::Redis7)?;
-            self.all.iter().try_for_each(|library| file.library(&library.source))?;
+            for library in &self.all {
+                file.library(&library.source)?;
+            }
             file.finish()
         };
         write().expect("writing to a vector cannot fail")

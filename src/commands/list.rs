@@ -130,7 +130,9 @@ fn take(list: &mut Editor<'_>, end: End, count: Option<usize>, out: &mut ReplyWr
         Some(_) if elements.is_empty() => out.null_array(),
         Some(_) => {
             out.array(range.len());
-            end.walk(elements.range(range.clone())).for_each(|pair| out.bulk(pair.key));
+            for pair in end.walk(elements.range(range.clone())) {
+                out.bulk(pair.key);
+            }
         }
     }
     if !range.is_empty() {
@@ -245,16 +247,20 @@ fn lset(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
 }
 
 fn lrange(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (start, stop) = (integer(args[2])?, integer(args[3])?);
+    let start = integer(args[2])?;
+    let stop = integer(args[3])?;
     let elements = tx.read(List, Access::Read)?.section(ELEMENTS);
     let range = index_range(start, stop, elements.len());
     out.array(range.len());
-    elements.range(range).for_each(|pair| out.bulk(pair.key));
+    for pair in elements.range(range) {
+        out.bulk(pair.key);
+    }
     Ok(())
 }
 
 fn ltrim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (start, stop) = (integer(args[2])?, integer(args[3])?);
+    let start = integer(args[2])?;
+    let stop = integer(args[3])?;
     tx.update(List, |list| {
         let kept = index_range(start, stop, list.section(ELEMENTS).len());
         list.remove(ELEMENTS, kept.end..usize::MAX);
@@ -304,14 +310,19 @@ fn lrem(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
             list.notify(Classes::LIST, "lrem");
         }
         // Remove from the tail, so that the remaining indices stay valid.
-        end.select([Back, Front]).walk(runs.into_iter()).for_each(|run| list.remove(ELEMENTS, run));
+        for run in end.select([Back, Front]).walk(runs.into_iter()) {
+            list.remove(ELEMENTS, run);
+        }
         Ok(())
     })
 }
 
 /// `LPOS key element [RANK rank] [COUNT count] [MAXLEN length]`
 fn lpos(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (mut end, mut rank, mut count, mut max_len) = (Front, 1, None, 0);
+    let mut end = Front;
+    let mut rank = 1;
+    let mut count = None;
+    let mut max_len = 0;
     for option in args[3..].chunks(2) {
         match option {
             [name, b"0"] if is(name, "rank") => return Err(ZERO_RANK.into()),
@@ -334,6 +345,8 @@ fn lpos(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
     } else if indices.is_empty() {
         out.null();
     }
-    indices.into_iter().for_each(|index| out.int(index));
+    for index in indices {
+        out.int(index);
+    }
     Ok(())
 }

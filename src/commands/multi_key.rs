@@ -47,7 +47,9 @@ fn multi_key(multi_key: MultiKeyCommand) -> Result<Parsed, ErrorText> {
 }
 
 fn copy(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    let (mut replace, mut to, mut at) = (false, args[2].clone(), 3);
+    let mut replace = false;
+    let mut to = args[2].clone();
+    let mut at = 3;
     while let Some(option) = args.get(at) {
         if is(option, "replace") {
             replace = true;
@@ -86,7 +88,10 @@ fn bitop(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 }
 
 fn lcs(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    let (mut idx, mut len, mut with_length, mut shortest) = (false, false, false, 0);
+    let mut idx = false;
+    let mut len = false;
+    let mut with_length = false;
+    let mut shortest = 0;
     let mut at = 3;
     while let Some(option) = args.get(at) {
         if is(option, "idx") {

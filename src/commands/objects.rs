@@ -88,7 +88,10 @@ fn aspect(args: &mut Args, key: usize, aspect: Aspect) -> Result<Parsed, ErrorTe
 /// Unlike Redis, validates the TTL and payload before it looks up the key. `IDLETIME` and `FREQ` are validated and
 /// ignored.
 fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    let (mut replaces, mut form, mut idle, mut frequency) = (false, ExpiryFormat::PX, false, false);
+    let mut replaces = false;
+    let mut form = ExpiryFormat::PX;
+    let mut idle = false;
+    let mut frequency = false;
     let mut at = 4;
     while let Some(option) = args.get(at) {
         let more = at + 1 < args.len();
@@ -173,7 +176,8 @@ const MEMORY_HELP: &[&str] = &[
 ];
 
 pub(crate) fn run_describe(tx: &mut dyn Transaction, aspect: Aspect) -> CommandResult {
-    let (now, wall) = (tx.now(), tx.wall());
+    let now = tx.now();
+    let wall = tx.wall();
     let Some(stored) = tx.get(Access::Inspect) else { return Ok(Reply::Null) };
     Ok(match aspect {
         Aspect::Encoding => match stored.kind {
@@ -286,7 +290,8 @@ mod tests {
             args.extend(options.split(' ').filter(|option| !option.is_empty()).map(str::as_bytes));
             parsed(&args)
         };
-        let (absent, always) = ((When::Absent, SetReply::Restored), (When::Always, SetReply::Done));
+        let absent = (When::Absent, SetReply::Restored);
+        let always = (When::Always, SetReply::Done);
         for (ttl, options, expiry, (when, answer)) in [
             ("0", "", Expiry::Clear, absent),
             ("0", "ABSTTL REPLACE IDLETIME 5", Expiry::Clear, always),

@@ -84,7 +84,8 @@ pub(crate) fn run(
     for (key, source) in sources {
         copies.insert(&key[..], if let Source::Copy(bytes) = source { Some(Copied::decode(bytes)?) } else { None });
     }
-    let (mut effects, mut reply) = (Effects::default(), Vec::new());
+    let mut effects = Effects::default();
+    let mut reply = Vec::new();
     let mut out = ReplyWriter::new(&mut reply, if is_resp3 { Wire::Resp3 } else { Wire::Resp2 });
     let overlay: &mut dyn Transaction = &mut Overlay { tx, copy: None, copies: &copies, writes, effects: &mut effects };
     overlay.on(first_key, |tx| run(tx, args, &mut out))?;
@@ -214,7 +215,9 @@ impl Transaction for Overlay<'_> {
     }
 
     fn on_with(&mut self, key: &[u8], run: &mut dyn FnMut(&mut dyn Transaction)) -> Result<(), ErrorText> {
-        let (copies, writes, effects) = (self.copies, self.writes, &mut *self.effects);
+        let copies = self.copies;
+        let writes = self.writes;
+        let effects = &mut *self.effects;
         let copy = match copies.get(key) {
             Some(None) => {
                 return self.tx.on_with(key, &mut |tx| run(&mut Overlay { tx, copy: None, copies, writes, effects }));

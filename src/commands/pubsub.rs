@@ -113,7 +113,9 @@ fn of(command: PubSubCommand) -> Result<Parsed, ErrorText> {
 
 /// Takes `args[first..]` as channel names or patterns.
 fn names(kind: Kind, args: &mut Args, first: usize) -> Result<Vec<Bytes>, ErrorText> {
-    args.iter().skip(first).try_for_each(|name| bounded(kind, name))?;
+    for name in args.iter().skip(first) {
+        bounded(kind, name)?;
+    }
     Ok(args.drain(first..).collect())
 }
 
@@ -135,7 +137,8 @@ fn leave(kind: Kind, args: &mut Args) -> Result<Parsed, ErrorText> {
 }
 
 fn post(kind: Kind, args: &mut Args) -> Result<Parsed, ErrorText> {
-    let (channel, payload) = (take(args, 1), take(args, 2));
+    let channel = take(args, 1);
+    let payload = take(args, 2);
     bounded(kind, &channel)?;
     of(PubSubCommand::Publish { kind, channel, payload })
 }

@@ -66,10 +66,20 @@ impl Request {
             Self::One(op) if is_keyless(op) => {}
             Self::One(op) => {
                 visit(&op.key);
-                generic::other_stored_keys(op).for_each(|key| visit(&key));
+                for key in generic::other_stored_keys(op) {
+                    visit(&key);
+                }
             }
-            Self::Many(_, ops) => ops.iter().for_each(|op| visit(&op.key)),
-            Self::Several(command) => command.keys().into_iter().for_each(visit),
+            Self::Many(_, ops) => {
+                for op in ops {
+                    visit(&op.key);
+                }
+            }
+            Self::Several(command) => {
+                for key in command.keys() {
+                    visit(key);
+                }
+            }
             Self::Cluster(_) => {}
         }
     }

@@ -18,7 +18,9 @@ pub(super) fn encode(user: &User) -> Vec<u8> {
         encoded.extend(rules.permissions_text());
     } else {
         encoded.push(user.right() as u8);
-        user.prefixes().iter().for_each(|prefix| put_bytes(&mut encoded, prefix));
+        for prefix in user.prefixes() {
+            put_bytes(&mut encoded, prefix);
+        }
     }
     encoded
 }

@@ -100,7 +100,9 @@ pub(super) fn in_reply_order(mut members: Vec<&[u8]>) -> Vec<&[u8]> {
 
 fn write_set(out: &mut ReplyWriter<'_>, members: Vec<&[u8]>) {
     out.set(members.len());
-    in_reply_order(members).into_iter().for_each(|member| out.bulk(member));
+    for member in in_reply_order(members) {
+        out.bulk(member);
+    }
 }
 
 fn read(tx: &mut dyn Transaction) -> Result<Dict<'_>, ErrorText> {
@@ -162,7 +164,9 @@ fn spop(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
             write_set(out, members(set).collect());
         } else {
             out.set(indices.len());
-            popped.for_each(|member| out.bulk(member));
+            for member in popped {
+                out.bulk(member);
+            }
         }
         let section = if set.is_large { dict::LARGE } else { dict::SMALL };
         indices.sort_unstable();
@@ -183,7 +187,9 @@ fn scard(tx: &mut dyn Transaction, _: &[&[u8]], out: &mut ReplyWriter<'_>) -> Re
 fn smismember(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let set = read(tx)?;
     out.array(args.len() - 2);
-    args[2..].iter().for_each(|member| out.int(set.get(member).is_some()));
+    for member in &args[2..] {
+        out.int(set.get(member).is_some());
+    }
     Ok(())
 }
 
@@ -198,7 +204,8 @@ fn srandmember(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'
         [count] => sample_count(count)?,
         _ => return Err(SYNTAX.into()),
     };
-    let (rng, set) = (tx.rng(), read(tx)?);
+    let rng = tx.rng();
+    let set = read(tx)?;
     let mut selected = sample(rng, count, set.len(), 0, |index| Some(set.at(index)?.key))?;
     if args.len() == 2 {
         out.bulk_or_null(selected.pop());
@@ -209,19 +216,24 @@ fn srandmember(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'
         selected = in_reply_order(selected);
     }
     out.array(selected.len());
-    selected.into_iter().for_each(|member| out.bulk(member));
+    for member in selected {
+        out.bulk(member);
+    }
     Ok(())
 }
 
 fn sscan(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (cursor, set) = (scan_cursor(args[2])?, read(tx)?);
+    let cursor = scan_cursor(args[2])?;
+    let set = read(tx)?;
     // Redis ignores the options if the key is absent.
     let options = ScanOptions::parse(if set.len() == 0 { &[] } else { &args[3..] }, Set)?;
     let (pairs, next) = set.scan(cursor, if is_intset(members(set)) { INTSET_LEN_MAX } else { options.count });
     let mut page = in_reply_order(pairs.into_iter().map(|pair| pair.key).collect());
     page.retain(|member| options.matches(member));
     scan_header(out, next, page.len());
-    page.into_iter().for_each(|member| out.bulk(member));
+    for member in page {
+        out.bulk(member);
+    }
     Ok(())
 }
 
@@ -234,7 +246,8 @@ struct Operands {
 impl Operands {
     fn read(tx: &mut dyn Transaction, keys: &[&[u8]]) -> Result<Self, ErrorText> {
         let mut read = |key| tx.on(key, |tx| Ok(tx.read(Set, Access::Read)?.to_collection()));
-        let (first, mut others) = (read(keys[0])?, BTreeMap::new());
+        let first = read(keys[0])?;
+        let mut others = BTreeMap::new();
         for key in &keys[1..] {
             others.insert(key, read(key)?);
         }
@@ -296,7 +309,8 @@ fn store(
     operation: Operation,
     event: &'static str,
 ) -> Result<(), ErrorText> {
-    let (sets, mut result) = (Operands::read(tx, &args[2..])?, Collection::new(Set));
+    let sets = Operands::read(tx, &args[2..])?;
+    let mut result = Collection::new(Set);
     let members = operation(&sets)?;
     for member in &members {
         dict::put(&mut result.edit(None), member, &[]);

@@ -83,14 +83,16 @@ impl<'a> Options<'a> {
                 }
                 [pattern, after @ ..] if is(name, "by") => {
                     options.sorts &= wildcard(pattern).is_some();
-                    (options.by, rest) = (options.sorts.then_some(*pattern), after);
+                    options.by = options.sorts.then_some(*pattern);
+                    rest = after;
                 }
                 [pattern, after @ ..] if is(name, "get") => {
                     options.get.push(pattern);
                     rest = after;
                 }
                 [_, after @ ..] if is(name, "store") && is(args[0], "sort") => {
-                    (options.store, rest) = (Some(args.len() - rest.len()), after)
+                    options.store = Some(args.len() - rest.len());
+                    rest = after;
                 }
                 _ if is(name, "alpha") => options.alpha = true,
                 _ => options.from = End::parse(name, ["asc", "desc"])?,
@@ -156,7 +158,8 @@ fn lookup_all<'a>(
     if patterns.len().saturating_mul(elements.len()) > LOOKUPS_MAX {
         return Err(format!("ERR SORT would exceed the limit of {LOOKUPS_MAX} values").into());
     }
-    let (mut values, mut bytes) = (Vec::new(), 0);
+    let mut values = Vec::new();
+    let mut bytes = 0;
     for element in elements {
         for pattern in patterns {
             let value = lookup(tx, pattern, element)?;
@@ -224,7 +227,8 @@ fn sort(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
     let source = snapshot.view();
     if !options.sorts && source.kind == Set && (options.store.is_some() || args.ends_with(&[SCRIPTED])) {
         // A set has no order of its own, so Redis sorts it to make stored lists and scripts deterministic.
-        (options.sorts, options.alpha) = (true, true);
+        options.sorts = true;
+        options.alpha = true;
     }
     let selected = if options.sorts {
         sorted(tx, source, &options)?
@@ -234,11 +238,15 @@ fn sort(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
     let values = lookup_all(tx, &options.get, &selected)?;
     if options.store.is_none() {
         out.array(values.len());
-        values.iter().for_each(|value| out.bulk_or_null(value.as_deref()));
+        for value in &values {
+            out.bulk_or_null(value.as_deref());
+        }
         return Ok(());
     }
     out.int(values.len());
     let mut list = Collection::new(List);
-    values.into_iter().for_each(|value| list.edit(None).push(ELEMENTS, &value.unwrap_or_default(), b""));
+    for value in values {
+        list.edit(None).push(ELEMENTS, &value.unwrap_or_default(), b"");
+    }
     store_result(tx, &list, Classes::LIST, "sortstore")
 }

@@ -193,7 +193,8 @@ impl Command {
     pub(super) const fn flags(mut self, flags: &'static str, categories: &'static str) -> Self {
         self.flags = flags;
         self.is_fast = contains(flags, "fast");
-        (self.writes, self.needs_memory) = (contains(flags, "write"), contains(flags, "denyoom"));
+        self.writes = contains(flags, "write");
+        self.needs_memory = contains(flags, "denyoom");
         self.may_block = contains(flags, "blocking");
         self.categories = categories;
         self.with_if(Flag::Admin, contains(flags, "admin"))
@@ -291,7 +292,10 @@ impl Command {
         complexity: &'static str,
         summary: &'static str,
     ) -> Self {
-        (self.group, self.since, self.complexity, self.summary) = (group, since, complexity, summary);
+        self.group = group;
+        self.since = since;
+        self.complexity = complexity;
+        self.summary = summary;
         self.with_if(Flag::StoresData, matches!(group.as_bytes(), b"string" | b"hash" | b"hyperloglog"))
     }
 

@@ -181,7 +181,9 @@ mod tests {
 
     fn replies(parts: &[ReplyRef<'_>]) -> ReplyBuf {
         let mut replies = ReplyBuf::new(Wire::Resp2);
-        parts.iter().for_each(|part| replies.reply(part.clone()));
+        for part in parts {
+            replies.reply(part.clone());
+        }
         replies
     }
 
@@ -194,7 +196,10 @@ mod tests {
 
     #[test]
     fn replies_reflect_skipped_and_failed_steps() {
-        let (go, stop, over, done) = (ReplyRef::Int(1), ReplyRef::Int(0), ReplyRef::Null, ReplyRef::Int(5));
+        let go = ReplyRef::Int(1);
+        let stop = ReplyRef::Int(0);
+        let over = ReplyRef::Null;
+        let done = ReplyRef::Int(5);
         let full = || ReplyRef::Error("OOM full".into());
         let copy = |replace| MultiKeyCommand::Copy { from: "a".into(), to: "b".into(), replace };
         let rename =
@@ -224,7 +229,9 @@ mod tests {
 
     #[test]
     fn msetnx_reports_partial_oom_as_unknown() {
-        let (absent, present, set) = (ReplyRef::Int(1), ReplyRef::Int(0), ReplyRef::Ok);
+        let absent = ReplyRef::Int(1);
+        let present = ReplyRef::Int(0);
+        let set = ReplyRef::Ok;
         let full = || ReplyRef::Error("OOM full".into());
         let answer = |parts: [ReplyRef<'_>; 4]| {
             let mut out = ReplyBuf::new(Wire::Resp2);

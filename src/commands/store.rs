@@ -114,7 +114,8 @@ impl dyn Transaction + '_ {
         kind: CollectionType,
         edit: impl FnOnce(&mut Editor<'_>) -> Result<R, ErrorText>,
     ) -> Result<R, ErrorText> {
-        let (mut edit, mut result) = (Some(edit), None);
+        let mut edit = Some(edit);
+        let mut result = None;
         self.update_with(kind, &mut |editor| result = edit.take().map(|edit| edit(editor)))?;
         result.expect("the store calls the closure once")
     }
@@ -125,7 +126,8 @@ impl dyn Transaction + '_ {
         key: &[u8],
         run: impl FnOnce(&mut dyn Transaction) -> Result<R, ErrorText>,
     ) -> Result<R, ErrorText> {
-        let (mut run, mut result) = (Some(run), None);
+        let mut run = Some(run);
+        let mut result = None;
         self.on_with(key, &mut |tx| result = run.take().map(|run| run(tx)))?;
         result.expect("the store calls the closure once")
     }

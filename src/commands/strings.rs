@@ -266,7 +266,8 @@ fn msetnx(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 }
 
 fn getrange(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    let (start, end) = (integer(&args[2])?, integer(&args[3])?);
+    let start = integer(&args[2])?;
+    let end = integer(&args[3])?;
     Ok(one(take(args, 1), OpKind::GetRange { start, end }))
 }
 
@@ -363,7 +364,8 @@ pub(crate) fn run_getdel(tx: &mut dyn Transaction) -> CommandResult {
 }
 
 pub(crate) fn run_getex(tx: &mut dyn Transaction, expiry: Expiry) -> CommandResult {
-    let (now, wall) = (tx.now(), tx.wall());
+    let now = tx.now();
+    let wall = tx.wall();
     let Some(stored) = tx.get(Access::Read) else { return Ok(Reply::Null) };
     let reply = stored.to_reply();
     match expiry {
@@ -418,7 +420,8 @@ fn range(len: usize, start: i64, end: i64) -> Option<std::ops::Range<usize>> {
     }
     let len_i64 = i64::try_from(len).ok()?;
     let from_end = |at: i64| if at < 0 { len_i64.saturating_add(at).max(0) } else { at };
-    let (start, end) = (from_end(start), from_end(end).min(len_i64 - 1));
+    let start = from_end(start);
+    let end = from_end(end).min(len_i64 - 1);
     (start <= end && len > 0).then(|| start as usize..end as usize + 1)
 }
 

@@ -47,7 +47,8 @@ const FAMILIES: &[&[Command]] = &[
 ];
 
 const COUNT: usize = {
-    let (mut count, mut family) = (0, 0);
+    let mut count = 0;
+    let mut family = 0;
     while family < FAMILIES.len() {
         count += FAMILIES[family].len();
         family += 1;
@@ -58,7 +59,8 @@ const COUNT: usize = {
 /// All top-level commands.
 pub static COMMANDS: [Command; COUNT] = {
     let mut all = [FAMILIES[0][0]; COUNT];
-    let (mut count, mut family) = (0, 0);
+    let mut count = 0;
+    let mut family = 0;
     while family < FAMILIES.len() {
         let mut at = 0;
         while at < FAMILIES[family].len() {
@@ -93,7 +95,8 @@ static INDEX: [u16; INDEX_SLOTS] = {
 
 /// The [`digest`] of each command's name, and whether the digest and the length identify the name.
 static DIGESTS: [(u64, bool); COUNT] = {
-    let (mut digests, mut command) = ([(0, false); COUNT], 0);
+    let mut digests = [(0, false); COUNT];
+    let mut command = 0;
     while command < COUNT {
         let name = COMMANDS[command].name;
         let is_exact =
@@ -126,7 +129,8 @@ pub fn lookup(name: &[u8]) -> Option<&'static Command> {
     let mut slot = slot_of(wanted);
     loop {
         let index = usize::from(INDEX[slot]);
-        let (command, (digest, is_exact)) = (COMMANDS.get(index)?, DIGESTS[index]);
+        let command = COMMANDS.get(index)?;
+        let (digest, is_exact) = DIGESTS[index];
         let own = command.name.as_bytes();
         if digest == wanted && own.len() == name.len() && (is_exact || own.eq_ignore_ascii_case(name)) {
             return Some(command);

@@ -30,7 +30,8 @@ pub(crate) struct Options {
 impl Options {
     /// Parses the arguments after the subcommand. Returns `None` for `OFF`.
     pub(crate) fn parse(args: &[Bytes]) -> Result<Option<Self>, ErrorText> {
-        let (mut options, mut args) = (Self::default(), args.iter());
+        let mut options = Self::default();
+        let mut args = args.iter();
         let mode = args.next().ok_or(SYNTAX)?;
         while let Some(arg) = args.next() {
             match &arg.to_ascii_lowercase()[..] {
@@ -78,7 +79,8 @@ impl Options {
         }
         self.prefixes.extend(current.iter().flat_map(|current| current.prefixes.iter().cloned()));
         if let Some((a, b)) = self.prefixes.iter().zip(self.prefixes.iter().skip(1)).find(|(a, b)| b.starts_with(a)) {
-            let (a, b) = (a.escape_ascii(), b.escape_ascii());
+            let a = a.escape_ascii();
+            let b = b.escape_ascii();
             let rule = "Prefixes for a single client must not overlap.";
             return Err(format!("ERR Prefix '{a}' overlaps with another provided prefix '{b}'. {rule}").into());
         }

@@ -34,8 +34,8 @@ mod tests {
 
         let mut stream = Collection::new(CollectionType::Stream);
         let is_needed = |stream: &Collection| {
-            let (options, payload) =
-                ((Expiry::Keep, When::Always, SetReply::Moved), dump::pack_collection(stream.view()));
+            let options = (Expiry::Keep, When::Always, SetReply::Moved);
+            let payload = dump::pack_collection(stream.view());
             needs_extended_commands(&crate::commands::restore::op("k".into(), options, &payload.unwrap()))
         };
         Header::default().save(&mut stream.edit(None));

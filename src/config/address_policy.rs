@@ -50,7 +50,8 @@ pub(crate) struct AddressPolicy {
 impl AddressPolicy {
     /// Checks an address that `host` resolved to.
     pub(crate) fn check(&self, host: &str, address: IpAddr) -> Result<(), Refused> {
-        let (host, address) = (normalise(host), canonical(address));
+        let host = normalise(host);
+        let address = canonical(address);
         let (is_reserved, is_link_local) = match address {
             IpAddr::V4(v4) => (v4.octets()[0] == 0 || v4.is_broadcast(), v4.is_link_local()),
             IpAddr::V6(v6) => (v6.is_unspecified(), v6.is_unicast_link_local()),
@@ -177,7 +178,8 @@ mod tests {
     proptest! {
         #[test]
         fn ipv6_forms_of_an_address_get_the_same_result(bits: u32, list in "|64\\.0\\.0\\.0/2", loopback: bool) {
-            let (policy, v4) = (policy(&list, loopback), Ipv4Addr::from(bits));
+            let policy = policy(&list, loopback);
+            let v4 = Ipv4Addr::from(bits);
             for host in [format!("[::ffff:{v4}]"), format!("[64:ff9b::{v4}]")] {
                 prop_assert_eq!(policy.check_host(&host), policy.check("a.example", v4.into()));
             }

@@ -27,7 +27,8 @@ impl Memcached {
             None => ITEM_BYTES_DEFAULT.min(largest),
             Some(text) => {
                 let value = parse_size(text).ok_or_else(|| bad(ITEM_SIZE, text, SIZE))?;
-                let (min, max) = (ITEM_BYTES[0], ITEM_BYTES[1].min(largest as u64));
+                let min = ITEM_BYTES[0];
+                let max = ITEM_BYTES[1].min(largest as u64);
                 let fits = usize::try_from(value).ok().filter(|_| (min..=max).contains(&value));
                 fits.ok_or(ConfigError::OutOfRange { name: ITEM_SIZE, value, min, max })?
             }

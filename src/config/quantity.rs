@@ -25,7 +25,8 @@ pub fn parse_duration(mut text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
-    let (mut total, mut last_factor) = (0u64, u64::MAX);
+    let mut total = 0u64;
+    let mut last_factor = u64::MAX;
     loop {
         let (number, rest) = split_number(text);
         let unit;
@@ -33,7 +34,8 @@ pub fn parse_duration(mut text: &str) -> Option<Duration> {
         // `M` often means months.
         let (_, factor) = DURATION_UNITS.iter().find(|(name, _)| unit.eq_ignore_ascii_case(name) && unit != "M")?;
         let (ms, _) = scale(number, *factor).filter(|(_, is_exact)| *is_exact && *factor < last_factor)?;
-        (total, last_factor) = (total.checked_add(ms)?, *factor);
+        total = total.checked_add(ms)?;
+        last_factor = *factor;
         if text.is_empty() {
             return Some(Duration::from_millis(total));
         }

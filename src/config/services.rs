@@ -199,8 +199,8 @@ fn check_ports(config: &Config, ports: [(&'static str, Option<u16>); 3]) -> Resu
 impl Services {
     pub(crate) fn new(settings: ServiceSettings, config: &Config) -> Result<Self, ConfigError> {
         let port = |name, text: Option<String>| text.map(|text| number(name, &text, 0..=u16::MAX)).transpose();
-        let (grpc_port, replica_port) =
-            (port("grpc-port", settings.grpc_port)?, port("replica-port", settings.replica_port)?);
+        let grpc_port = port("grpc-port", settings.grpc_port)?;
+        let replica_port = port("replica-port", settings.replica_port)?;
         let sentinel = Sentinel::new(settings.sentinel)?;
         let sentinel_port = sentinel.as_ref().map(|sentinel| sentinel.port);
         check_ports(

@@ -55,7 +55,11 @@ fn the_admin_port_follows_the_main_port_unless_named() {
         ("5000", text("0"), AdminPort::Off),
         ("0", text("7000"), AdminPort::At(7000)),
     ] {
-        let config = with(|s| (s.port, s.admin_port) = (text(port), admin.clone())).unwrap();
+        let config = with(|s| {
+            s.port = text(port);
+            s.admin_port = admin.clone();
+        })
+        .unwrap();
         assert_eq!(config.admin, expected, "{port} {admin:?}");
     }
     let error = with(|s| s.admin_port = text("5000")).unwrap_err();
@@ -77,11 +81,19 @@ fn non_loopback_host_requires_tls_or_insecure() {
     for (host, exposed) in
         [("127.0.0.1", false), ("localhost", false), ("::1", false), ("127.9.9.9", false), ("10.0.0.1", true)]
     {
-        let open = with(|s| (s.host, s.insecure) = (text(host), text("true"))).unwrap();
+        let open = with(|s| {
+            s.host = text(host);
+            s.insecure = text("true");
+        })
+        .unwrap();
         assert_eq!(open.is_exposed(), exposed, "{host}");
         let plain = with(|s| s.host = text(host));
         assert_eq!(matches!(plain, Err(ConfigError::PlainText { .. })), exposed, "{host}");
-        let tls = with(|s| (s.host, s.tls_cert, s.tls_key) = (text(host), text("a.pem"), text("a-key.pem")));
+        let tls = with(|s| {
+            s.host = text(host);
+            s.tls_cert = text("a.pem");
+            s.tls_key = text("a-key.pem");
+        });
         assert!(tls.is_ok(), "{host}");
     }
     assert!(with(|s| s.host = text("example.org")).is_err(), "a name may stand for several addresses");
@@ -154,10 +166,20 @@ fn memory_and_values_are_sizes() {
     assert!(with(|s| s.max_memory = text("lots")).is_err());
     assert_eq!(with(|s| s.max_value_size = text("512mb")).unwrap().value_bytes_max, 512 << 20);
     let refuses = |memory: &str, threads: &str| {
-        with(|s| (s.max_memory, s.threads) = (text(memory), text(threads))).unwrap().refuses_large_values()
+        with(|s| {
+            s.max_memory = text(memory);
+            s.threads = text(threads);
+        })
+        .unwrap()
+        .refuses_large_values()
     };
     assert_eq!(with(|s| s.max_value_size = text("64kb")).unwrap().value_bytes_max, limits::KEY_BYTES_MAX);
-    let error = with(|s| (s.max_memory, s.threads) = (text("4mb"), text("5"))).unwrap_err().to_string();
+    let error = with(|s| {
+        s.max_memory = text("4mb");
+        s.threads = text("5");
+    })
+    .unwrap_err()
+    .to_string();
     assert!(error.starts_with("max-memory (4194304 bytes) is less than 1mb for each of the threads (5)"), "{error}");
     assert!(with(|s| (s.max_memory, s.threads) = (text("4mb"), text("4"))).is_ok());
     assert!(refuses("511mb", "1") && !refuses("512mb", "8") && !refuses("0", "2"));
@@ -185,13 +207,21 @@ fn counts_stay_in_range() {
     assert!(with(|s| s.threads = text("0")).is_err());
     assert!(with(|s| s.threads = text("257")).is_err());
     for (vnodes, weight) in [("0", "1"), ("4097", "1"), ("65537", "1"), ("1", "1025"), ("1", "65537")] {
-        let error = with(|s| (s.vnodes, s.weight) = (text(vnodes), text(weight))).unwrap_err();
+        let error = with(|s| {
+            s.vnodes = text(vnodes);
+            s.weight = text(weight);
+        })
+        .unwrap_err();
         assert!(matches!(error, ConfigError::OutOfRange { .. }), "{error}");
     }
     assert!(with(|s| s.max_connections = text("0")).is_err());
     assert_eq!(with(|s| s.weight = text("0")).unwrap().weight, 0, "a gateway");
     assert_eq!(Config::new(&Settings { port: text("1"), ..Settings::default() }, 0).unwrap().threads, 1);
-    let error = with(|s| (s.vnodes, s.weight) = (text("4096"), text("17"))).unwrap_err();
+    let error = with(|s| {
+        s.vnodes = text("4096");
+        s.weight = text("17");
+    })
+    .unwrap_err();
     assert_eq!(error, ConfigError::TooManyTokens { vnodes: 4096, weight: 17 });
     assert!(with(|s| (s.vnodes, s.weight) = (text("4096"), text("16"))).is_ok());
 }
@@ -206,7 +236,10 @@ fn failure_detection_times_fit_each_other() {
     assert!(with(|s| (s.heartbeat_interval, s.failure_timeout) = (text("40"), text("199"))).is_err());
     // These bounds match those of the failure detector.
     assert!(with(|s| (s.heartbeat_interval, s.failure_timeout) = (text("40"), text("200"))).is_ok());
-    let longest = |s: &mut Settings| (s.heartbeat_interval, s.failure_timeout) = (text("10m"), text("1h"));
+    let longest = |s: &mut Settings| {
+        s.heartbeat_interval = text("10m");
+        s.failure_timeout = text("1h");
+    };
     assert!(with(|s| (longest(s), s.forget_after = text("0")).1).is_ok());
     let error = with(|s| s.heartbeat_interval = text("5s")).unwrap_err();
     assert_eq!(error.to_string(), "heartbeat-interval (5s) must be below failure-timeout (5s)");
@@ -243,7 +276,12 @@ fn fsync_defaults_to_everysec() {
 fn tls_requires_certificate_and_key() {
     let tls = |cert: bool, key: bool, ca: bool| {
         let text = |is_given: bool| is_given.then(|| "x".to_owned());
-        with(move |s| (s.tls_cert, s.tls_key, s.tls_ca) = (text(cert), text(key), text(ca))).is_ok()
+        with(move |s| {
+            s.tls_cert = text(cert);
+            s.tls_key = text(key);
+            s.tls_ca = text(ca);
+        })
+        .is_ok()
     };
     assert!(tls(false, false, false) && tls(true, true, false) && tls(true, true, true));
     assert!(!tls(true, false, false) && !tls(false, true, true) && !tls(false, false, true));
@@ -266,7 +304,10 @@ fn validates_memcached_port_and_item_size() {
     };
     assert_eq!(items("2mb", None).unwrap().memcached.unwrap().item_bytes_max, 2 << 20);
     assert!(items("1kb", None).is_ok() && items("1023", None).is_err() && items("2mb", Some("1mb")).is_err());
-    let small = with(|s| (s.memcached_port, s.max_value_size) = (text("0"), text("64kb")));
+    let small = with(|s| {
+        s.memcached_port = text("0");
+        s.max_value_size = text("64kb");
+    });
     assert_eq!(small.unwrap().memcached.unwrap().item_bytes_max, 64 << 10);
     let main = Settings { port: text("7000"), memcached_port: text("7000"), ..Settings::default() };
     assert!(Config::new(&main, 1).is_err());
@@ -286,10 +327,18 @@ fn higher_precedence_settings_win() {
 proptest! {
     #[test]
     fn any_text_is_accepted_or_refused_in_one_line(value in "\\PC{0,40}|[0-9a-z.:\\[\\]]{0,12}|.*", field in 0usize..8) {
-        let result = with(|s| *[
-            &mut s.host, &mut s.advertise, &mut s.port, &mut s.unix, &mut s.max_memory,
-            &mut s.forget_after, &mut s.cluster_name, &mut s.weight,
-        ][field] = Some(value));
+        let result = with(|s| {
+            *[
+                &mut s.host,
+                &mut s.advertise,
+                &mut s.port,
+                &mut s.unix,
+                &mut s.max_memory,
+                &mut s.forget_after,
+                &mut s.cluster_name,
+                &mut s.weight,
+            ][field] = Some(value)
+        });
         if let Err(error) = result {
             let line = error.to_string();
             prop_assert!(!line.contains('\n') && line.len() < 500, "{line:?}");

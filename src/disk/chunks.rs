@@ -137,7 +137,8 @@ impl ChunkStore {
         if self.get(hash)?.is_some() {
             return Ok(());
         }
-        let (mut stripe, mut chunk) = (self.stripe(hash), Chunk { is_verified: true, ..Chunk::default() });
+        let mut stripe = self.stripe(hash);
+        let mut chunk = Chunk { is_verified: true, ..Chunk::default() };
         if let Some(concurrent) = stripe.get_mut(&hash) {
             concurrent.is_marked = false;
             return Ok(());

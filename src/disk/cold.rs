@@ -98,9 +98,12 @@ impl ColdStore {
         let tables = RwLock::new(Some(Tables::open(&place)?));
         let disk_bytes = AtomicU64::new(directory_bytes(&place));
         let shared = Arc::new(Shared { path: place, tables, disk_bytes, ..Shared::default() });
-        let ((to, tasks), (readers, requests)) = (channel(), channel());
+        let (to, tasks) = channel();
+        let (readers, requests) = channel();
         let spawn = |name: &str| std::thread::Builder::new().name(name.into());
-        let (writer, compacted, (compactor, written)) = (shared.clone(), shared.clone(), sync_channel(1));
+        let writer = shared.clone();
+        let compacted = shared.clone();
+        let (compactor, written) = sync_channel(1);
         spawn("cold writer").spawn(move || {
             Writer { shared: &writer, compactor, pending: Vec::new(), pending_bytes: 0, last_error: String::new() }
                 .run(&tasks);
@@ -108,7 +111,8 @@ impl ColdStore {
         spawn("cold compactor").spawn(move || compactor::run(&compacted, &written))?;
         let requests = Arc::new(Mutex::new(requests));
         for _ in 0..READERS {
-            let (reader, requests) = (shared.clone(), requests.clone());
+            let reader = shared.clone();
+            let requests = requests.clone();
             spawn("cold reader").spawn(move || read(&reader, &requests))?;
         }
         Ok(Self { shared, to, readers })
@@ -425,7 +429,9 @@ mod tests {
         let store = ColdStore::open(place.path()).expect("open store");
         let keys = [Bytes::from("a"), Bytes::from("b")];
         let keep = |key: &Bytes| store.insert([(key.clone(), version(1), Bytes::from("one"))]);
-        keys.iter().for_each(keep);
+        for key in &keys {
+            keep(key);
+        }
         store.delete(keys.iter().map(|key| (key.clone(), version(1))).collect());
         keep(&keys[1]);
         store.persist().expect("the disk works");
@@ -482,7 +488,8 @@ mod tests {
         store.insert(keys.iter().map(|key| (key.clone(), version(1), Bytes::from("v"))));
         store.insert([("other".into(), version(1), "v".into())]);
         store.persist().expect("the disk works");
-        let (mut found, mut after) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut after = None;
         loop {
             let (sender, receiver) = channel();
             let callback = move |page| sender.send(page).expect("receiver is alive");

@@ -22,7 +22,8 @@ fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     for entry in fs::read_dir(from)? {
         let name = entry?.file_name();
-        let (from, to) = (from.join(&name), to.join(name));
+        let from = from.join(&name);
+        let to = to.join(name);
         if from.is_dir() {
             copy_directory(&from, &to)?;
         } else {
@@ -42,7 +43,8 @@ impl ColdCopy {
     pub(crate) fn open(data_dir: &Path, scratch: &Path) -> io::Result<Self> {
         let open = || {
             let directory = tempfile::Builder::new().prefix("trellis-cold-").tempdir_in(scratch)?;
-            let (original, copy) = (data_dir.join(COLD), directory.path().join(COLD));
+            let original = data_dir.join(COLD);
+            let copy = directory.path().join(COLD);
             let mut tables = None;
             if original.try_exists()? {
                 copy_directory(&original, &copy)?;
@@ -73,7 +75,9 @@ impl ColdCopy {
 
     /// Creates a store in `data_dir`, which must have none, with those of `values` that can be read.
     pub(crate) fn rebuild(&self, data_dir: &Path, values: &[(Bytes, Version)]) -> io::Result<()> {
-        let (new, mut batch, mut bytes) = (Tables::open(&data_dir.join(COLD))?, Vec::new(), 0);
+        let new = Tables::open(&data_dir.join(COLD))?;
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for (key, version) in values {
             let Ok(Some(value)) = self.read(key, *version) else { continue };
             bytes += value.len() as u64;

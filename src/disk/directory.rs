@@ -276,7 +276,8 @@ impl Directory {
             self.damage.node = Some(extent.damage(NODE));
             return Ok(());
         };
-        (self.node, self.required) = (Some(record), LogPosition { log: head.follows, offset: head.before_synced });
+        self.node = Some(record);
+        self.required = LogPosition { log: head.follows, offset: head.before_synced };
         (self.node_extension, self.formats) = (blocks.pop().unwrap_or_default(), Formats::of_number(extent.format));
         self.format = extent.format;
         Ok(())
@@ -284,7 +285,8 @@ impl Directory {
 
     /// Checks that the logs reach the position in the node record, or that a later snapshot replaces it.
     fn check_required_log(&self) -> Option<Damage> {
-        let (name, LogPosition { log, offset }) = (log_name(self.required.log), self.required);
+        let name = log_name(self.required.log);
+        let LogPosition { log, offset } = self.required;
         let available = self.parts.iter().find(|part| part.name == name).map_or(0, |part| part.length);
         (available < offset && self.data <= Some(log)).then(|| Damage::new(&name, available))
     }
@@ -307,7 +309,8 @@ impl Directory {
 
     /// Returns the used logs in order, and the names of empty ones left behind by disk errors.
     fn scan_logs(&self, logs: &[u64]) -> Result<(Vec<ScannedLog>, Vec<String>), OpenError> {
-        let (mut begun, mut others): (Vec<ScannedLog>, _) = (Vec::new(), Vec::new());
+        let mut begun: Vec<ScannedLog> = Vec::new();
+        let mut others = Vec::new();
         for number in logs.iter().rev().copied() {
             let extent = self.scan(&log_name(number), |_| {})?;
             let is_empty = extent.valid_len <= FILE_HEAD_BYTES as u64;
@@ -332,7 +335,8 @@ impl Directory {
         // Number and valid length of the previous log.
         let mut last: Option<(u64, u64)> = None;
         // The end of the first incomplete log, and whether a header has declared that changes are missing.
-        let (mut incomplete, mut has_gap) = (None, false);
+        let mut incomplete = None;
+        let mut has_gap = false;
         for ScannedLog { number, head, extent } in begun {
             if extent.bad_head.is_some() {
                 return Ok(extent.bad_head);

@@ -35,7 +35,9 @@ impl File {
     fn written_back(&self) -> Vec<u8> {
         let mut bytes = self.bytes.clone();
         for range in &self.lost {
-            bytes.iter_mut().take(range.end).skip(range.start).for_each(|byte| *byte = 0);
+            for byte in bytes.iter_mut().take(range.end).skip(range.start) {
+                *byte = 0;
+            }
         }
         bytes
     }
@@ -114,7 +116,8 @@ impl FaultyFileSystem {
     pub(super) fn after_crash(&self) -> Self {
         let state = self.state();
         let files = state.files.iter().map(|file| File { on_disk: file.written_back(), ..file.clone() }).collect();
-        let (names, names_on_disk) = (state.names.clone(), state.names.clone());
+        let names = state.names.clone();
+        let names_on_disk = state.names.clone();
         Self(Arc::new(Mutex::new(State { files, names, names_on_disk, ..State::default() })))
     }
 
@@ -123,7 +126,8 @@ impl FaultyFileSystem {
         let state = self.state();
         let names = if draw.is_multiple_of(3) { &state.names } else { &state.names_on_disk };
         let torn = |file: &File| {
-            let (mut bytes, complete) = (file.on_disk.clone(), file.written_back());
+            let mut bytes = file.on_disk.clone();
+            let complete = file.written_back();
             let pending = complete.get(bytes.len()..).unwrap_or_default();
             let kept = (draw / 3) as usize % (pending.len() + 1);
             let begins = bytes.len();
@@ -136,7 +140,8 @@ impl FaultyFileSystem {
             File { on_disk: bytes.clone(), bytes, lost: Vec::new() }
         };
         let files = state.files.iter().map(torn).collect();
-        let (names, names_on_disk) = (names.clone(), names.clone());
+        let names_on_disk = names.clone();
+        let names = names.clone();
         Self(Arc::new(Mutex::new(State { files, names, names_on_disk, ..State::default() })))
     }
 
@@ -179,7 +184,9 @@ impl FileSystem for FaultyFileSystem {
         let number = state.names[name];
         let file = &mut state.files[number];
         file.bytes.truncate(length as usize);
-        file.lost.iter_mut().for_each(|range| range.end = range.end.min(length as usize));
+        for range in &mut file.lost {
+            range.end = range.end.min(length as usize);
+        }
         file.on_disk = file.written_back();
         Ok(())
     }
@@ -248,7 +255,8 @@ mod tests {
     fn pages_of_a_failed_sync_are_readable_until_the_power_fails() {
         let read = |disk: &FaultyFileSystem| io::read_to_string(disk.open("1.log").unwrap()).unwrap();
         let disk = FaultyFileSystem::default();
-        let (log, other) = (disk.create("1.log").unwrap(), disk.create("1.snapshot").unwrap());
+        let log = disk.create("1.log").unwrap();
+        let other = disk.create("1.snapshot").unwrap();
         disk.sync_names().unwrap();
         log.append(b"a").and_then(|()| log.sync()).unwrap();
         disk.fail_sync_of(".log");

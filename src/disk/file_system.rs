@@ -70,7 +70,10 @@ pub(super) fn create_dir_synced(directory: &Path) -> io::Result<()> {
     let directory = std::path::absolute(directory)?;
     let missing: Vec<&Path> = directory.ancestors().take_while(|place| !place.exists()).collect();
     DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&directory)?;
-    missing.iter().filter_map(|made| made.parent()).try_for_each(|above| File::open(above)?.sync_all())
+    for above in missing.iter().filter_map(|made| made.parent()) {
+        File::open(above)?.sync_all()?;
+    }
+    Ok(())
 }
 
 /// Opens a data directory. Returns `None` if another process holds its lock.
@@ -110,7 +113,8 @@ pub(super) fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
         let (directory, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
         io::Result::Ok((subdirectory(directory.to_owned()), name.to_string_lossy().into_owned()))
     };
-    let ((source, source_name), (target, name)) = (split(from)?, split(to)?);
+    let (source, source_name) = split(from)?;
+    let (target, name) = split(to)?;
     let mut file = source.open(&source_name)?;
     // This creates the directory. An existing target may be a link to the source, so it must not be truncated.
     let unfinished = format!("{name}.new");
@@ -226,7 +230,8 @@ impl FileSystem for OsFileSystem {
     /// The file has no name, because older releases refuse a data directory with unknown entries.
     #[cfg(target_os = "linux")]
     fn allocate(&self, bytes: u64) -> io::Result<Box<dyn Send>> {
-        let (file, bytes) = (tempfile::tempfile_in(&self.directory)?, bytes.try_into().map_err(io::Error::other)?);
+        let file = tempfile::tempfile_in(&self.directory)?;
+        let bytes = bytes.try_into().map_err(io::Error::other)?;
         nix::fcntl::fallocate(&file, nix::fcntl::FallocateFlags::empty(), 0, bytes)?;
         Ok(Box::new(file))
     }

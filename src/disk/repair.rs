@@ -22,7 +22,10 @@ impl Directory {
     /// Removes the snapshots and logs, after storing a node record that does not claim their data.
     pub(crate) fn clear(&self, node: &NodeRecord) -> io::Result<()> {
         self.require(node, LogPosition::default())?;
-        self.data_files()?.iter().try_for_each(|name| self.remove(name))
+        for name in &self.data_files()? {
+            self.remove(name)?;
+        }
+        Ok(())
     }
 
     /// Leaves only the intact blocks of a snapshot.
@@ -58,8 +61,10 @@ impl Directory {
 
     /// Replaces a file with `head` and the intact blocks among its first `length` bytes.
     fn rewrite(&self, name: &str, head: FileHead, length: u64) -> io::Result<()> {
-        let (old, unfinished) = (DamagedFile::read(&*self.fs, name)?, format!("{name}{UNFINISHED}"));
-        let (new, mut bytes) = (self.fs.create(&unfinished)?, Vec::new());
+        let old = DamagedFile::read(&*self.fs, name)?;
+        let unfinished = format!("{name}{UNFINISHED}");
+        let new = self.fs.create(&unfinished)?;
+        let mut bytes = Vec::new();
         new.append(&head.encode())?;
         for block in old.intact_blocks().iter().take_while(|block| block.end() as u64 <= length) {
             open_block(&mut bytes);

@@ -9,7 +9,8 @@ use super::subdirectory;
 
 /// Removes the Raft replicas, the node record and the logs. The caller holds the directory's lock. Blocks.
 pub(crate) fn reset_data_dir(data_dir: &Path) -> io::Result<()> {
-    let (files, replicas) = (subdirectory(data_dir.to_owned()), subdirectory(data_dir.join(raft::DIRECTORY)));
+    let files = subdirectory(data_dir.to_owned());
+    let replicas = subdirectory(data_dir.join(raft::DIRECTORY));
     for group in raft::stored_groups(&*replicas)? {
         ReplicaFiles::new(replicas.clone(), group).remove_all()?;
     }
@@ -17,6 +18,8 @@ pub(crate) fn reset_data_dir(data_dir: &Path) -> io::Result<()> {
     names.retain(|name| name == NODE || data_or_log_number(name).is_some());
     // The node record goes first, and then the newest log, so that what remains can be opened.
     names.sort_unstable();
-    names.iter().rev().try_for_each(|name| files.remove(name))?;
+    for name in names.iter().rev() {
+        files.remove(name)?;
+    }
     files.sync_names()
 }

@@ -77,7 +77,8 @@ fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
     let is_immutable = IMMUTABLE.iter().any(|name| from.ends_with(name));
     for entry in fs::read_dir(from)? {
         let name = entry?.file_name();
-        let (source, target) = (from.join(&name), to.join(&name));
+        let source = from.join(&name);
+        let target = to.join(&name);
         if source.is_dir() {
             link_tree(&source, &target)?;
             continue;

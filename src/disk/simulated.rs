@@ -86,7 +86,8 @@ impl SimulatedDisks {
 
     /// The contents of a file, which must exist.
     pub fn read(&self, file: &Path) -> Vec<u8> {
-        let ((files, name), mut bytes) = (locate(file), Vec::new());
+        let (files, name) = locate(file);
+        let mut bytes = Vec::new();
         files.open(name).and_then(|mut file| file.read_to_end(&mut bytes)).expect("the file exists");
         bytes
     }

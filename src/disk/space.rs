@@ -152,7 +152,8 @@ impl Space {
         self.store_bytes.store(store_bytes, Relaxed);
         self.measure();
         // A state ends later than it begins, so that coordination does not move back and forth.
-        let (old, free) = (self.room(), self.free_bytes());
+        let old = self.room();
+        let free = self.free_bytes();
         let slack = |room| if room >= Room::Full && room <= old { self.margin / 2 } else { 0 };
         let applies = |room: &Room| free < self.reserve_bytes(*room).saturating_add(slack(*room));
         let room = Room::ALL.into_iter().rfind(applies).unwrap_or(Room::Ample);

@@ -189,7 +189,8 @@ impl Disk {
 
     /// Returns the current status.
     pub fn status(&self, now: UnixMs) -> Status {
-        let (state, count) = (&self.state, |number: &AtomicU64| number.load(Ordering::Relaxed));
+        let state = &self.state;
+        let count = |number: &AtomicU64| number.load(Ordering::Relaxed);
         let since = count(&state.unsynced_since_ms);
         let cold_failed = self.cold.as_ref().is_some_and(ColdStore::is_failed);
         let reason = || lock(&state.reason).clone();

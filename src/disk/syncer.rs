@@ -130,7 +130,8 @@ mod tests {
         let sink = fs.create(&format!("{}{UNFINISHED}", data_name(2))).expect("no fault injected");
         sink.append(b"a part").expect("no fault injected");
         fs.fail(Fault::Broken, 0, 1);
-        let ((jobs, taken), (to, results)) = (channel(), channel());
+        let (jobs, taken) = channel();
+        let (to, results) = channel();
         jobs.send(Job::Advance { snapshot: 2, sink: sink.clone() }).expect("receiver is alive");
         jobs.send(Job::Finish { snapshot: 2, sink, cold: None }).expect("receiver is alive");
         drop(jobs);

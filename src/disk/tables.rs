@@ -168,8 +168,10 @@ impl Tables {
 
     /// Runs the leveled compactions that are due, at most as many as there are levels.
     pub(super) fn compact(&self) -> io::Result<()> {
-        (0..self.tree.tree_config().level_count)
-            .try_for_each(|_| self.tree.compact(Arc::new(Leveled::default()), LATEST).map_err(to_io_error))
+        for _ in 0..self.tree.tree_config().level_count {
+            self.tree.compact(Arc::new(Leveled::default()), LATEST).map_err(to_io_error)?;
+        }
+        Ok(())
     }
 
     /// Merges all tables, which finds the removed blobs, and deletes or rewrites blob files that earlier calls found
@@ -210,7 +212,9 @@ mod tests {
     fn put_journaled(path: &Path, values: &[(&str, &[u8])]) {
         let database = Database::builder(path).open().expect("open store");
         let keyspace = database.keyspace("values", || unreachable!("it exists")).expect("open store");
-        values.iter().for_each(|(place, value)| keyspace.insert(*place, *value).expect("the disk works"));
+        for (place, value) in values {
+            keyspace.insert(*place, *value).expect("the disk works");
+        }
     }
 
     #[test]

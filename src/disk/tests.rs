@@ -22,7 +22,8 @@ const KEYS: u64 = 7;
 const LOG_BYTES: u64 = 700;
 
 fn change(n: u64, out: &mut Vec<u8>) {
-    let (key, value) = ([(n % KEYS) as u8], [n as u8; 20]);
+    let key = [(n % KEYS) as u8];
+    let value = [n as u8; 20];
     let body = BodyRef::Live { value: &value, deadline: None, marks: ItemMetadata::default() };
     let entry = EntryRef { version: Version { time: n, origin: 1 }, body };
     Change::Entry { key: &key, entry }.encode(out);
@@ -110,8 +111,11 @@ impl TestNode {
         change(self.made, &mut again);
         self.disk.post(again, None);
         for (part, last) in [(first, false), (second, true)] {
-            let (mut page, taken) = (Vec::new(), Arc::new(AtomicBool::new(false)));
-            part.iter().for_each(|n| change(*n, &mut page));
+            let mut page = Vec::new();
+            let taken = Arc::new(AtomicBool::new(false));
+            for n in part {
+                change(*n, &mut page);
+            }
             self.disk.write_snapshot_page(wanted, page, last, taken);
         }
     }
@@ -150,7 +154,8 @@ fn acknowledged_writes_survive_any_fault() {
         for from in 0.. {
             let (faulty_fs, mut node) = start_empty(Fsync::Always);
             faulty_fs.fail(fault, from, lasts);
-            let (mut all_persisted, mut since) = (true, 0);
+            let mut all_persisted = true;
+            let mut since = 0;
             for n in 0..60 {
                 all_persisted &= node.count();
                 since += u64::from(faulty_fs.has_failed());
@@ -284,7 +289,8 @@ fn power_cut_loses_only_a_suffix() {
 /// A false sync can lose data, but recovery must detect it or yield a consistent prefix.
 #[test]
 fn false_sync_is_detected_or_leaves_a_prefix() {
-    let (mut detected, mut rolled_back) = (0, 0);
+    let mut detected = 0;
+    let mut rolled_back = 0;
     for from in 0..120 {
         let (faulty_fs, mut node) = start_empty(Fsync::Always);
         faulty_fs.fail(Fault::FalseSync, from, 3);
@@ -369,7 +375,9 @@ fn corruption_is_reported_in_one_line() {
     assert!(refusal(&|p| p.edit(&log, |bytes| bytes[20] ^= 1)).contains("log-0000000001 is damaged at byte 0"));
     assert!(refusal(&|p| p.edit(&log, |bytes| bytes[..100].fill(0))).contains("log-0000000001 is damaged at byte 0"));
     let only_foreign = |p: &FaultyFileSystem| {
-        p.names().unwrap().iter().for_each(|name| p.remove(name).unwrap());
+        for name in &p.names().unwrap() {
+            p.remove(name).unwrap();
+        }
         drop(p.create("precious.txt"));
     };
     assert!(refusal(&only_foreign).contains("not a Trellis data directory: it contains `precious.txt`"));
@@ -414,8 +422,10 @@ fn files_are_private_and_lost_found_is_ignored() {
 fn data_is_set_aside_with_its_offloaded_values_before_any_later_change_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let open = |path: &Path| Directory::open(lock_directory(path).unwrap().unwrap()).unwrap();
-    let (now, cold) = (Arc::new(AtomicU64::new(1_000_000)), ColdStore::open(dir.path()).unwrap());
-    let (clock, version) = (now.clone(), Version { time: 1, origin: 1 });
+    let now = Arc::new(AtomicU64::new(1_000_000));
+    let cold = ColdStore::open(dir.path()).unwrap();
+    let clock = now.clone();
+    let version = Version { time: 1, origin: 1 };
     let clock = Box::new(move || clock.load(Ordering::Relaxed));
     let config = WriterConfig { fsync: Fsync::Always, stores: 1, now: clock, cold: Some(cold.clone()) };
     let disk = open(dir.path()).begin(config, node()).unwrap();
@@ -425,7 +435,8 @@ fn data_is_set_aside_with_its_offloaded_values_before_any_later_change_is_writte
     cold.persist().unwrap();
     assert!(node.count() && node.count());
     // A file in place of the directory makes the first attempt fail.
-    let (obstacle, cause) = (dir.path().join(set_aside::DIRECTORY), LwwSetAsideCause::Forgotten(1));
+    let obstacle = dir.path().join(set_aside::DIRECTORY);
+    let cause = LwwSetAsideCause::Forgotten(1);
     std::fs::write(&obstacle, "").unwrap();
     node.disk.set_aside(SetAside { cause, data_dir: dir.path().into(), catalog: Arc::default(), wall_ms: 0 });
     assert!((0..10).all(|_| !node.count()));
@@ -433,7 +444,8 @@ fn data_is_set_aside_with_its_offloaded_values_before_any_later_change_is_writte
     assert!((0..100_000).any(|_| node.count()));
     cold.delete(vec![("cold".into(), version)]);
     cold.persist().unwrap();
-    let (folder, mut changes) = (set_aside::list(dir.path()).unwrap().remove(0).0, 0);
+    let folder = set_aside::list(dir.path()).unwrap().remove(0).0;
+    let mut changes = 0;
     open(&folder).replay(|_| changes += 1).unwrap();
     assert_eq!(changes, 2);
     assert_eq!(ColdStore::open(&folder).unwrap().read(b"cold", version).unwrap(), Some(large));
@@ -441,7 +453,8 @@ fn data_is_set_aside_with_its_offloaded_values_before_any_later_change_is_writte
 
 #[test]
 fn a_corrupt_chunk_stays_until_an_intact_copy_is_stored() {
-    let (files, hash) = (FaultyFileSystem::default(), crate::protocol::history::Hash::of(b"chunk"));
+    let files = FaultyFileSystem::default();
+    let hash = crate::protocol::history::Hash::of(b"chunk");
     let store = chunks::ChunkStore::open(Some(Arc::new(files.clone())), Fsync::Always, None, Arc::default()).unwrap();
     store.put(hash, b"chunk").unwrap();
     files.edit(&hash.to_string(), |bytes| bytes[0] ^= 1);

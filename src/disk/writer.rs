@@ -139,8 +139,10 @@ impl Directory {
         state.data_bytes.store(self.data_bytes(), Ordering::Relaxed);
         state.log_bytes.store(self.bytes() - self.data_bytes(), Ordering::Relaxed);
         let (to, from) = channel();
-        let ((jobs, taken), (snapshot_jobs, snapshots)) = (channel(), channel());
-        let (space, cold) = (Arc::new(Space::new(self.fs.clone())), config.cold.clone());
+        let (jobs, taken) = channel();
+        let (snapshot_jobs, snapshots) = channel();
+        let space = Arc::new(Space::new(self.fs.clone()));
+        let cold = config.cold.clone();
         let disk = Disk { to: to.clone(), state: state.clone(), fsync: config.fsync, space: space.clone(), cold };
         let writer = Writer {
             fs: self.fs.clone(),
@@ -179,7 +181,8 @@ impl Directory {
         let spawn = |name: &str| std::thread::Builder::new().name(name.into());
         spawn("disk").spawn(move || writer.run()).map_err(refused)?;
         for (name, jobs) in [("disk sync", taken), ("disk snapshot", snapshots)] {
-            let (fs, to) = (self.fs.clone(), to.clone());
+            let fs = self.fs.clone();
+            let to = to.clone();
             spawn(name).spawn(move || do_jobs(&*fs, &jobs, &to)).map_err(refused)?;
         }
         Ok(disk)
@@ -194,7 +197,9 @@ pub(super) fn write_node(
     synced: LogPosition,
     formats: Formats,
 ) -> io::Result<()> {
-    let (unfinished, nonce, mut block) = (format!("{NODE}{UNFINISHED}"), rand::random(), Vec::new());
+    let unfinished = format!("{NODE}{UNFINISHED}");
+    let nonce = rand::random();
+    let mut block = Vec::new();
     let sink = fs.create(&unfinished)?;
     let head = FileHead { follows: synced.log, before_synced: synced.offset, ..FileHead::of(Kind::Node, nonce) };
     sink.append(&head.encode_for(formats))?;
@@ -368,7 +373,9 @@ impl Writer {
     fn sync(&mut self) -> io::Result<()> {
         self.await_synced()?;
         if self.log.synced < self.log.written || !self.unsynced.is_empty() {
-            self.unsynced.iter().try_for_each(|sink| sink.sync())?;
+            for sink in &self.unsynced {
+                sink.sync()?;
+            }
             self.log.sink.sync()?;
             self.unsynced.clear();
             self.log.synced = self.log.written;
@@ -424,7 +431,8 @@ impl Writer {
 
     fn compact_if_due(&mut self, now: UnixMs) {
         let count = |number: &AtomicU64| number.load(Ordering::Relaxed);
-        let (data_bytes, log_bytes) = (count(&self.state.data_bytes), count(&self.state.log_bytes));
+        let data_bytes = count(&self.state.data_bytes);
+        let log_bytes = count(&self.state.log_bytes);
         let memory_bytes = self.state.memory_bytes.iter().map(count).fold(0, u64::saturating_add);
         let has_grown = log_bytes > self.log_bytes_min.max(data_bytes);
         let has_shrunk = data_bytes.saturating_sub(SHRUNK_BYTES_MIN) / 2 > memory_bytes;
@@ -500,9 +508,11 @@ impl Writer {
         self.last_snapshot = number;
         self.keep_files()?;
         self.begin_log()?;
-        let (sink, nonce) = (self.fs.create(&format!("{}{UNFINISHED}", data_name(number)))?, rand::random());
+        let sink = self.fs.create(&format!("{}{UNFINISHED}", data_name(number)))?;
+        let nonce = rand::random();
         sink.append(&FileHead::of(Kind::Data, nonce).encode())?;
-        let (stores, counted) = (self.config.stores, self.space.begin_snapshot());
+        let stores = self.config.stores;
+        let counted = self.space.begin_snapshot();
         self.snapshot = Some(Snapshot { number, nonce, sink, stores, bytes: 0, counted });
         self.state.snapshot.store(number, Ordering::Release);
         Ok(())
@@ -511,7 +521,8 @@ impl Writer {
     fn on_page(&mut self, number: u64, page: &[u8], last: bool) {
         let now = self.now();
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.number == number) else { return };
-        let (head, bytes) = (block_head(&[page], snapshot.nonce, now, 0), (BLOCK_HEAD_BYTES + page.len()) as u64);
+        let head = block_head(&[page], snapshot.nonce, now, 0);
+        let bytes = (BLOCK_HEAD_BYTES + page.len()) as u64;
         self.space.prepare_write(bytes);
         snapshot.counted.add(bytes);
         if let Err(error) = snapshot.sink.append(&head).and_then(|()| snapshot.sink.append(page)) {
@@ -520,7 +531,8 @@ impl Writer {
         let before = snapshot.bytes;
         snapshot.bytes += bytes;
         snapshot.stores -= usize::from(last);
-        let (sink, is_complete) = (snapshot.sink.clone(), snapshot.stores == 0);
+        let sink = snapshot.sink.clone();
+        let is_complete = snapshot.stores == 0;
         if snapshot.bytes / SNAPSHOT_SYNC_BYTES > before / SNAPSHOT_SYNC_BYTES {
             self.submit(Job::Advance { snapshot: number, sink: sink.clone() });
         }
@@ -588,7 +600,8 @@ impl Writer {
             return;
         }
         self.write();
-        (self.node, self.node_record_dirty) = (node, true);
+        self.node = node;
+        self.node_record_dirty = true;
         // If the log is broken, the record is written after the recovery snapshot.
         if self.broken {
             return;

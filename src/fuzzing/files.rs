@@ -74,7 +74,9 @@ fn correct_checksums(file: &mut [u8]) -> Option<()> {
     let (fields, sum) = head.split_last_chunk_mut()?;
     *sum = xxh3_64(fields).to_le_bytes();
     loop {
-        let (length, time, synced) = (number(rest, 8)?, number(rest, 16)?, number(rest, 24)?);
+        let length = number(rest, 8)?;
+        let time = number(rest, 16)?;
+        let synced = number(rest, 24)?;
         let block = rest.split_off_mut(..BLOCK_HEAD_BYTES.checked_add(length as usize)?)?;
         close_block(block, number(fields, 40)?, time, synced);
     }
@@ -100,7 +102,8 @@ fn recover(files: &Arc<MemoryFiles>) -> Option<Vec<u8>> {
 
 /// A refused directory must be unchanged. An accepted one must give the same changes after another restart.
 pub(super) fn data_files(input: &[u8]) {
-    let (mut given, mut start) = (BTreeMap::new(), 0);
+    let mut given = BTreeMap::new();
+    let mut start = 0;
     for end in memchr::memmem::find_iter(input, FILE_SEPARATOR).chain([input.len()]) {
         if let [selector, content @ ..] = &input[start..end] {
             let mut content = content.to_vec();
@@ -112,7 +115,9 @@ pub(super) fn data_files(input: &[u8]) {
         start = end + FILE_SEPARATOR.len();
     }
     let files = Arc::new(MemoryFiles(Mutex::new(given.clone())));
-    given.keys().for_each(|name| read_raft_file(&files, name));
+    for name in given.keys() {
+        read_raft_file(&files, name);
+    }
     match recover(&files) {
         Some(changes) => assert_eq!(recover(&files), Some(changes)),
         None => assert_eq!(*files.files(), given),
@@ -125,7 +130,9 @@ fn replayed(encoded: &[u8], partition: Partition) -> Vec<u8> {
     let mut store = Store::new(StoreConfig { shard: partition.0, shards: PARTITIONS, ..config }, Hlc::new(1, 500));
     store.begin_replay();
     // Replay does not validate a collection again, because its block has a checksum.
-    changes(encoded).filter(is_valid).for_each(|change| store.replay(&change, NOW));
+    for change in changes(encoded).filter(is_valid) {
+        store.replay(&change, NOW);
+    }
     store.enable_journal();
     store.tick(NOW);
     snapshot(&store)

@@ -17,7 +17,8 @@ const RESULT_BYTES_MAX: usize = 1 << 20;
 pub(super) fn search(input: &[u8]) {
     let args = Vec::from_iter(input.split(|byte| *byte == b'\n').map(Bytes::copy_from_slice));
     _ = Edit::parse("ft.create", &args, 1);
-    let (mut store, definitions) = (OneKey::new(), Arc::new(Definitions::single(1, &[SCHEMA])));
+    let mut store = OneKey::new();
+    let definitions = Arc::new(Definitions::single(1, &[SCHEMA]));
     let definition = definitions.get(b"index").expect("it is defined").clone();
     store.0.search_setup = Some(SearchSetup {
         definitions: Arc::new(definitions.into()),

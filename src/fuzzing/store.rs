@@ -46,11 +46,14 @@ impl OneKey {
             Ok(_) => unreachable!("{words} is one operation"),
             Err(error) => return error.reply(),
         };
-        let (mut replies, mut encoded) = (ReplyBuf::new(Wire::Resp3), BytesMut::new());
+        let mut replies = ReplyBuf::new(Wire::Resp3);
+        let mut encoded = BytesMut::new();
         if self.execute(&op, &mut replies) && !words.starts_with("RESTORE") {
             assert!(changes(&snapshot(&self.0)).all(|change| is_valid(&change)), "{words} made the value invalid");
         }
-        replies.slices(0..replies.replies()).for_each(|slice| encoded.extend_from_slice(slice));
+        for slice in replies.slices(0..replies.replies()) {
+            encoded.extend_from_slice(slice);
+        }
         let reply = ReplyReader::new(usize::MAX).next(&mut encoded);
         assert!(encoded.is_empty(), "{words} has bytes after its reply {reply:?}");
         reply.expect("the reply is valid").expect("the reply is complete")
@@ -67,7 +70,8 @@ pub(super) fn is_valid(change: &Change<'_>) -> bool {
 }
 
 pub(super) fn snapshot(store: &Store) -> Vec<u8> {
-    let (mut all, mut next) = (Vec::new(), Some(store.snapshot_start()));
+    let mut all = Vec::new();
+    let mut next = Some(store.snapshot_start());
     while let Some(from) = next {
         let mut page = Vec::new();
         next = store.snapshot_page(from, &mut page);

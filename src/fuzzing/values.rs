@@ -73,7 +73,8 @@ pub fn restore_seeds() -> Vec<Vec<u8>> {
 
 /// If `RESTORE` accepts the payload, the value must survive `DUMP`, and stay valid under the commands of its type.
 fn check_payload(payload: &[u8]) -> bool {
-    let (mut store, mut copy) = (OneKey::new(), OneKey::new());
+    let mut store = OneKey::new();
+    let mut copy = OneKey::new();
     if store.call("RESTORE k 0", &[payload]) != Value::OK {
         return false;
     }
@@ -113,7 +114,8 @@ fn records(file: &mut dyn Read) -> Vec<Record> {
 
 /// A short read must not change the records, and a node must accept every collection that the reader converts.
 pub(super) fn rdb_file(input: &[u8]) {
-    let (whole, (first, second)) = (records(&mut &*input), input.split_at(input.len() / 2));
+    let whole = records(&mut &*input);
+    let (first, second) = input.split_at(input.len() / 2);
     assert_eq!(records(&mut first.chain(second)), whole);
     for record in whole {
         if let Record::Key(rdb::Key { value: rdb::Value::Collection(payload, _), .. }) = record {
@@ -130,7 +132,8 @@ pub(super) fn json(input: &[u8]) {
     let mut lines = input.splitn(3, |byte| *byte == b'\n');
     let [path, value, text] = [(); 3].map(|()| lines.next().unwrap_or_default());
     let steps = path::parse(path);
-    let (parsed, reference) = (parse(text, None), serde_json::from_slice::<serde_json::Value>(text));
+    let parsed = parse(text, None);
+    let reference = serde_json::from_slice::<serde_json::Value>(text);
     assert!(parsed.is_ok() || reference.is_err(), "valid JSON was refused");
     let Ok(parsed) = parsed else { return };
     // The reference has a lower limit on depth.
@@ -159,7 +162,8 @@ pub(super) fn json(input: &[u8]) {
         ("JSON.CLEAR k", &[path]),
         ("JSON.DEL k", &[path]),
     ];
-    let (mut store, (write, args)) = (OneKey::new(), writes[input.len() % writes.len()]);
+    let mut store = OneKey::new();
+    let (write, args) = writes[input.len() % writes.len()];
     assert_eq!(store.call("JSON.SET k $", &[text]), Value::OK);
     if let Value::Bulk(found) = store.call("JSON.GET k INDENT \t NEWLINE \n", &[path]) {
         assert!(serde_json::from_slice::<serde::de::IgnoredAny>(&found).is_ok(), "the reply is not JSON");

@@ -25,11 +25,14 @@ const ITEM_BYTES_MAX: usize = 2 * LARGE_VALUE_BYTES;
 /// Returns the stream that an input stands for, and the size of a read.
 fn stream_of(input: &[u8]) -> (Vec<u8>, usize) {
     let (size, rest) = input.split_first().unwrap_or((&0, &[]));
-    let (mut stream, mut at, mut size) = (Vec::new(), 0, usize::from(*size) + 1);
+    let mut stream = Vec::new();
+    let mut at = 0;
+    let mut size = usize::from(*size) + 1;
     for mark in memchr::memmem::find_iter(rest, FILLER_MARK).take(FILLERS_MAX) {
         stream.extend_from_slice(&rest[at..mark]);
         stream.extend_from_slice(&vec![b'x'; LARGE_VALUE_BYTES]);
-        (at, size) = (mark + FILLER_MARK.len(), size + 512);
+        at = mark + FILLER_MARK.len();
+        size += 512;
     }
     stream.extend_from_slice(&rest[at..]);
     (stream, size)
@@ -44,7 +47,9 @@ fn read(stream: &mut &[u8], size: usize, target: &mut BytesMut) {
 }
 
 fn requests(mut stream: &[u8], size: usize, ops_max: usize, is_restricted: bool) -> (Vec<Args>, Option<ProtocolError>) {
-    let (mut decoder, mut buf, mut out) = (Decoder::new(CONTEXT.value_bytes_max), BytesMut::new(), Vec::new());
+    let mut decoder = Decoder::new(CONTEXT.value_bytes_max);
+    let mut buf = BytesMut::new();
+    let mut out = Vec::new();
     decoder.set_unauthenticated(is_restricted);
     while !stream.is_empty() {
         read(&mut stream, size, decoder.read_target(&mut buf));
@@ -69,7 +74,9 @@ pub(super) fn resp_request(input: &[u8]) {
     let mut encoded = Vec::new();
     for args in &whole.0 {
         encode::header(&mut encoded, b'*', args.len());
-        args.iter().for_each(|arg| encode::bulk(&mut encoded, arg));
+        for arg in args {
+            encode::bulk(&mut encoded, arg);
+        }
         let _ = commands::parse(&mut args.clone(), &CONTEXT);
     }
     assert_eq!(requests(&encoded, usize::MAX, usize::MAX, false), (whole.0, None));
@@ -77,7 +84,9 @@ pub(super) fn resp_request(input: &[u8]) {
 
 /// Returns the encodings of the replies, because NaN does not equal itself, and whether an invalid one follows.
 fn replies(stream: &[u8], size: usize) -> (Vec<u8>, bool) {
-    let (mut reader, mut buf, mut out) = (ReplyReader::new(1 << 20), BytesMut::new(), Vec::new());
+    let mut reader = ReplyReader::new(1 << 20);
+    let mut buf = BytesMut::new();
+    let mut out = Vec::new();
     for piece in stream.chunks(size) {
         buf.extend_from_slice(piece);
         while let Some(reply) = reader.next(&mut buf).transpose() {
@@ -96,8 +105,9 @@ pub(super) fn resp_reply(input: &[u8]) {
 }
 
 fn text_commands(stream: &[u8], size: usize) -> Vec<memcached::Command> {
-    let (mut decoder, mut buf, mut out) =
-        (memcached::decode::Decoder::new(ITEM_BYTES_MAX), BytesMut::new(), Vec::new());
+    let mut decoder = memcached::decode::Decoder::new(ITEM_BYTES_MAX);
+    let mut buf = BytesMut::new();
+    let mut out = Vec::new();
     for piece in stream.chunks(size) {
         buf.extend_from_slice(piece);
         while decoder.decode(&mut buf, NOW, 2, &mut out) {}
@@ -108,7 +118,8 @@ fn text_commands(stream: &[u8], size: usize) -> Vec<memcached::Command> {
 /// The text and meta commands, which share a decoder, and the login. Also runs the commands and encodes their replies.
 pub(super) fn memcached_text(input: &[u8]) {
     let (stream, size) = stream_of(input);
-    let (whole, split) = (text_commands(&stream, usize::MAX), text_commands(&stream, size));
+    let whole = text_commands(&stream, usize::MAX);
+    let split = text_commands(&stream, size);
     // As in memcached, the limit on a line applies only while its end has not arrived.
     let same = split.iter().position(|command| matches!(command.asked, Action::HangUp));
     assert!(same.is_some() || split.len() == whole.len());
@@ -121,7 +132,9 @@ pub(super) fn memcached_text(input: &[u8]) {
         };
         assert_eq!(ops, other_ops);
         let mut answers = ReplyBuf::new(Wire::Item);
-        ops.iter().for_each(|op| _ = store.execute(op, &mut answers));
+        for op in ops {
+            store.execute(op, &mut answers);
+        }
         format.put(&answers, 0..ops.len(), &mut ReplyBuf::new(Wire::Item));
     }
     let mut buf = BytesMut::from(&stream[..]);
@@ -129,7 +142,9 @@ pub(super) fn memcached_text(input: &[u8]) {
 }
 
 fn binary_commands(stream: &[u8], size: usize, needs_login: bool) -> Vec<binary::Command> {
-    let (mut decoder, mut buf, mut out) = (binary::Decoder::new(ITEM_BYTES_MAX), BytesMut::new(), Vec::new());
+    let mut decoder = binary::Decoder::new(ITEM_BYTES_MAX);
+    let mut buf = BytesMut::new();
+    let mut out = Vec::new();
     for piece in stream.chunks(size) {
         buf.extend_from_slice(piece);
         while let Some(command) = decoder.decode(&mut buf, NOW, needs_login) {
@@ -162,7 +177,8 @@ pub(super) fn memcached_binary(input: &[u8]) {
 }
 
 fn frames(mut stream: &[u8], size: usize) -> Vec<Bytes> {
-    let (mut assembly, mut out) = (Assembly::default(), Vec::new());
+    let mut assembly = Assembly::default();
+    let mut out = Vec::new();
     while !stream.is_empty() {
         read(&mut stream, size, assembly.read_target());
         while let Some(payload) = assembly.cut(FRAME_BYTES_MAX).transpose() {

@@ -87,7 +87,8 @@ impl LastBackup {
 
     /// Ends the running attempt with the backup's path, or an error.
     pub(crate) fn finish(self, result: Result<String, String>) -> Self {
-        let (time, node) = (Some(self.attempt_time), Some(self.attempt_node.clone()));
+        let time = Some(self.attempt_time);
+        let node = Some(self.attempt_node.clone());
         match result {
             Ok(path) => Self { time, node, path: Some(path), due: None, running: None, error: None, ..self },
             Err(error) => Self { running: None, error: Some(error), ..self },

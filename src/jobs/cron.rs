@@ -52,7 +52,8 @@ impl Cron {
 
     /// The first occurrence strictly after `time`, if there is one.
     pub(crate) fn next_after(&self, time: UnixMs) -> Option<UnixMs> {
-        let (schedule, zone) = (parse(&self.expression).ok()?, ZONES.get(&self.timezone).ok()?);
+        let schedule = parse(&self.expression).ok()?;
+        let zone = ZONES.get(&self.timezone).ok()?;
         let start = Timestamp::from_second(i64::try_from(time / 1000).ok()?).ok()?;
         let next = if schedule.pattern.hours.from_wildcard || schedule.pattern.minutes.from_wildcard {
             schedule.find_next_occurrence(&start.to_zoned_datetime(zone), false).ok()?.timestamp()
@@ -97,7 +98,8 @@ fn round_up(time: Timestamp) -> UnixMs {
 /// Parses a time in a zone. A repeated time is its first pass, and a skipped one moves forward by the gap. An offset
 /// must be that of the zone. An error has the name of the field and a message.
 pub(crate) fn parse_local(text: &str, timezone: &str) -> Result<UnixMs, (&'static str, String)> {
-    let (zone, invalid) = (find_zone(timezone)?, |reason: &str| ("at", reason.to_owned()));
+    let zone = find_zone(timezone)?;
+    let invalid = |reason: &str| ("at", reason.to_owned());
     let local = text.trim_end_matches(['Z', 'z']).parse::<DateTime>();
     let local = local.map_err(|_| invalid("expected a time such as 2030-01-31T09:00:00"))?;
     match text.parse::<Timestamp>() {

@@ -56,7 +56,8 @@ impl Field {
     /// Lists the values of a range that passes the field's last value, such as `FRI-MON` or `22-2/2`.
     fn unwrap_range(&self, item: &str) -> Option<String> {
         let (range, step) = item.split_once('/').unwrap_or((item, "1"));
-        let (step, (from, to)) = (step.parse().ok().filter(|step| *step > 0)?, range.split_once('-')?);
+        let step = step.parse().ok().filter(|step| *step > 0)?;
+        let (from, to) = range.split_once('-')?;
         // Sunday is also 7.
         let count = self.count + usize::from(self.names == WEEKDAYS);
         let index = |text: &str| {
@@ -70,7 +71,8 @@ impl Field {
     fn describe_error(&self, text: &str) -> String {
         let Self { label, first, count, names } = self;
         let or_names = if names.is_empty() { "" } else { " or names" };
-        let (text, last) = (text.escape_debug(), first + count - 1);
+        let text = text.escape_debug();
+        let last = first + count - 1;
         format!(
             "the {label} is `{text}`; expected `*`, or numbers from {first} to {last}{or_names}, with lists, ranges and steps"
         )

@@ -47,12 +47,14 @@ impl HookTable {
     pub(crate) fn jobs_for(&self, event: &KeyEvent<'_>, now: UnixMs, wall: WallOffset) -> Vec<(Bytes, Job)> {
         let applies =
             |(_, hook): &(&String, &Hook)| event.kind != EventKind::Expired || hook.created_ms <= event.time_ms;
-        let (time_ms, expires_ms) = (wall.to_wall(event.time_ms), event.expires_ms.map(|at| wall.to_wall(at)));
+        let time_ms = wall.to_wall(event.time_ms);
+        let expires_ms = event.expires_ms.map(|at| wall.to_wall(at));
         let job = |(id, hook): (&String, &Hook)| {
             let mut payload = KeyEvent { time_ms, expires_ms, ..*event }.to_json();
             payload["hook"] = id.as_str().into();
             let mut job = Job::new(hook.route.clone(), payload.to_string().into(), time_ms, None);
-            (job.created, job.due_ms) = (event.version, now);
+            job.created = event.version;
+            job.due_ms = now;
             // Deleting a value that the event omits would lose it.
             if hook.transient && event.carried_value().is_some() {
                 job.transient = Some((Bytes::copy_from_slice(event.key), event.version));

@@ -42,7 +42,9 @@ pub(crate) fn shift_record(key: &[u8], record: &[u8], by_ms: i64) -> Option<Vec<
     if job.state != State::Scheduled || job.due_ms != job.trigger_ms {
         job.due_ms = job.due_ms.saturating_add_signed(by_ms);
     }
-    job.history.iter_mut().for_each(|attempt| attempt.started_ms = attempt.started_ms.saturating_add_signed(by_ms));
+    for attempt in &mut job.history {
+        attempt.started_ms = attempt.started_ms.saturating_add_signed(by_ms);
+    }
     Some(record::encode(&job))
 }
 
@@ -184,7 +186,8 @@ impl Job {
         let is_missed = self.state == State::Scheduled && self.failures == 0 && now - self.due_ms > SKIP_AFTER_MS;
         let skipping = self.cron.as_ref().filter(|cron| is_missed && cron.missed == Missed::Skip);
         if let Some(next) = skipping.and_then(|cron| cron.next_after(now - SKIP_AFTER_MS)) {
-            (self.trigger_ms, self.due_ms) = (next, next);
+            self.trigger_ms = next;
+            self.due_ms = next;
             if now < next {
                 return true;
             }
@@ -193,7 +196,9 @@ impl Job {
             self.history.remove(0);
         }
         self.history.push(Attempt { trigger_ms: self.trigger_ms, started_ms: now, result: None });
-        (self.state, self.token, self.due_ms) = (State::Running, token, now + LEASE_MS);
+        self.state = State::Running;
+        self.token = token;
+        self.due_ms = now + LEASE_MS;
         true
     }
 
@@ -210,14 +215,24 @@ impl Job {
     pub(crate) fn finish(&mut self, token: u64, result: AttemptResult, next: Next, now: UnixMs) -> bool {
         let is_claimed = self.is_claimed_by(token);
         let Some(attempt) = self.history.last_mut().filter(|_| is_claimed) else { return false };
-        let (failed, started_ms) = (result.error.is_some(), attempt.started_ms);
+        let failed = result.error.is_some();
+        let started_ms = attempt.started_ms;
         attempt.result = Some(result);
-        (self.state, self.token, self.failures) = (State::Scheduled, 0, self.failures + u32::from(failed));
+        self.state = State::Scheduled;
+        self.token = 0;
+        self.failures += u32::from(failed);
         match next {
             Next::Retry { delay_ms } => self.due_ms = now + delay_ms,
             Next::End { keep_ms } => match self.next_occurrence(started_ms) {
-                Some(next) => (self.trigger_ms, self.due_ms, self.failures) = (next, next, 0),
-                None => (self.state, self.due_ms) = (if failed { State::Dead } else { State::Done }, now + keep_ms),
+                Some(next) => {
+                    self.trigger_ms = next;
+                    self.due_ms = next;
+                    self.failures = 0;
+                }
+                None => {
+                    self.state = if failed { State::Dead } else { State::Done };
+                    self.due_ms = now + keep_ms;
+                }
             },
         }
         true
@@ -232,7 +247,9 @@ impl Job {
     pub(crate) fn retry(&mut self, now: UnixMs) -> bool {
         let is_dead = self.state == State::Dead;
         if is_dead {
-            (self.state, self.due_ms, self.failures) = (State::Scheduled, now, 0);
+            self.state = State::Scheduled;
+            self.due_ms = now;
+            self.failures = 0;
         }
         is_dead
     }

@@ -193,12 +193,14 @@ impl SystemOp {
 fn put_job(value: Option<&[u8]>, mut job: Job, version: Version, now: UnixMs, reply: &mut SystemReply) -> Effect {
     if job.created == Version::ZERO {
         if let Some(stored) = value.and_then(decode::<Job>).filter(|stored| stored.is_same_as(&job)) {
-            (reply.was_running, reply.record) = (false, Some(encode(&(stored.created, stored.due_ms, &stored)).into()));
+            reply.was_running = false;
+            reply.record = Some(encode(&(stored.created, stored.due_ms, &stored)).into());
             // It is written again, because the earlier write may not have reached a quorum.
             return Effect::put_job(&stored, now);
         }
         // A job created with a time in the past is not overdue yet.
-        (job.created, job.due_ms) = (version, job.due_ms.max(now));
+        job.created = version;
+        job.due_ms = job.due_ms.max(now);
     }
     reply.record = Some(encode(&(job.created, job.due_ms)).into());
     Effect::put_job(&job, now)
@@ -215,7 +217,9 @@ fn swap(value: Option<&[u8]>, old: Option<u128>, new: Option<Bytes>) -> Option<E
 fn set_reference(value: Option<&[u8]>, upload: UploadId, is_present: bool) -> Option<Effect> {
     let mut uploads: References = value.and_then(decode).unwrap_or_default();
     uploads.remove(&upload);
-    uploads.extend(is_present.then_some(upload));
+    if is_present {
+        uploads.insert(upload);
+    }
     if uploads.is_empty() { value.map(|_| Effect::Delete) } else { Some(Effect::Put(encode(&uploads), None)) }
 }
 

@@ -33,9 +33,14 @@ fn random_op(rng: &mut SmallRng, now: u64) -> SystemOp {
 #[test]
 fn claims_are_exclusive_never_early_and_reported_to_a_cancel() {
     for seed in 0..50 {
-        let (mut rng, mut now, mut stored) = (SmallRng::seed_from_u64(seed), 1, None::<Vec<u8>>);
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut now = 1;
+        let mut stored = None::<Vec<u8>>;
         // The model: the token that holds the job, when another may claim it, and its delivery ID.
-        let (mut holder, mut due, mut is_dead, mut id) = (None, None, false, None);
+        let mut holder = None;
+        let mut due = None;
+        let mut is_dead = false;
+        let mut id = None;
         for _ in 0..1_000 {
             now += rng.random_range(1..2_000);
             let op = random_op(&mut rng, now);
@@ -45,14 +50,16 @@ fn claims_are_exclusive_never_early_and_reported_to_a_cancel() {
                 SystemOp::PutJob(_) | SystemOp::CancelJob => {
                     assert_eq!(reply.was_running, holder.take().is_some(), "seed {seed}");
                     due = if let SystemOp::PutJob(job) = op { Some(job.trigger_ms) } else { None };
-                    (is_dead, id) = (false, None);
+                    is_dead = false;
+                    id = None;
                     due.is_some() || stored.is_some()
                 }
                 SystemOp::Claim { token, .. } if holder == Some(token) || due.is_some_and(|due| due <= now) => {
                     let job: Job = decode(reply.record.as_ref().unwrap()).unwrap();
                     assert!(job.trigger_ms <= now && job.history.len() <= 10, "seed {seed}");
                     assert_eq!(*id.get_or_insert(job.delivery_id(b"k")), job.delivery_id(b"k"), "seed {seed}");
-                    (holder, due) = (Some(token), Some(now + LEASE_MS));
+                    holder = Some(token);
+                    due = Some(now + LEASE_MS);
                     true
                 }
                 SystemOp::Renew { token } if holder == Some(token) => {
@@ -61,11 +68,13 @@ fn claims_are_exclusive_never_early_and_reported_to_a_cancel() {
                 }
                 SystemOp::Finish { token, result, next } if holder == Some(token) => {
                     due = if let Next::Retry { delay_ms } = next { Some(now + delay_ms) } else { None };
-                    (holder, is_dead) = (None, due.is_none() && result.error.is_some());
+                    holder = None;
+                    is_dead = due.is_none() && result.error.is_some();
                     true
                 }
                 SystemOp::RetryJob if is_dead => {
-                    (due, is_dead) = (Some(now), false);
+                    due = Some(now);
+                    is_dead = false;
                     true
                 }
                 _ => false,
@@ -88,7 +97,8 @@ fn missed_occurrences_follow_the_policy() {
     const HOUR: u64 = 3_600_000;
     for (missed, expected) in [(Missed::Once, &[1][..]), (Missed::All, &[1, 2, 3]), (Missed::Skip, &[])] {
         let mut job = Job::new("r".into(), "1".into(), HOUR, Some(Cron::new("0 * * * *", "UTC", missed).unwrap()));
-        let (now, mut hours) = (3 * HOUR + HOUR / 2, Vec::new());
+        let now = 3 * HOUR + HOUR / 2;
+        let mut hours = Vec::new();
         while job.claim(1, now) && job.is_claimed_by(1) {
             let id = job.delivery_id(b"k");
             hours.push(job.trigger_ms / HOUR);

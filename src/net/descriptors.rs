@@ -51,7 +51,8 @@ pub fn raise() -> io::Result<u64> {
 /// # Errors
 /// [`TooFew`] if no client fits.
 pub fn clients(limit: u64, threads: usize) -> Result<usize, TooFew> {
-    let (own, others) = (OWN + OWN_PER_THREAD * threads as u64, OTHERS_PER_THREAD * threads as u64);
+    let own = OWN + OWN_PER_THREAD * threads as u64;
+    let others = OTHERS_PER_THREAD * threads as u64;
     let least = own + others + 1;
     if limit < least {
         return Err(TooFew { limit, threads, least });

@@ -76,7 +76,8 @@ impl HttpClient {
         // `LruCache::new` would allocate the whole table, even on a node without routes.
         let mut used = LruCache::unbounded();
         used.resize(USED_MAX);
-        let (policy, drains) = (Arc::new(policy), Arc::new(Semaphore::new(DRAINS_MAX.min(pooled_max))));
+        let policy = Arc::new(policy);
+        let drains = Arc::new(Semaphore::new(DRAINS_MAX.min(pooled_max)));
         Self {
             policy,
             http: OnceCell::new(),
@@ -167,7 +168,8 @@ impl tower_service::Service<Name> for Resolver {
     fn call(&mut self, name: Name) -> Self::Future {
         let policy = self.0.clone();
         Box::pin(async move {
-            let (mut permitted, mut refusal) = (Vec::new(), None);
+            let mut permitted = Vec::new();
+            let mut refusal = None;
             for address in tokio::net::lookup_host((name.as_str(), 0)).await? {
                 match policy.check(name.as_str(), address.ip()) {
                     Ok(()) => permitted.push(address),

@@ -127,7 +127,8 @@ fn verify(own: &CertifiedKey, authorities: Option<&Arc<RootCertStore>>) -> Resul
     use CertificateError::{BadSignature, ExpiredContext, InvalidPurposeContext, NotValidYetContext, UnknownIssuer};
     let (leaf, chain) = own.cert.split_first().ok_or(BadTls::Nothing { name: "tls-cert", what: "certificate" })?;
     let parsed = ParsedCertificate::try_from(leaf).map_err(BadTls::Certificate)?;
-    let (now, algorithms) = (UnixTime::now(), provider().signature_verification_algorithms.all);
+    let now = UnixTime::now();
+    let algorithms = provider().signature_verification_algorithms.all;
     let as_server =
         |roots: &RootCertStore| verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, algorithms);
     let Some(roots) = authorities else {

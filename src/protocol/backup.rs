@@ -192,7 +192,8 @@ impl CatalogRequest {
 
     /// Removes the users from a saved catalog. Returns `None` if it is unreadable.
     pub fn without_users(saved: Bytes) -> Option<Bytes> {
-        let (saved, section) = (catalog::Catalog::decode(saved).ok()?, catalog::Section::Users);
+        let saved = catalog::Catalog::decode(saved).ok()?;
+        let section = catalog::Section::Users;
         let removals = saved.iter(section).map(|(name, _)| catalog::Change { section, name: name.into(), value: None });
         Some(saved.apply(removals.collect(), 0, 0).ok()?.as_ref().unwrap_or(&saved).encoded().clone())
     }

@@ -187,9 +187,13 @@ impl Catalog {
         }
         let [users, mut libraries] = lists;
         let mut cluster = libraries.split_off(libraries.partition_point(|(name, _)| !name.starts_with(CLUSTER_PREFIX)));
-        cluster.iter_mut().for_each(|(name, _)| *name = name.trim_start_matches(CLUSTER_PREFIX).to_owned());
+        for (name, _) in &mut cluster {
+            *name = name.trim_start_matches(CLUSTER_PREFIX).to_owned();
+        }
         let (mut indexes, cluster): (Entries, _) = cluster.into_iter().partition(|it| it.0.starts_with(INDEX_PREFIX));
-        indexes.iter_mut().for_each(|(name, _)| *name = name.split_off(INDEX_PREFIX.len()));
+        for (name, _) in &mut indexes {
+            *name = name.split_off(INDEX_PREFIX.len());
+        }
         Ok(Self::new(CatalogVersion { bootstrap, sequence, checksum }, [users, libraries, cluster, indexes], encoded))
     }
 }
@@ -250,10 +254,12 @@ mod tests {
                 0..20,
             ),
         ) {
-            let (mut catalog, mut model) = (Catalog::default(), SECTIONS.map(|_| BTreeMap::new()));
+            let mut catalog = Catalog::default();
+            let mut model = SECTIONS.map(|_| BTreeMap::new());
             let mut versions = vec![catalog.version()];
             for (now, edits) in steps {
-                let (before, mut changes) = (model.clone(), Vec::new());
+                let before = model.clone();
+                let mut changes = Vec::new();
                 for (section, name, value) in edits {
                     let value = value.map(Bytes::from);
                     model[section].remove(&name);
@@ -282,7 +288,8 @@ mod tests {
 
     #[test]
     fn the_catalog_of_a_separately_started_node_replaces_only_an_unchanged_one() {
-        let (own, separate) = (example(7, 100).version(), example(8, 200).version());
+        let own = example(7, 100).version();
+        let separate = example(8, 200).version();
         assert!(own.supersedes(separate, Some(7)) && !separate.supersedes(own, Some(7)));
         assert!(separate.supersedes(CatalogVersion::default(), Some(7)));
     }

@@ -268,7 +268,8 @@ mod tests {
         fn envelopes_round_trip(
             cluster: u64, digest: u64, epoch: u64, kind in 0u8..3, payload in prop::collection::vec(any::<u8>(), 0..=PAYLOAD_BYTES_MAX),
         ) {
-            let (stamp, kind) = (Stamp { cluster, digest, epoch }, Kind::of(kind).unwrap());
+            let stamp = Stamp { cluster, digest, epoch };
+            let kind = Kind::of(kind).unwrap();
             let bytes = encode(stamp, kind, &payload);
             prop_assert!(bytes.len() + SEAL_BYTES <= DATAGRAM_BYTES_MAX);
             prop_assert_eq!(decode(cluster, &bytes), Ok(Datagram { stamp, kind, payload: &payload }));

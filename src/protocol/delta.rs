@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn large_edits_have_the_same_encoding_in_their_own_buffer() {
-        let (edits, checksum) = (vec![7; LARGE_VALUE_BYTES], u64::MAX);
+        let edits = vec![7; LARGE_VALUE_BYTES];
+        let checksum = u64::MAX;
         let copied = Delta { base: BASE, change: DeltaChange::Edits { edits: &edits, checksum } }.encode();
         assert!(Delta::encode_edits(BASE, edits, checksum) == copied);
     }

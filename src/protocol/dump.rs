@@ -53,7 +53,8 @@ pub(crate) fn pack_collection(collection: CollectionRef<'_>) -> Result<Bytes, &'
 }
 
 pub(crate) fn append_collection(collection: CollectionRef<'_>, out: &mut Vec<u8>) -> Result<(), &'static str> {
-    let (start, bytes) = (out.len(), collection.encoded_len() + DUMP_BYTES);
+    let start = out.len();
+    let bytes = collection.encoded_len() + DUMP_BYTES;
     if bytes > COLLECTION_BYTES_MAX {
         return Err(TOO_LARGE);
     }
@@ -152,7 +153,8 @@ impl CollectionPart {
 
 /// The payloads of a collection's parts.
 pub(crate) fn pack_parts(collection: CollectionRef<'_>, wall: WallOffset) -> impl Iterator<Item = Bytes> {
-    let (mut rest, mut is_first) = (collection.edits_from(0, 0).peekable(), true);
+    let mut rest = collection.edits_from(0, 0).peekable();
+    let mut is_first = true;
     std::iter::from_fn(move || {
         rest.peek()?;
         let mut edits = Vec::new();

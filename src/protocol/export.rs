@@ -112,7 +112,11 @@ pub fn from_json(type_name: &str, json: &RawValue) -> Result<Bytes, String> {
                 dict::put(&mut collection.edit(None), field.as_bytes(), value.as_bytes());
             }
         }
-        List => array()?.iter().for_each(|element| collection.edit(None).push(0, element.as_bytes(), b"")),
+        List => {
+            for element in &array()? {
+                collection.edit(None).push(0, element.as_bytes(), b"");
+            }
+        }
         Set => {
             for member in array()? {
                 dict::put(&mut collection.edit(None), member.as_bytes(), b"");
@@ -187,12 +191,26 @@ pub fn to_commands(key: &Bytes, payload: &[u8]) -> Option<Vec<Vec<Bytes>>> {
         commands.last_mut().expect("a command was added").extend(args.iter().map(|arg| Bytes::copy_from_slice(arg)));
     };
     match collection.kind {
-        Hash => Dict::of(collection).iter().for_each(|pair| add("HSET", &[pair.key, pair.value])),
-        List => collection.section(0).iter().for_each(|pair| add("RPUSH", &[pair.key])),
-        Set => Dict::of(collection).iter().for_each(|pair| add("SADD", &[pair.key])),
-        SortedSet => Ranking::of(collection)
-            .iter()
-            .for_each(|(score, member)| add("ZADD", &[format!("{score:?}").as_bytes(), member])),
+        Hash => {
+            for pair in Dict::of(collection).iter() {
+                add("HSET", &[pair.key, pair.value]);
+            }
+        }
+        List => {
+            for pair in collection.section(0).iter() {
+                add("RPUSH", &[pair.key]);
+            }
+        }
+        Set => {
+            for pair in Dict::of(collection).iter() {
+                add("SADD", &[pair.key]);
+            }
+        }
+        SortedSet => {
+            for (score, member) in Ranking::of(collection).iter() {
+                add("ZADD", &[format!("{score:?}").as_bytes(), member]);
+            }
+        }
         CollectionType::Array => {
             for (index, value) in Array(collection).iter() {
                 add("ARMSET", &[index.to_string().as_bytes(), value]);
@@ -201,8 +219,8 @@ pub fn to_commands(key: &Bytes, payload: &[u8]) -> Option<Vec<Vec<Bytes>>> {
         }
         Json => add("JSON.SET", &[b"$", &Document(collection).text(Document(collection).root())]),
         Bloom => {
-            let (chain, mut offset) =
-                (Chain::of(collection).filter(|chain| chain.bytes() <= VALUE_BYTES_MAX as u64)?, 0);
+            let chain = Chain::of(collection).filter(|chain| chain.bytes() <= VALUE_BYTES_MAX as u64)?;
+            let mut offset = 0;
             let load = |end: u64, chunk: Vec<u8>| {
                 vec!["BF.LOADCHUNK".into(), key.clone(), end.to_string().into(), chunk.into()]
             };

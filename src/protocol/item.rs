@@ -144,9 +144,11 @@ fn read_item<'a>(head: &'a [u8], rest: impl FnOnce(usize) -> Content<'a>) -> Opt
     let [outcome, bits] = take(from)?;
     let outcome = *OUTCOMES.get(usize::from(outcome))?;
     let version = Version { time: u64::from_le_bytes(take(from)?), origin: u32::from_le_bytes(take(from)?) };
-    let (age_ms, len) = (u64::from_le_bytes(take(from)?), u32::from_le_bytes(take(from)?));
+    let age_ms = u64::from_le_bytes(take(from)?);
+    let len = u32::from_le_bytes(take(from)?);
     let mut optional = |bit| if bits & bit == 0 { Some(None) } else { take(from).map(u64::from_le_bytes).map(Some) };
-    let (ttl_ms, cas) = (optional(DEADLINE)?, optional(OWN_CAS)?);
+    let ttl_ms = optional(DEADLINE)?;
+    let cas = optional(OWN_CAS)?;
     let flags = if bits & FLAGS == 0 { 0 } else { u32::from_le_bytes(take(from)?) };
     let marks = ItemMetadata {
         flags,

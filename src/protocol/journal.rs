@@ -206,10 +206,13 @@ pub fn close_block(block: &mut [u8], nonce: u64, time: UnixMs, synced: u64) {
 
 /// The header of a block whose content is written in parts.
 pub(crate) fn block_head(parts: &[&[u8]], nonce: u64, time: UnixMs, synced: u64) -> [u8; BLOCK_HEAD_BYTES] {
-    let (length, mut head) = (parts.iter().map(|part| part.len() as u64).sum(), [0; BLOCK_HEAD_BYTES]);
+    let length = parts.iter().map(|part| part.len() as u64).sum();
+    let mut head = [0; BLOCK_HEAD_BYTES];
     head[..32].copy_from_slice([nonce, length, time, synced].map(u64::to_le_bytes).as_flattened());
     let mut sum = Xxh3::with_seed(xxh3_64(&head[..32]));
-    parts.iter().for_each(|part| sum.update(part));
+    for part in parts {
+        sum.update(part);
+    }
     head[32..].copy_from_slice(&sum.digest().to_le_bytes());
     head
 }

@@ -49,7 +49,8 @@ pub(crate) fn encode(patch: &[Splice<'_>]) -> Vec<u8> {
 pub(crate) fn decode(mut bytes: &[u8], len_max: usize) -> Option<Vec<Splice<'_>>> {
     let mut patch = Vec::new();
     while !bytes.is_empty() {
-        let (offset, remove) = (take_varint(&mut bytes)?, take_varint(&mut bytes)?);
+        let offset = take_varint(&mut bytes)?;
+        let remove = take_varint(&mut bytes)?;
         offset.checked_add(remove).filter(|end| *end <= len_max)?;
         patch.push(Splice { offset, remove, insert: take_bytes(&mut bytes)? });
     }
@@ -67,7 +68,8 @@ pub(crate) fn inserted_bytes(patch: &[Splice<'_>]) -> usize {
 
 /// The encoded patch that undoes `patch` of `old`. Returns `None` if a splice shifts bytes.
 pub(crate) fn inverse(old: &[u8], patch: &[Splice<'_>]) -> Option<Vec<u8>> {
-    let (mut inverse, mut len) = (Vec::new(), old.len());
+    let mut inverse = Vec::new();
+    let mut len = old.len();
     for splice in patch {
         (splice.remove == splice.insert.len() || splice.remove == 0 && splice.offset >= len).then_some(())?;
         let end = splice.offset.saturating_add(splice.remove).min(old.len());
@@ -95,8 +97,10 @@ pub(crate) fn apply(value: Bytes, patch: &[Splice<'_>]) -> Bytes {
         }
     };
     for splice in patch {
-        let (old_end, new_end) = (splice.offset + splice.remove, splice.offset + splice.insert.len());
-        let (old_len, new_len) = (buffer.len().max(old_end), splice.len_after(buffer.len()));
+        let old_end = splice.offset + splice.remove;
+        let new_end = splice.offset + splice.insert.len();
+        let old_len = buffer.len().max(old_end);
+        let new_len = splice.len_after(buffer.len());
         buffer.resize(old_len.max(new_len), 0);
         if old_end != new_end {
             buffer.copy_within(old_end..old_len, new_end);
@@ -145,7 +149,8 @@ mod tests {
         for seed in 0..1_000 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let old: Vec<u8> = (0..rng.random_range(300..900)).map(|_| rng.random()).collect();
-            let (mut new, at) = (old.clone(), rng.random_range(0..old.len() - 8));
+            let mut new = old.clone();
+            let at = rng.random_range(0..old.len() - 8);
             new.splice(at..at + rng.random_range(0..9usize), vec![7; rng.random_range(0..9usize)]);
             new[3] ^= 1;
             let encoded = encode(&diff(&old, &new).unwrap());
@@ -157,7 +162,8 @@ mod tests {
     #[test]
     fn appending_rarely_moves_the_buffer_and_leaves_readers_unaffected() {
         let reader = Bytes::from(vec![1; 10_000]);
-        let (mut value, mut moves) = (reader.clone(), 0);
+        let mut value = reader.clone();
+        let mut moves = 0;
         for len in 10_000..20_000 {
             let address = value.as_ptr();
             value = apply(value, &[Splice::overwrite(0, b"a"), Splice::insert(len, b"z")]);

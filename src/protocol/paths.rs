@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn encoding_matches_golden_bytes() {
-        let (address, probe) = ("10.0.0.1:5000".parse().unwrap(), Probe { sent_us: 300, datagrams: 2 });
+        let address = "10.0.0.1:5000".parse().unwrap();
+        let probe = Probe { sent_us: 300, datagrams: 2 };
         let connect = [&[4][..], &[7; 16], b"\0\x03"].concat();
         let cases: [(Message, &[u8]); 5] = [
             (Message::Address(address), b"\0\0\x0a\0\0\x01\x88\x27"),

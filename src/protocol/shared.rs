@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn only_most_of_a_huge_buffer_is_shared() {
-        let (buffer, other) = (Bytes::from(vec![0; 4 * HUGE_VALUE_BYTES]), vec![0; 4 * HUGE_VALUE_BYTES]);
+        let buffer = Bytes::from(vec![0; 4 * HUGE_VALUE_BYTES]);
+        let other = vec![0; 4 * HUGE_VALUE_BYTES];
         within(&buffer, || {
             assert_eq!(find(&buffer[100..]).map(|part| part.as_ptr()), Some(buffer[100..].as_ptr()));
             assert_eq!([find(&buffer[HUGE_VALUE_BYTES..]), find(&other)], [None, None]);

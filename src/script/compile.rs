@@ -12,8 +12,8 @@ impl Script {
         if source.len() > SOURCE_BYTES_MAX {
             return Err(format!("ERR a script may have at most {SOURCE_BYTES_MAX} bytes").into());
         }
-        let (sha, declares_writes) =
-            (sha1_hex(source), source.starts_with(b"#!").then(|| parse_shebang(source)).transpose()?);
+        let sha = sha1_hex(source);
+        let declares_writes = source.starts_with(b"#!").then(|| parse_shebang(source)).transpose()?;
         let call = Call {
             inputs: None,
             sha: &sha,
@@ -33,7 +33,8 @@ impl Script {
 /// Returns true unless the flags include `no-writes`.
 fn parse_shebang(source: &[u8]) -> Result<bool, ErrorText> {
     let line = String::from_utf8_lossy(&source[..memchr::memchr(b'\n', source).ok_or("ERR Invalid script shebang")?]);
-    let (mut words, mut writes) = (line.split_ascii_whitespace(), true);
+    let mut words = line.split_ascii_whitespace();
+    let mut writes = true;
     if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
         return Err(format!("ERR Unexpected engine in script shebang: {engine}").into());
     }

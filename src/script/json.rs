@@ -103,7 +103,9 @@ fn write_table(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result
         out.push(b'{');
         let start = out.len();
         stack.for_each_pair(|stack| {
-            out.extend((out.len() > start).then_some(b','));
+            if out.len() > start {
+                out.push(b',');
+            }
             match stack.get(-1) {
                 Value::String(_) => write_string(stack, out)?,
                 Value::Number(number) => {

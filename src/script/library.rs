@@ -20,7 +20,9 @@ impl Library {
         if source.len() > SOURCE_BYTES_MAX {
             return Err(format!("ERR a function library may have at most {SOURCE_BYTES_MAX} bytes").into());
         }
-        let (name, sha, mut out) = (parse_header(&source)?, sha1_hex(&source), Vec::new());
+        let name = parse_header(&source)?;
+        let sha = sha1_hex(&source);
+        let mut out = Vec::new();
         let entry_point = EntryPoint::Library;
         let call = Call {
             inputs: None,
@@ -170,7 +172,9 @@ fn run_top_level(stack: &mut Stack<'_>) -> Returned {
 fn reset(stack: &mut Stack<'_>) -> Returned {
     stack.has_changed_table().set(false);
     for first in (1..).step_by(3) {
-        (first..first + 3).for_each(|n| stack.push_element(1, n));
+        for n in first..first + 3 {
+            stack.push_element(1, n);
+        }
         let Value::Number(index) = stack.get(-2) else { break };
         stack.set_upvalue(-3, index as i32);
         stack.pop(2);

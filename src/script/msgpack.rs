@@ -75,7 +75,8 @@ fn unpack(stack: &mut Stack<'_>, limit: i64, offset: i64) -> Returned {
     let mut rest = text
         .get(offset as usize..)
         .ok_or_else(|| format!("Start offset {offset} greater than input length {}.", text.len()))?;
-    let (reads_all, mut count): (_, Index) = (limit == 0 && offset == 0, 0);
+    let reads_all = limit == 0 && offset == 0;
+    let mut count: Index = 0;
     while !rest.is_empty() && (reads_all || i64::from(count) < limit) {
         read(stack, &mut rest, 0)?;
         count += 1;

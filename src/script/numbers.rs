@@ -31,7 +31,8 @@ pub(super) fn write(out: &mut Vec<u8>, number: f64, digits: c_int) {
 /// The longest prefix that is a number, and its length. It can be hexadecimal, `inf` or `nan`.
 pub(super) fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
     let len = text.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte)).count();
-    let (text, mut end) = (CString::new(&text[..len]).ok()?, ptr::null_mut());
+    let text = CString::new(&text[..len]).ok()?;
+    let mut end = ptr::null_mut();
     // SAFETY: the text ends with a NUL.
     let number = unsafe { strtod(text.as_ptr(), &raw mut end) };
     Some((number, end.addr() - text.as_ptr().addr())).filter(|(_, len)| *len > 0)

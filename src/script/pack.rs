@@ -83,7 +83,9 @@ impl<'a> Format<'a> {
 }
 
 fn pack(stack: &mut Stack<'_>) -> Returned {
-    let (mut format, mut out, mut arg) = (Format::new(stack, "pack")?, Vec::new(), 1);
+    let mut format = Format::new(stack, "pack")?;
+    let mut out = Vec::new();
+    let mut arg = 1;
     while let Some(Field { code, start, size }) = format.field(stack, out.len())? {
         out.resize(start, 0);
         arg += i32::from(code != b'x');
@@ -93,7 +95,9 @@ fn pack(stack: &mut Stack<'_>) -> Returned {
                 let text = stack.string_arg(arg, "pack")?;
                 let text = if size == 0 { Some(text) } else { text.get(..size) };
                 out.extend_from_slice(text.ok_or_else(|| bad_argument(arg + 1, "pack", "string too short"))?);
-                out.extend((code == b's').then_some(0));
+                if code == b's' {
+                    out.push(0);
+                }
             }
             _ => {
                 let bits = match (code, stack.number_arg(arg, "pack")?) {
@@ -114,7 +118,8 @@ fn pack(stack: &mut Stack<'_>) -> Returned {
 }
 
 fn unpack(stack: &mut Stack<'_>) -> Returned {
-    let (mut format, data) = (Format::new(stack, "unpack")?, stack.string_arg(2, "unpack")?);
+    let mut format = Format::new(stack, "unpack")?;
+    let data = stack.string_arg(2, "unpack")?;
     let position = stack.integer_arg_or(3, "unpack", 1)? as usize;
     let mut offset = position.checked_sub(1).ok_or_else(|| bad_argument(3, "unpack", "offset must be 1 or greater"))?;
     let too_short = || bad_argument(2, "unpack", "data string too short");
@@ -156,7 +161,8 @@ fn read_number(code: u8, bytes: &[u8], is_big_endian: bool) -> f64 {
 }
 
 fn size(stack: &mut Stack<'_>) -> Returned {
-    let (mut format, mut offset) = (Format::new(stack, "size")?, 0);
+    let mut format = Format::new(stack, "size")?;
+    let mut offset = 0;
     while let Some(Field { code, start, size }) = format.field(stack, offset)? {
         match (code, size) {
             (b's', _) => return Err(bad_argument(1, "size", "option 's' has no fixed size")),

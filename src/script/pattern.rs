@@ -88,7 +88,8 @@ impl<'a> Matcher<'a> {
                 },
             };
             let Some(len) = len else { return Ok(None) };
-            (at, pattern) = (at + len, rest);
+            at += len;
+            pattern = rest;
         }
     }
 
@@ -123,7 +124,9 @@ impl<'a> Matcher<'a> {
 
     /// Matches `item` as often as the quantifier at the start of `rest` allows, and then the remaining pattern.
     fn repeat(&mut self, run: &mut Run<'_>, item: &[u8], rest: &[u8], at: usize, depth: usize) -> Matched {
-        let (quantifier, rest, mut last) = (rest[0], &rest[1..], at);
+        let quantifier = rest[0];
+        let rest = &rest[1..];
+        let mut last = at;
         loop {
             run.work(item.len())?;
             if quantifier == b'-'

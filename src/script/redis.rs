@@ -62,7 +62,8 @@ fn command<'a, 's: 'a>(stack: &mut Stack<'s>, numbers: &'a mut Numbers) -> Resul
     if stack.args() == 0 {
         return fail(stack, "ERR Please specify at least one argument for this redis lib call");
     }
-    let (mut args, mut bytes) = (ArgRefs::new(), 0);
+    let mut args = ArgRefs::new();
+    let mut bytes = 0;
     for at in 1..=stack.args() {
         let text = match stack.arg(at) {
             Value::String(text) => text,
@@ -79,7 +80,9 @@ fn command<'a, 's: 'a>(stack: &mut Stack<'s>, numbers: &'a mut Numbers) -> Resul
         args.push(text);
     }
     let numbers: &'a Numbers = numbers;
-    numbers.iter().for_each(|(at, text)| args[*at] = text);
+    for (at, text) in numbers {
+        args[*at] = text;
+    }
     Ok(args)
 }
 
@@ -88,7 +91,8 @@ fn call(stack: &mut Stack<'_>) -> Returned {
     let args = command(stack, &mut numbers)?;
     stack.check_limits()?;
     let run = stack.run();
-    let (mut buffer, wire) = (std::mem::take(&mut run.buffer), run.script_wire);
+    let mut buffer = std::mem::take(&mut run.buffer);
+    let wire = run.script_wire;
     buffer.clear();
     let host = run.host()?;
     match catch_unwind(AssertUnwindSafe(|| host.call(&args, wire, &mut buffer))) {

@@ -79,7 +79,9 @@ fn named(stack: &mut Stack<'_>) -> Result<Arguments, &'static str> {
     if stack.arg(1) != Value::Table {
         return Err(NOT_A_TABLE);
     }
-    let (mut arguments, mut name, mut callback_key) = (Arguments::default(), None, None);
+    let mut arguments = Arguments::default();
+    let mut name = None;
+    let mut callback_key = None;
     stack.push(Value::Nil);
     while stack.next_pair(1) {
         let key = text(stack, -2).ok_or("ERR named argument key given to redis.register_function is not a string")?;

@@ -72,7 +72,8 @@ pub(crate) fn push(stack: &mut Stack<'_>, input: &mut &[u8]) -> Option<()> {
 
 /// Pops a value and appends it as a reply.
 pub(crate) fn encode(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result<(), Error> {
-    let (wire, has_booleans) = (stack.run().client_wire, stack.run().script_wire == Wire::Resp3);
+    let wire = stack.run().client_wire;
+    let has_booleans = stack.run().script_wire == Wire::Resp3;
     match stack.get(-1) {
         Value::String(text) => bulk(out, text),
         Value::Number(number) => integer(out, numbers::to_long(number)),
@@ -107,7 +108,9 @@ pub(crate) fn encode(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> 
 
 /// Encodes the table on top if one of its fields selects a reply type.
 fn encode_tagged(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result<bool, Error> {
-    let (table, start, resp3) = (stack.top(), out.len(), stack.run().client_wire != Wire::Resp2);
+    let table = stack.top();
+    let start = out.len();
+    let resp3 = stack.run().client_wire != Wire::Resp2;
     for tag in ["err", "ok", "double", "big_number", "verbatim_string", "map", "set"] {
         match (tag, stack.push_field(table, tag.as_bytes())) {
             (_, Value::Nil) => {}
@@ -119,7 +122,8 @@ fn encode_tagged(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Resu
             ("big_number", Value::String(text)) => bulk(out, &one_line(text)),
             ("verbatim_string", Value::Table) => encode_verbatim(stack, out, resp3),
             ("map" | "set", Value::Table) => {
-                let (count, (kind, width)) = (stack.count_pairs()?, if tag == "map" { (b'%', 2) } else { (b'~', 1) });
+                let count = stack.count_pairs()?;
+                let (kind, width) = if tag == "map" { (b'%', 2) } else { (b'~', 1) };
                 if resp3 {
                     header(out, kind, count)
                 } else {

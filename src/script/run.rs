@@ -305,7 +305,8 @@ fn record_error(stack: &mut Stack<'_>) -> Returned {
         other => format!("ERR {}", stack.text(1).map_or(other.type_name().into(), readable)),
     };
     let line = stack.line().map(|line| format!(":{line}")).unwrap_or_default();
-    let (run, message) = (stack.run(), message.split('\0').next().unwrap_or_default());
+    let run = stack.run();
+    let message = message.split('\0').next().unwrap_or_default();
     run.error = Some(match run.call.entry_point {
         EntryPoint::Script => format!("{message} script: {}, on @user_script{line}.", run.call.sha.escape_ascii()),
         EntryPoint::Function(name) => format!("{message} script: {}, on @user_function{line}.", name.escape_ascii()),

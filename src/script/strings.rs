@@ -10,7 +10,8 @@ pub(super) const LIBRARY: Library =
     &[("find", find), ("match", first_match), ("gmatch", gmatch), ("gsub", gsub), ("rep", rep)];
 
 fn rep(stack: &mut Stack<'_>) -> Returned {
-    let (text, count) = (stack.string_arg(1, "rep")?, stack.int_arg(2, "rep")?.max(0) as usize);
+    let text = stack.string_arg(1, "rep")?;
+    let count = stack.int_arg(2, "rep")?.max(0) as usize;
     let bytes = text.len().saturating_mul(count);
     stack.check_buffer(bytes)?;
     stack.run().work(bytes)?;
@@ -19,8 +20,10 @@ fn rep(stack: &mut Stack<'_>) -> Returned {
 
 /// The text, the pattern and the starting offset.
 fn search_args<'a>(stack: &mut Stack<'a>, name: &str) -> Result<(&'a [u8], &'a [u8], usize), Error> {
-    let (text, pattern) = (stack.string_arg(1, name)?, stack.string_arg(2, name)?);
-    let (position, len) = (stack.integer_arg_or(3, name, 1)?, text.len() as i64);
+    let text = stack.string_arg(1, name)?;
+    let pattern = stack.string_arg(2, name)?;
+    let position = stack.integer_arg_or(3, name, 1)?;
+    let len = text.len() as i64;
     Ok((text, pattern, if position < 0 { len + position } else { position - 1 }.clamp(0, len) as usize))
 }
 
@@ -71,7 +74,8 @@ fn find(stack: &mut Stack<'_>) -> Returned {
 
 fn first_match(stack: &mut Stack<'_>) -> Returned {
     let (text, pattern, from) = search_args(stack, "match")?;
-    let (mut matcher, (pattern, is_anchored)) = (Matcher::new(text), strip_anchor(pattern));
+    let mut matcher = Matcher::new(text);
+    let (pattern, is_anchored) = strip_anchor(pattern);
     match matcher.find(stack.run(), pattern, from, is_anchored)? {
         Some(found) => push_captures(stack, captures_or(&mut matcher, &text[found])),
         None => stack.result(Value::Nil),
@@ -108,7 +112,8 @@ fn next_match(stack: &mut Stack<'_>) -> Returned {
 }
 
 fn gsub(stack: &mut Stack<'_>) -> Returned {
-    let (text, (pattern, is_anchored)) = (stack.string_arg(1, "gsub")?, strip_anchor(stack.string_arg(2, "gsub")?));
+    let text = stack.string_arg(1, "gsub")?;
+    let (pattern, is_anchored) = strip_anchor(stack.string_arg(2, "gsub")?);
     let count_max =
         (stack.integer_arg_or(4, "gsub", i32::MAX.into())? as i32).min(if is_anchored { 1 } else { i32::MAX });
     if stack.text(3).is_none() && !matches!(stack.arg(3), Value::Table | Value::Function) {
@@ -116,8 +121,13 @@ fn gsub(stack: &mut Stack<'_>) -> Returned {
     }
     // The output is kept in the Lua heap during callbacks, so that nested calls stay within the memory limit.
     const CHUNK_BYTES: usize = 32 * 1024;
-    let (mut matcher, mut out, base) = (Matcher::new(text), Vec::new(), stack.top());
-    let (mut count, mut copied, mut from, mut spilled) = (0, 0, 0, 0);
+    let mut matcher = Matcher::new(text);
+    let mut out = Vec::new();
+    let base = stack.top();
+    let mut count = 0;
+    let mut copied = 0;
+    let mut from = 0;
+    let mut spilled = 0;
     while count < count_max
         && let Some(found) = matcher.find(stack.run(), pattern, from, is_anchored)?
     {
@@ -126,7 +136,9 @@ fn gsub(stack: &mut Stack<'_>) -> Returned {
             spilled += out.len();
             stack.push_bytes(&std::mem::take(&mut out));
         }
-        (count, copied, from) = (count + 1, found.end, found.end + usize::from(found.is_empty()));
+        count += 1;
+        copied = found.end;
+        from = found.end + usize::from(found.is_empty());
         let whole = &text[found];
         replace(stack, whole, captures_or(&mut matcher, whole), &mut out)?;
         stack.check_buffer(spilled + out.len())?;
@@ -170,7 +182,8 @@ fn replace(stack: &mut Stack<'_>, whole: &[u8], captures: &[Capture<'_>], out: &
         let args = push_captures(stack, captures)?;
         stack.call(args);
     }
-    let (keeps_match, kind) = (!stack.get(-1).is_true(), stack.get(-1).type_name());
+    let keeps_match = !stack.get(-1).is_true();
+    let kind = stack.get(-1).type_name();
     let replacement = if keeps_match { Some(whole) } else { stack.text(-1) };
     out.extend_from_slice(replacement.ok_or_else(|| format!("invalid replacement value (a {kind})"))?);
     stack.pop(1);

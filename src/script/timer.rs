@@ -170,8 +170,10 @@ mod tests {
 
     #[test]
     fn kill_stops_only_the_long_scripts_that_are_running() {
-        let (control, op) = (Arc::<ScriptControl>::default(), op(None));
-        let (mut long, mut short) = (Timer::default(), Timer::default());
+        let control = Arc::<ScriptControl>::default();
+        let op = op(None);
+        let mut long = Timer::default();
+        let mut short = Timer::default();
         assert!(short.check(&control, &op, KILLABLE_AFTER / 2).is_ok() && !control.kill(Kind::Script));
         assert!(long.check(&control, &op, KILLABLE_AFTER).is_ok() && control.kill(Kind::Script));
         assert_eq!(long.check(&control, &op, KILLABLE_AFTER).unwrap_err().0, SCRIPT_KILLED);
@@ -183,7 +185,9 @@ mod tests {
 
     #[test]
     fn a_long_function_is_shown_and_killed_apart_from_scripts() {
-        let (control, op, mut timer) = (Arc::<ScriptControl>::default(), op(Some("f")), Timer::default());
+        let control = Arc::<ScriptControl>::default();
+        let op = op(Some("f"));
+        let mut timer = Timer::default();
         assert!(timer.check(&control, &op, KILLABLE_AFTER).is_ok() && !control.kill(Kind::Script));
         let running = control.running_function().unwrap();
         assert_eq!(running.command, ["fcall", "f", "1", "key", "arg"]);

@@ -37,7 +37,8 @@ pub(crate) struct CursorCommand {
 impl CursorCommand {
     /// `args` start with `READ` or `DEL`, the index and the cursor.
     pub(crate) fn parse(index: u64, args: &[Bytes]) -> Result<Self, ErrorText> {
-        let (mut verb, mut rest) = (Args(args), Args(&args[3..]));
+        let mut verb = Args(args);
+        let mut rest = Args(&args[3..]);
         let deletes = verb.take_if("DEL");
         if !deletes && !verb.take_if("READ") {
             return Err("Unknown subcommand".into());
@@ -99,7 +100,8 @@ impl Cursors {
         cursor.expires = now + cursor.options.idle_ms;
         let rows = Vec::from_iter(cursor.rows.by_ref().take(if command.deletes { 0 } else { cursor.options.rows }));
         cursor.bytes -= rows.iter().map(fields_bytes).sum::<usize>();
-        let (total, is_done) = (cursor.total, command.deletes || cursor.rows.len() == 0);
+        let total = cursor.total;
+        let is_done = command.deletes || cursor.rows.len() == 0;
         if is_done {
             self.0.remove(&command.cursor);
         }

@@ -134,7 +134,8 @@ impl Eq for Datum {}
 /// Parses `longitude,latitude`.
 pub(super) fn parse_point(text: &[u8]) -> Option<Point> {
     let (longitude, latitude) = text.split_at(text.iter().position(|byte| b", ".contains(byte))?);
-    let (longitude, latitude) = (double::parse(longitude)?, double::parse(latitude[1..].trim_ascii())?);
+    let longitude = double::parse(longitude)?;
+    let latitude = double::parse(latitude[1..].trim_ascii())?;
     Some(Point { longitude, latitude }).filter(|point| point.is_valid())
 }
 

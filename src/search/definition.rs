@@ -207,7 +207,8 @@ impl Definition {
                 "ON" => return Err("Invalid rule type: expected HASH or JSON".into()),
                 "PREFIX" => self.prefixes = args.list("PREFIX")?.to_vec(),
                 "FILTER" => {
-                    let (text, mut names) = (args.value("FILTER")?.clone(), Vec::new());
+                    let text = args.value("FILTER")?.clone();
+                    let mut names = Vec::new();
                     let expression = Expression::parse(&text, &mut |name| {
                         names.push(name);
                         Ok(names.len() - 1)
@@ -235,7 +236,8 @@ impl Definition {
     }
 
     fn add_field(&mut self, path: &Bytes, args: &mut Args<'_>) -> Result<(), ErrorText> {
-        let (name, is_json) = (args.alias()?.unwrap_or(path).clone(), self.key_type == CollectionType::Json);
+        let name = args.alias()?.unwrap_or(path).clone();
+        let is_json = self.key_type == CollectionType::Json;
         let texts = self.fields.iter().filter(|field| matches!(field.kind, Kind::Text { .. })).count();
         let kind = args.take().ok_or_else(|| format!("Field `{}` does not have a type", shown(&name)))?;
         let kind = match &*keyword(kind) {

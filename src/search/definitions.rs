@@ -113,7 +113,8 @@ fn change(name: &str, stored: Option<&Stored>) -> Change {
 impl Edit {
     /// `args` follow the command's name, and match its arity. `id` is a random number.
     pub(crate) fn parse(command: &str, args: &[Bytes], id: u64) -> Result<Self, ErrorText> {
-        let (first, mut rest) = (&args[0], Args(&args[1..]));
+        let first = &args[0];
+        let mut rest = Args(&args[1..]);
         Ok(match command {
             "ft.create" => {
                 let stored = Stored { id, commands: vec![owned(rest.0)], aliases: Vec::new() };

@@ -114,7 +114,8 @@ impl<'a> Source<'a> {
                 _ => Datum::text(value),
             }));
         }
-        let (document, found) = (Document(self.value), self.select(path)?);
+        let document = Document(self.value);
+        let found = self.select(path)?;
         let Some(&first) = found.first() else { return Ok(Datum::Missing) };
         if form == Form::Array {
             let mut array = vec![b'['];
@@ -143,9 +144,12 @@ impl<'a> Source<'a> {
             let pairs = hash::Fields::of(self.value, self.now).iter();
             return Ok(pairs.map(|pair| (Bytes::copy_from_slice(pair.key), Datum::text(pair.value))).collect());
         }
-        let (document, mut json) = (Document(self.value), Vec::from_iter(in_array.then_some(b'[')));
+        let document = Document(self.value);
+        let mut json = Vec::from_iter(in_array.then_some(b'['));
         document.write(document.root(), &mut json);
-        json.extend(in_array.then_some(b']'));
+        if in_array {
+            json.push(b']');
+        }
         Ok(vec![(Bytes::from_static(b"$"), Datum::Text(json.into()))])
     }
 
@@ -153,7 +157,8 @@ impl<'a> Source<'a> {
     pub(super) fn is_selected(self, definition: &Definition) -> bool {
         let Some(filter) = &definition.filter else { return true };
         let load = |name| self.load(&Column::named(definition, name)).unwrap_or_default();
-        let (row, budget) = (Vec::from_iter(filter.names.iter().map(load)), Budget::new(&|| false, FILTER_BYTES_MAX));
+        let row = Vec::from_iter(filter.names.iter().map(load));
+        let budget = Budget::new(&|| false, FILTER_BYTES_MAX);
         filter.expression.evaluate(&row, &budget).is_ok_and(|result| result.is_true())
     }
 
@@ -165,7 +170,8 @@ impl<'a> Source<'a> {
     /// The values of the fields that the document has, with the position of each field. An error explains why the
     /// document cannot be indexed.
     pub(super) fn values(self, definition: &Definition) -> Result<Vec<(usize, Values<'a>)>, String> {
-        let (mut all, mut bytes) = (Vec::with_capacity(definition.fields.len()), 0);
+        let mut all = Vec::with_capacity(definition.fields.len());
+        let mut bytes = 0;
         for (position, field) in definition.fields.iter().enumerate() {
             let values = self.field_values(field, &mut bytes);
             let values = values.map_err(|reason| format!("{reason} (field `{}`)", shown(&field.name)))?;
@@ -225,7 +231,8 @@ impl<'a> Source<'a> {
             }
             return Ok(Some(Values::Vectors(vectors)));
         }
-        let (mut strings, mut numbers) = (Vec::new(), Vec::new());
+        let mut strings = Vec::new();
+        let mut numbers = Vec::new();
         let mut add = |value: &'a [u8]| {
             count_bytes(bytes, value)?;
             match (JsonKind::of(value), field.kind) {
@@ -247,9 +254,15 @@ impl<'a> Source<'a> {
         match found[..] {
             [] => return Ok(None),
             [array] if JsonKind::of(array) == JsonKind::Array => {
-                Document(self.value).members(array).try_for_each(|member| add(member.value))?;
+                for member in Document(self.value).members(array) {
+                    add(member.value)?;
+                }
             }
-            _ => found.into_iter().try_for_each(add)?,
+            _ => {
+                for item in found {
+                    add(item)?;
+                }
+            }
         }
         Ok(Some(if numbers.is_empty() { Values::Strings(strings) } else { Values::Numbers(numbers) }))
     }

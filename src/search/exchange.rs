@@ -80,7 +80,9 @@ impl Corpus {
     pub(crate) fn add(&mut self, other: Self) {
         self.documents += other.documents;
         self.length += other.length;
-        other.terms.into_iter().for_each(|(term, documents)| *self.terms.entry(term).or_default() += documents);
+        for (term, documents) in other.terms {
+            *self.terms.entry(term).or_default() += documents;
+        }
     }
 }
 

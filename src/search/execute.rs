@@ -35,8 +35,8 @@ impl<'a> Context<'a> {
     /// This store's share of the statistics for the query's scores.
     pub(crate) fn count(&self, plan: &Plan) -> Result<Reply, ErrorText> {
         let (documents, length) = self.index.totals(self.includes);
-        let (scope, mut corpus) =
-            (self.scope(plan, (documents, length), &[]), Corpus { documents, length, ..Corpus::default() });
+        let scope = self.scope(plan, (documents, length), &[]);
+        let mut corpus = Corpus { documents, length, ..Corpus::default() };
         Compiler::new(&scope, plan.language, Frequencies::Counted(&mut corpus, self.includes)).compile(&plan.query)?;
         Ok(Reply::Corpus(corpus))
     }
@@ -62,8 +62,8 @@ impl<'a> Context<'a> {
         let scope =
             self.scope(plan, corpus.map_or_else(|| self.index.totals(None), |it| (it.documents, it.length)), &ranges);
         let frequencies = corpus.map_or(Frequencies::Own, Frequencies::Given);
-        let (matcher, uses_scores) =
-            (Compiler::new(&scope, plan.language, frequencies).compile(&plan.query)?, plan.uses_scores());
+        let matcher = Compiler::new(&scope, plan.language, frequencies).compile(&plan.query)?;
+        let uses_scores = plan.uses_scores();
         let mut visit = |id, distance: Option<f64>| {
             let record = self.index.record(id);
             if !self.is_wanted(plan, record) {
@@ -74,10 +74,11 @@ impl<'a> Context<'a> {
             let score = if uses_scores { matcher.score(id, record, &scope) } else { 0.0 };
             visit((Rank { sort_key: Datum::Missing, score, time: record.time, distances }, record))
         };
-        let Some(count) = plan.nearest() else { return matcher.for_each(&scope, &mut |id| visit(id, None)) };
-        self.nearest(plan, count, &matcher, &scope)?
-            .into_iter()
-            .try_for_each(|(id, distance)| visit(id, Some(distance)))
+        let Some(count) = plan.nearest() else { return matcher.for_each_match(&scope, &mut |id| visit(id, None)) };
+        for (id, distance) in self.nearest(plan, count, &matcher, &scope)? {
+            visit(id, Some(distance))?;
+        }
+        Ok(())
     }
 
     /// Counts the work and the memory for something that was loaded.
@@ -96,7 +97,9 @@ impl<'a> Context<'a> {
         count: usize,
     ) -> Result<(u64, Vec<Candidate<'a>>), ErrorText> {
         let order = |a: &Candidate<'_>, b: &Candidate<'_>| listing.order(&a.0, &b.0, || (a.1.key(), b.1.key()));
-        let (mut total, mut top, mut bytes) = (0, Top::default(), 0);
+        let mut total = 0;
+        let mut top = Top::default();
+        let mut bytes = 0;
         self.for_each_match(plan, corpus, &mut |(mut rank, record)| {
             total += 1;
             rank.sort_key = match &listing.sort {
@@ -133,7 +136,8 @@ impl<'a> Context<'a> {
             }
         };
         let (total, best) = self.best(plan, spread.corpus(), listing, end)?;
-        let (mut hits, mut bytes) = (Vec::with_capacity(best.len().saturating_sub(skipped)), 0);
+        let mut hits = Vec::with_capacity(best.len().saturating_sub(skipped));
+        let mut bytes = 0;
         for (rank, record) in best.into_iter().skip(skipped) {
             let source = if listing.omits_content { None } else { self.source(record)? };
             let mut fields = Fields::new();
@@ -176,7 +180,9 @@ impl<'a> Context<'a> {
         match pipeline.documents_needed().filter(|_| !plan.uses_scores()) {
             Some(count) => {
                 let (total, oldest) = self.best(plan, corpus, &Listing::default(), count)?;
-                oldest.into_iter().try_for_each(&mut push)?;
+                for item in oldest {
+                    push(item)?;
+                }
                 partial.count = total;
             }
             None => self.for_each_match(plan, corpus, &mut push)?,
@@ -190,7 +196,8 @@ impl<'a> Context<'a> {
             .iter()
             .any(|(_, input)| !matches!(input, Input::Score | Input::Distance(_) | Input::Column(Column::Key)));
         let source = if needs_value { self.source(record)? } else { None };
-        let (mut values, mut bytes) = (vec![Datum::Missing; pipeline.width()], 0);
+        let mut values = vec![Datum::Missing; pipeline.width()];
+        let mut bytes = 0;
         for (at, input) in &pipeline.inputs {
             values[*at] = match (input, source) {
                 (Input::Score, _) => Datum::Number(rank.score),

@@ -44,8 +44,8 @@ fn attribute(field: &Field, wire: Wire) -> Value {
         Kind::Text { weight, .. } => entries.push(("WEIGHT", Value::Double(weight))),
         Kind::Tag { separator } => entries.push(("SEPARATOR", text(separator.as_slice()))),
         Kind::Vector(spec) => {
-            let ([algorithm, element, metric], int) =
-                (spec.names().map(Value::simple), |n: usize| Value::Int(n as i64));
+            let [algorithm, element, metric] = spec.names().map(Value::simple);
+            let int = |n: usize| Value::Int(n as i64);
             entries.extend([("algorithm", algorithm), ("data_type", element), ("dim", int(spec.dimensions))]);
             entries.push(("distance_metric", metric));
             if let Some(graph) = spec.graph {
@@ -69,8 +69,8 @@ pub(crate) fn describe(definition: &Definition, status: &Status, wire: Wire) -> 
     let count = |count: u64| Value::Int(count as i64);
     let ratio = |part: u64, whole: u64| Value::Double(part as f64 / whole.max(1) as f64);
     let megabytes = |bytes: u64| Value::Double(bytes as f64 / MIB);
-    let (term_bytes, failure) =
-        (status.bytes - status.document_bytes - status.vector_bytes, status.last_failure.as_ref());
+    let term_bytes = status.bytes - status.document_bytes - status.vector_bytes;
+    let failure = status.last_failure.as_ref();
     let mut entries = vec![
         ("index_name", text(definition.name.as_bytes())),
         ("index_options", Value::Array(words(&definition.options))),

@@ -31,7 +31,8 @@ impl Context<'_> {
 
     /// The documents within each `VECTOR_RANGE`, ascending.
     pub(super) fn ranges(&self, plan: &Plan) -> Result<Vec<Vec<DocumentId>>, ErrorText> {
-        let (mut all, accepts) = (Vec::new(), |id| self.is_wanted(plan, self.index.record(id)));
+        let mut all = Vec::new();
+        let accepts = |id| self.is_wanted(plan, self.index.record(id));
         for query in &plan.vectors {
             let (Goal::Within(radius), mut within) = (query.goal, Vec::new()) else { break };
             let filter = Filter { estimate: None, accepts: &accepts, slots: &|| Ok(Vec::new()) };
@@ -53,14 +54,17 @@ impl Context<'_> {
         matcher: &Matcher<'_>,
         scope: &Scope<'_>,
     ) -> Result<Vec<(DocumentId, f64)>, ErrorText> {
-        let (query, record) = (&plan.vectors[plan.vectors.len() - 1], |id| self.index.record(id));
+        let query = &plan.vectors[plan.vectors.len() - 1];
+        let record = |id| self.index.record(id);
         let slots = || {
             let mut slots = Vec::new();
             let mut add = |id| {
-                record(id).runs().filter(|run| run.field == query.field).for_each(|run| slots.extend(run.terms()));
+                for run in record(id).runs().filter(|run| run.field == query.field) {
+                    slots.extend(run.terms());
+                }
                 Ok(())
             };
-            matcher.for_each(scope, &mut add)?;
+            matcher.for_each_match(scope, &mut add)?;
             slots.sort_unstable();
             slots.dedup();
             Ok(slots)

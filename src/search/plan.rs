@@ -127,10 +127,12 @@ impl Plan {
         let listing = Listing { count: HITS_DEFAULT, ..Listing::default() };
         let mut parser =
             Parser { definition, plan, syntax: Syntax::default(), listing, filters: Vec::new(), cursor: None };
-        let (mut rest, mut builder) = (Args(args), Builder::new(definition));
+        let mut rest = Args(args);
+        let mut builder = Builder::new(definition);
         let text = rest.value("the query")?;
         while let Some(arg) = rest.take() {
-            let (option, position) = (keyword(arg), args.len() - rest.0.len() - 1);
+            let option = keyword(arg);
+            let position = args.len() - rest.0.len() - 1;
             let is_known = match verb {
                 Verb::Search => parser.search_option(&option, &mut rest)?,
                 Verb::Aggregate => builder.add(&option, &mut rest)? || parser.cursor_option(&option, &mut rest)?,
@@ -141,7 +143,8 @@ impl Plan {
         }
         let Parser { mut plan, syntax, mut listing, mut filters, cursor, .. } = parser;
         let Query { root: query, fields_named, vectors } = query::parse(text, definition, &syntax)?;
-        (plan.fields_needed, plan.vectors) = (plan.fields_needed.max(fields_named), vectors);
+        plan.fields_needed = plan.fields_needed.max(fields_named);
+        plan.vectors = vectors;
         listing.sort = listing.sorted_by.as_mut().map(|name| plan.sort_key(definition, name)).transpose()?;
         plan.in_arrays = syntax.dialect > 2 && definition.key_type == CollectionType::Json;
         plan.query = if filters.is_empty() {
@@ -234,7 +237,8 @@ impl Parser<'_> {
 
     fn cursor_option(&mut self, option: &str, args: &mut Args<'_>) -> Result<bool, ErrorText> {
         if option == "WITHCURSOR" {
-            let (mut rows, mut idle_ms) = (0, 0);
+            let mut rows = 0;
+            let mut idle_ms = 0;
             while let Some((name, value)) =
                 [("COUNT", &mut rows), ("MAXIDLE", &mut idle_ms)].into_iter().find(|(name, _)| args.take_if(name))
             {
@@ -247,7 +251,8 @@ impl Parser<'_> {
     }
 
     fn search_option(&mut self, option: &str, args: &mut Args<'_>) -> Result<bool, ErrorText> {
-        let (definition, listing) = (self.definition, &mut self.listing);
+        let definition = self.definition;
+        let listing = &mut self.listing;
         match option {
             "NOCONTENT" => listing.omits_content = true,
             "WITHSCORES" => listing.has_scores = true,
@@ -285,7 +290,8 @@ impl Parser<'_> {
         let kind = if option == "FILTER" { Kind::Numeric } else { Kind::Geo };
         let field =
             self.definition.field(args.value(option)?).filter(|(_, it)| it.kind == kind && !it.has(Flag::NoIndex));
-        let (field, mut next) = (field.map(|(at, _)| at), || args.value(option).map(|arg| &arg[..]));
+        let field = field.map(|(at, _)| at);
+        let mut next = || args.value(option).map(|arg| &arg[..]);
         let node = match kind {
             Kind::Numeric => query::range(field, next()?, next()?),
             _ => query::circle(field, [next()?, next()?, next()?, next()?]),

@@ -56,16 +56,20 @@ pub(crate) fn keys_in(replies: Vec<Reply>) -> (u64, Vec<Bytes>) {
 }
 
 fn merge_hits(listing: &Listing, nearest: Option<usize>, replies: Vec<Reply>) -> (u64, Vec<Hit>) {
-    let (mut all, mut top, mut offset) = (0, Top::default(), listing.offset);
+    let mut all = 0;
+    let mut top = Top::default();
+    let mut offset = listing.offset;
     for reply in replies {
         if let Reply::Hits { total, skipped, mut hits } = reply {
-            (all, offset) = (all + total, offset.saturating_sub(skipped));
+            all += total;
+            offset = offset.saturating_sub(skipped);
             top.items.append(&mut hits);
         }
     }
     if let Some(count) = nearest.filter(|count| all > *count as u64) {
         let place = |hit: &Hit| (hit.rank.distances.last().cloned(), hit.rank.time, hit.key.clone());
-        (all, top.items) = (count as u64, std::mem::take(&mut top).into_sorted(count, &|a, b| place(a).cmp(&place(b))));
+        all = count as u64;
+        top.items = std::mem::take(&mut top).into_sorted(count, &|a, b| place(a).cmp(&place(b)));
     }
     let order = |a: &Hit, b: &Hit| listing.order(&a.rank, &b.rank, || (&a.key, &b.key));
     let mut hits = top.into_sorted(offset + listing.count, &order);
@@ -84,7 +88,8 @@ fn fields_value(fields: Fields) -> Value {
 
 /// In RESP3 each result is one value, and in RESP2 several.
 fn results(total: u64, mut results: Vec<Value>, wire: Wire) -> Value {
-    let (total, empty) = (Value::Int(total as i64), || Value::Array(Vec::new()));
+    let total = Value::Int(total as i64);
+    let empty = || Value::Array(Vec::new());
     if wire == Wire::Resp2 {
         results.insert(0, total);
         return Value::Array(results);
@@ -136,7 +141,9 @@ fn hits_reply(listing: &Listing, total: u64, hits: Vec<Hit>, wire: Wire) -> Valu
 
 fn rows_reply(total: u64, rows: Vec<Fields>, wire: Wire) -> Value {
     let mut out = Vec::with_capacity(rows.len() + 1);
-    rows.into_iter().for_each(|fields| push_result(vec![("extra_attributes", fields_value(fields))], wire, &mut out));
+    for fields in rows {
+        push_result(vec![("extra_attributes", fields_value(fields))], wire, &mut out);
+    }
     results(total, out, wire)
 }
 

@@ -61,7 +61,8 @@ pub(super) struct Scoring {
 impl Scoring {
     /// The inverse document frequency of a term that this many documents have.
     pub(super) fn rarity(&self, documents: u64) -> f64 {
-        let (all, some) = (self.documents, documents as f64);
+        let all = self.documents;
+        let some = documents as f64;
         if self.scorer.is_standard() {
             (1.0 + (all.max(some) - some + 0.5) / (some + 0.5)).ln()
         } else {

@@ -115,7 +115,8 @@ pub(super) fn is_separator(byte: u8) -> bool {
 /// Visits the words in lower case. A backslash keeps a separator in its word. Control characters, even line breaks, are
 /// dropped and separate nothing.
 pub(super) fn for_each_word(text: &[u8], visit: &mut dyn FnMut(&[u8])) {
-    let (mut word, mut rest) = (Vec::with_capacity(32), text.iter().copied().take_while(|byte| *byte != 0));
+    let mut word = Vec::with_capacity(32);
+    let mut rest = text.iter().copied().take_while(|byte| *byte != 0);
     loop {
         let byte = rest.next();
         match byte {
@@ -191,7 +192,8 @@ impl Pattern {
 /// Returns true if the Levenshtein distance is at most `edits`, which must be small.
 fn is_within(a: &str, b: &str, edits: usize) -> bool {
     let common: usize = a.chars().zip(b.chars()).take_while(|(a, b)| a == b).map(|(it, _)| it.len_utf8()).sum();
-    let (a, b) = (&a[common..], &b[common..]);
+    let a = &a[common..];
+    let b = &b[common..];
     let [rest_a, rest_b] = [a, b].map(|text| &text[text.chars().next().map_or(0, char::len_utf8)..]);
     a == b || edits > 0 && [(rest_a, rest_b), (rest_a, b), (a, rest_b)].iter().any(|(a, b)| is_within(a, b, edits - 1))
 }

@@ -116,7 +116,8 @@ impl Store {
     }
 
     fn sweep_segment(&mut self, table: usize, segment: usize, now: UnixMs, tick: &mut TickResult) {
-        let (limit, keep) = (EXPIRED_PER_TICK - tick.expired, self.policy.is_replicated());
+        let limit = EXPIRED_PER_TICK - tick.expired;
+        let keep = self.policy.is_replicated();
         let expired = self.data.sweep(Cause::Expiry, (table, segment), now, limit, keep);
         self.counters.add(Counter::Expired, expired.len() as u64);
         tick.expired += expired.len();

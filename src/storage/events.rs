@@ -42,7 +42,8 @@ impl Store {
     pub(crate) fn read_watch_log(&mut self, prefix: &Bytes, from: Option<u64>, now: UnixMs) -> Page {
         let mut page = self.data.hooks.watch_log.read(self.hlc.origin(), prefix, from, now);
         for (_, Change { time_ms, expires_ms, .. }) in &mut page.changes {
-            (*time_ms, *expires_ms) = (self.wall.to_wall(*time_ms), expires_ms.map(|at| self.wall.to_wall(at)));
+            *time_ms = self.wall.to_wall(*time_ms);
+            *expires_ms = expires_ms.map(|at| self.wall.to_wall(at));
         }
         page
     }

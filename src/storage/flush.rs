@@ -51,7 +51,8 @@ impl Store {
     }
 
     fn flush_up_to(&mut self, partition: Partition, floor: Version) -> Applied {
-        let (index, has_immutable) = (self.index(partition), self.has_immutable_entries(partition));
+        let index = self.index(partition);
+        let has_immutable = self.has_immutable_entries(partition);
         self.data.begin_flush(index, partition, floor);
         let table = &self.data.tables[index];
         if table.gc.newest <= floor && !has_immutable {
@@ -115,7 +116,8 @@ impl Store {
     /// Deletes the entries that a newly stored system key covers, if it is the record of a flush.
     pub(super) fn apply_database_flush(&mut self, key: &[u8]) {
         let Some((database, partition)) = flushed_by(key) else { return };
-        let (version, index) = (self.version(key), self.index(partition));
+        let version = self.version(key);
+        let index = self.index(partition);
         let table = &self.data.tables[index];
         let tombstones = || table.segments().iter().flat_map(Segment::iter_tombstones);
         if table.gc.newest <= version

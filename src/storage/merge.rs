@@ -69,7 +69,8 @@ impl Store {
             // A hint or a repair from a node that still has its copy of a converted key.
             return Some(Applied::Same);
         }
-        let (table, key) = (location.table as usize, Key { bytes: key, hash: location.hash });
+        let table = location.table as usize;
+        let key = Key { bytes: key, hash: location.hash };
         let flushed = self.data.tables[table].flush_version_for(key.bytes, self.policy.keyspaces());
         if entry.version <= flushed {
             self.counters.inc(Counter::EntriesStale);

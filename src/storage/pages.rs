@@ -107,7 +107,8 @@ impl Store {
         from: WalkCursor,
         now: UnixMs,
     ) -> (Vec<Bytes>, Option<WalkCursor>) {
-        let (query, mut keys) = (KeyQuery::decode(pattern), Vec::new());
+        let query = KeyQuery::decode(pattern);
+        let mut keys = Vec::new();
         let among = |partition| among(partition) && self.count_in(query.database, partition).keys > 0;
         let next = self.walk(among, from, |entry, is_live| {
             if is_live && entry.is_visible(now) && selects(query, entry) && !self.is_stale_copy(entry.key()) {

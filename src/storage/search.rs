@@ -68,7 +68,9 @@ impl Store {
         // Small jobs come first. Indexes whose walks are at the same place then share them.
         let pending = (0..all.len()).filter(|at| self.has_index_work(&all[*at]));
         let next = pending.min_by_key(|at| (all[*at].is_building(), all[*at].queue.is_empty(), all[*at].walk));
-        next.into_iter().for_each(|position| self.advance_index(position));
+        if let Some(position) = next {
+            self.advance_index(position);
+        }
         self.data.count_search_bytes();
         is_freeing || next.is_some()
     }
@@ -92,7 +94,9 @@ impl Store {
 
     /// Removes or indexes one document, if any is waiting, and returns the work that this took.
     fn index_next(&mut self, position: usize) -> Option<usize> {
-        let (now, mut removed, mut next) = (self.data.search.now, None, None);
+        let now = self.data.search.now;
+        let mut removed = None;
+        let mut next = None;
         self.data.search.change(position, &mut |maintained| {
             removed = maintained.index.remove_cleared();
             if removed.is_none() {
@@ -109,7 +113,9 @@ impl Store {
             if is_outdated || entry.is_some_and(|entry| !entry.is_cold()) {
                 maintained.index.remove(table, key.bytes);
             }
-            entry.into_iter().for_each(|entry| maintained.add(table, entry, now));
+            if let Some(entry) = entry {
+                maintained.add(table, entry, now);
+            }
         });
         Some(WORK_PER_DOCUMENT + entry.map_or(0, |entry| entry.memory()))
     }
@@ -126,7 +132,8 @@ impl Store {
             |entry, is_live| {
                 let Some(kind) = entry.collection_type().filter(|_| is_live) else { return };
                 for (at, keys) in &mut found {
-                    let (maintained, key) = (&all[*at], entry.key());
+                    let maintained = &all[*at];
+                    let key = entry.key();
                     // A write may have indexed the key already, though perhaps before `FT.ALTER`.
                     let is_done =
                         || !maintained.index.is_extended() && maintained.index.contains(self.find(key).0, key);
@@ -148,12 +155,15 @@ impl Store {
     /// Panics unless each complete index equals one that is built from the stored values. Returns their number.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn verify_indexes(&self) -> usize {
-        let (now, mut count) = (self.data.search.now, 0);
+        let now = self.data.search.now;
+        let mut count = 0;
         for own in self.data.search.all().iter().filter(|it| !it.is_building() && !self.has_index_work(it)) {
             let mut rebuilt = Maintained::new(own.index.definition.clone(), 0);
             for (number, table) in self.data.tables.iter().enumerate().filter(|(_, table)| !table.is_empty()) {
                 let entries = table.segments().iter().flat_map(|segment| segment.iter());
-                entries.filter(|entry| own.covers(entry.key())).for_each(|entry| rebuilt.add(number, entry, now));
+                for entry in entries.filter(|entry| own.covers(entry.key())) {
+                    rebuilt.add(number, entry, now);
+                }
             }
             let mut contents = own.index.contents(now);
             contents.retain(|key, _| !rebuilt.unread.contains(&key[..]));
@@ -172,7 +182,11 @@ impl Store {
         };
         let first = Vec::from_iter(all[position].unread.iter().take(UNREAD_KEYS_MAX).cloned());
         let (mut keys, flushed): (Vec<_>, Vec<_>) = first.into_iter().partition(|key| self.is_cold(key).is_some());
-        self.data.search.change(position, &mut |it| flushed.iter().for_each(|key| _ = it.unread.remove(key)));
+        self.data.search.change(position, &mut |it| {
+            for key in &flushed {
+                it.unread.remove(key);
+            }
+        });
         keys.truncate(self.fitting(&keys, UNREAD_BYTES_MAX));
         keys
     }
@@ -194,7 +208,8 @@ impl Store {
             self.advance_index(position);
         }
         let includes = among.map(|among| {
-            let (shard, shards) = (self.shard, self.shards);
+            let shard = self.shard;
+            let shards = self.shards;
             move |table: usize| among(Partition(shard + table as u16 * shards))
         });
         let includes = includes.as_ref().map(|includes| includes as &dyn Fn(usize) -> bool);
@@ -206,8 +221,8 @@ impl Store {
         let mut status = maintained.index.status(includes.unwrap_or(&|_| true));
         if maintained.is_building() || !maintained.unread.is_empty() {
             let done = maintained.walk.map_or(PARTITIONS - 1, |(partition, _)| partition.0);
-            (status.progress, status.lacks_memory) =
-                (Some(f64::from(done) / f64::from(PARTITIONS)), !self.has_room_to_index());
+            status.progress = Some(f64::from(done) / f64::from(PARTITIONS));
+            status.lacks_memory = !self.has_room_to_index();
         }
         status
     }
@@ -234,7 +249,8 @@ impl Store {
             return Ok(Searched::Reply(Reply::NotReady(self.index_status(maintained, includes))));
         }
         let clock = || self.scripts.clock.as_ref().map_or(0, |clock| clock() / 1_000);
-        let (deadline, cold) = (clock() + plan.timeout_ms, RefCell::new(Vec::new()));
+        let deadline = clock() + plan.timeout_ms;
+        let cold = RefCell::new(Vec::new());
         let value = |table: usize, key: &[u8]| {
             let entry = self.data.tables[table].peek(self.hash.of(key))?;
             if entry.is_cold() {

@@ -106,7 +106,8 @@ impl Store {
     /// If `shard` is not below `shards`, or `shards` is above the number of partitions.
     pub fn new(config: StoreConfig, hlc: Hlc) -> Self {
         assert!(config.shard < config.shards && config.shards <= PARTITIONS, "every shard holds a partition");
-        let (hash, origin) = (KeyHash::new(config.hash_seed), hlc.origin());
+        let hash = KeyHash::new(config.hash_seed);
+        let origin = hlc.origin();
         let held = (config.shard..PARTITIONS).step_by(usize::from(config.shards)).count();
         Self {
             shard: config.shard,

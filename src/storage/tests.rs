@@ -90,7 +90,8 @@ fn op(key: &str, act: OpKind, value: &str) -> Op {
 
 /// Executes an operation and returns its reply and the entry to replicate.
 fn run(store: &mut Store, op: &Op, now: UnixMs) -> (String, Option<Entry>) {
-    let (mut replies, mut changes) = (Replies::default(), Vec::new());
+    let mut replies = Replies::default();
+    let mut changes = Vec::new();
     store.execute(op, now, &mut replies, &mut |key, entry| {
         assert_eq!(key, &op.key[..]);
         changes.push(entry.to_entry());
@@ -119,7 +120,8 @@ fn get(store: &mut Store, key: &str, now: UnixMs) -> String {
 fn check_accounts(store: &mut Store) {
     let Data { tables, digests, jobs, search, .. } = &mut store.data;
     let mut total = Usage { index_bytes: search.bytes, ..Usage::default() };
-    let (mut new_digests, mut new_jobs) = (Digests::new(tables.len()), JobIndexes::new(tables.len()));
+    let mut new_digests = Digests::new(tables.len());
+    let mut new_jobs = JobIndexes::new(tables.len());
     for (n, table) in tables.iter().enumerate() {
         for segment in table.segments() {
             assert_eq!(segment.usage(), segment.recount());

@@ -119,7 +119,9 @@ mod tests {
     fn only_ascending_indices_and_one_cursor_are_valid() {
         let is_valid = |pairs: &[(usize, u64)]| {
             let mut array = Collection::new(CollectionType::Array);
-            pairs.iter().for_each(|(section, key)| array.edit(None).push(*section, &key.to_be_bytes(), b""));
+            for (section, key) in pairs {
+                array.edit(None).push(*section, &key.to_be_bytes(), b"");
+            }
             is_valid(array.view())
         };
         assert!(is_valid(&[(0, 0), (0, INDEX_MAX), (1, u64::MAX)]));

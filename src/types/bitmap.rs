@@ -32,15 +32,18 @@ pub(crate) fn span(len: usize, start: i64, end: i64, unit: BitUnit) -> Option<Ra
     let width = if unit == BitUnit::Bit { 1 } else { 8 };
     let units = i64::try_from(len).ok()?.checked_mul(8)? / width;
     let from_end = |at: i64| if at < 0 { units.saturating_add(at).max(0) } else { at };
-    let (start, end) = (from_end(start), from_end(end).min(units - 1));
+    let start = from_end(start);
+    let end = from_end(end).min(units - 1);
     (start <= end).then(|| (start * width) as u64..((end + 1) * width) as u64)
 }
 
 /// Splits a span into its first, middle and last bytes, masking bits outside the span. A span within one byte is
 /// returned as the first byte.
 fn parts<'v>(value: &'v [u8], span: &Range<u64>) -> (u8, &'v [u8], u8) {
-    let (first, last) = ((span.start / 8) as usize, ((span.end - 1) / 8) as usize);
-    let (head, tail) = (0xff >> (span.start % 8), 0xff << (7 - (span.end - 1) % 8));
+    let first = (span.start / 8) as usize;
+    let last = ((span.end - 1) / 8) as usize;
+    let head = 0xff >> (span.start % 8);
+    let tail = 0xff << (7 - (span.end - 1) % 8);
     if first == last {
         return (value[first] & head & tail, &[], 0);
     }
@@ -82,8 +85,10 @@ fn number(value: &[u8], offset: u64, bits: u8) -> u64 {
 
 /// Writes the lower `bits` bits of a number at an offset, all within the string.
 fn put_number(value: &mut [u8], offset: u64, bits: u8, number: u64) {
-    let (first, shift) = ((offset / 8) as usize, 72 - offset % 8 - u64::from(bits));
-    let (mask, new) = (low_bits(bits) << shift, (u128::from(number) & low_bits(bits)) << shift);
+    let first = (offset / 8) as usize;
+    let shift = 72 - offset % 8 - u64::from(bits);
+    let mask = low_bits(bits) << shift;
+    let new = (u128::from(number) & low_bits(bits)) << shift;
     let bytes = value.iter_mut().skip(first).take(9).enumerate();
     for (n, byte) in bytes {
         let at = 64 - 8 * n;
@@ -128,7 +133,8 @@ fn add_with_overflow(field: &Field, number: i64, by: i64) -> Option<i64> {
     let max = (low_bits(field.bits - u8::from(field.signed)) as u64).cast_signed();
     let min = if field.signed { -max - 1 } else { 0 };
     let (above, below) = if field.signed {
-        let (room_above, room_below) = (max.wrapping_sub(number), min.wrapping_sub(number));
+        let room_above = max.wrapping_sub(number);
+        let room_below = min.wrapping_sub(number);
         let narrow = field.bits < 64;
         (
             number > max || by > room_above && (narrow || number >= 0 && by > 0),
@@ -264,7 +270,8 @@ mod tests {
             let now = read(&field, &value);
             prop_assert_eq!((answer, changed), (Some(old), old != now));
             prop_assert_eq!(i128::from(now ^ new) & low_bits(bits) as i128, 0, "the lower bits are those given");
-            let (from, to) = (offset as usize, offset as usize + usize::from(bits));
+            let from = offset as usize;
+            let to = offset as usize + usize::from(bits);
             let after = bits_of(&value);
             prop_assert_eq!(&after[..from], &before[..from]);
             prop_assert_eq!(&after[to..], &before[to..]);
@@ -273,7 +280,10 @@ mod tests {
         #[test]
         fn addition_follows_overflow_policy(bits in 1u8..=63, signed: bool, number: i64, by: i64) {
             let bits = bits + u8::from(signed);
-            let held = sign_extend(number.cast_unsigned() & low_bits(bits) as u64, &field(signed, bits, Verb::Get, Overflow::Wrap));
+            let held = sign_extend(
+                number.cast_unsigned() & low_bits(bits) as u64,
+                &field(signed, bits, Verb::Get, Overflow::Wrap),
+            );
             let max = if signed { (1i128 << (bits - 1)) - 1 } else { (1i128 << bits) - 1 };
             let min = if signed { -max - 1 } else { 0 };
             let sum = i128::from(held) + i128::from(by);

@@ -163,7 +163,9 @@ impl Chain {
             }
         };
         set(0, &self.settings());
-        self.filters.iter().zip(1..).for_each(|(filter, index)| set(index, &filter.encode()));
+        for (filter, index) in self.filters.iter().zip(1..) {
+            set(index, &filter.encode());
+        }
     }
 
     /// The first chunk of `BF.SCANDUMP`.
@@ -171,7 +173,9 @@ impl Chain {
         let mut out = self.items().to_le_bytes().to_vec();
         out.extend_from_slice(&(self.filters.len() as u32).to_le_bytes());
         out.extend_from_slice(&self.settings());
-        self.filters.iter().for_each(|filter| out.extend_from_slice(&filter.encode()));
+        for filter in &self.filters {
+            out.extend_from_slice(&filter.encode());
+        }
         out
     }
 
@@ -291,7 +295,8 @@ impl Chain {
 
 /// Reads the bytes from an offset.
 pub(crate) fn read(collection: CollectionRef<'_>, offset: u64, len: usize) -> Vec<u8> {
-    let (blocks, (first, skipped, _)) = (collection.section(BLOCKS), address(offset * 8));
+    let blocks = collection.section(BLOCKS);
+    let (first, skipped, _) = address(offset * 8);
     let mut out = vec![0; (skipped + len).next_multiple_of(BLOCK_BYTES)];
     for pair in blocks.range(blocks.search(&first).0..blocks.len()) {
         let start = ((prefix(pair.key) - prefix(&first)) / 8) as usize;
@@ -307,14 +312,16 @@ pub(crate) fn read(collection: CollectionRef<'_>, offset: u64, len: usize) -> Ve
 pub(crate) fn write(editor: &mut Editor<'_>, mut offset: u64, mut bytes: &[u8]) {
     while !bytes.is_empty() {
         let (key, start, _) = address(offset * 8);
-        let (mut block, len) = (to_block(editor.section(BLOCKS).value_of(&key)), bytes.len().min(BLOCK_BYTES - start));
+        let mut block = to_block(editor.section(BLOCKS).value_of(&key));
+        let len = bytes.len().min(BLOCK_BYTES - start);
         block[start..start + len].copy_from_slice(&bytes[..len]);
         if block == [0; BLOCK_BYTES] {
             editor.delete(BLOCKS, &key)
         } else {
             editor.put(BLOCKS, &key, &block)
         };
-        (offset, bytes) = (offset + len as u64, &bytes[len..]);
+        offset += len as u64;
+        bytes = &bytes[len..];
     }
 }
 
@@ -342,7 +349,9 @@ mod tests {
 
     fn filled(mut chain: Chain, items: &[String]) -> (Chain, Collection) {
         let mut collection = Collection::new(CollectionType::Bloom);
-        items.iter().for_each(|item| chain.add(&mut collection.edit(None), &[item.as_bytes()], &mut |_| {}).unwrap());
+        for item in items {
+            chain.add(&mut collection.edit(None), &[item.as_bytes()], &mut |_| {}).unwrap();
+        }
         chain.store(&mut collection.edit(None));
         (chain, collection)
     }
@@ -367,7 +376,8 @@ mod tests {
             let items: Vec<_> = (0..3_000).map(|n| format!("{seed}:{n}")).collect();
             let chain = Chain::new(rng.random_range(50..4_000), 0.02, rng.random_range(2..5), true).unwrap();
             let (chain, original) = filled(chain, &items);
-            let (mut copy, mut offset) = (Collection::new(CollectionType::Bloom), 0);
+            let mut copy = Collection::new(CollectionType::Bloom);
+            let mut offset = 0;
             Chain::decode(&chain.encode()).unwrap().store(&mut copy.edit(None));
             while let Some(left) = chain.bytes_left(offset) {
                 let len = rng.random_range(1..200).min(left);
@@ -387,13 +397,17 @@ mod tests {
             let mut rng = SmallRng::seed_from_u64(seed);
             let items: Vec<_> = (0..6_000).map(|_| rng.random_range(0..5_000).to_string()).collect();
             let mut chain = Chain::new(rng.random_range(2_500..3_000), 0.01, 2, true).unwrap();
-            let (mut single, mut expected) = (Collection::new(CollectionType::Bloom), Vec::new());
-            let (mut batched, mut replica, mut single_chain) = (single.clone(), single.clone(), chain.clone());
+            let mut single = Collection::new(CollectionType::Bloom);
+            let mut expected = Vec::new();
+            let mut batched = single.clone();
+            let mut replica = single.clone();
+            let mut single_chain = chain.clone();
             for item in &items {
                 expected.push(!single_chain.contains(single.view(), item.as_bytes()));
                 single_chain.add(&mut single.edit(None), &[item.as_bytes()], &mut |_| {}).unwrap();
             }
-            let (mut log, mut results) = (Vec::new(), Vec::new());
+            let mut log = Vec::new();
+            let mut results = Vec::new();
             let mut editor = batched.edit(Some(&mut log));
             editor.allows_format_7 = seed % 2 == 0;
             let items: Vec<_> = items.iter().map(String::as_bytes).collect();

@@ -38,14 +38,16 @@ fn hexadecimal(text: &str) -> Option<f64> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text).strip_prefix("0x")?;
     let (digits, exponent) = unsigned.split_once('p').unwrap_or((unsigned, "0"));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    let (mut mantissa, mut exponent) = (0_u64, i64::from(exponent.parse::<i32>().ok()?) - 4 * fraction.len() as i64);
+    let mut mantissa = 0_u64;
+    let mut exponent = i64::from(exponent.parse::<i32>().ok()?) - 4 * fraction.len() as i64;
     for digit in whole.chars().chain(fraction.chars()) {
         let digit = u64::from(digit.to_digit(16)?);
         if mantissa >> 60 == 0 {
             mantissa = mantissa << 4 | digit;
         } else {
             // Further digits affect only rounding.
-            (mantissa, exponent) = (mantissa | digit.min(1), exponent + 4);
+            mantissa |= digit.min(1);
+            exponent += 4;
         }
     }
     // Scale in two steps, because the power itself may be out of range.
@@ -60,8 +62,13 @@ pub(crate) fn format(number: f64) -> Text {
         return Text::from_slice(b"nan");
     }
     let mut text = Text::from_slice(if number.is_sign_negative() { b"-" } else { b"" });
-    let mut append = |parts: &[&[u8]]| parts.iter().for_each(|part| text.extend_from_slice(part));
-    let (number, mut buffer) = (number.abs(), itoa::Buffer::new());
+    let mut append = |parts: &[&[u8]]| {
+        for part in parts {
+            text.extend_from_slice(part);
+        }
+    };
+    let number = number.abs();
+    let mut buffer = itoa::Buffer::new();
     if number.is_infinite() {
         append(&[b"inf"]);
     } else if number as u64 <= 1 << 62 && number as u64 as f64 == number {
@@ -69,7 +76,8 @@ pub(crate) fn format(number: f64) -> Text {
     } else {
         let (digits, scale) = grisu2(number);
         let digits = buffer.format(digits).as_bytes();
-        let (places, exponent) = (scale.unsigned_abs() as usize, scale + digits.len() as i32 - 1);
+        let places = scale.unsigned_abs() as usize;
+        let exponent = scale + digits.len() as i32 - 1;
         let zeros = b"0000000";
         if (0..=7).contains(&scale) {
             append(&[digits, &zeros[..places]]);
@@ -90,9 +98,12 @@ const FIRST_POWER: i32 = -348;
 
 /// Every eighth power of ten from [`FIRST_POWER`], as a rounded mantissa and a binary exponent.
 static POWERS: [(u64, i32); 87] = {
-    let (mut powers, mut index) = ([(0, 0); 87], 0);
+    let mut powers = [(0, 0); 87];
+    let mut index = 0;
     while index < powers.len() {
-        let (mut mantissa, mut exponent, mut steps) = (1_u128 << 127, -127, FIRST_POWER + 8 * index as i32);
+        let mut mantissa = 1_u128 << 127;
+        let mut exponent = -127;
+        let mut steps = FIRST_POWER + 8 * index as i32;
         while steps != 0 {
             (mantissa, exponent) =
                 if steps > 0 { ((mantissa >> 4) * 10, exponent + 4) } else { (mantissa / 10, exponent) };
@@ -108,7 +119,8 @@ static POWERS: [(u64, i32); 87] = {
 
 /// Expresses a positive, finite number as an integer and a decimal exponent.
 fn grisu2(number: f64) -> (u64, i32) {
-    let (fraction, biased) = (number.to_bits() & ((1 << 52) - 1), (number.to_bits() >> 52) as i32);
+    let fraction = number.to_bits() & ((1 << 52) - 1);
+    let biased = (number.to_bits() >> 52) as i32;
     // Two extra bits make the midpoints to the adjacent numbers integers.
     let exact = (fraction | u64::from(biased > 0) << 52) << 2;
     let shift = exact.leading_zeros();
@@ -124,21 +136,31 @@ fn grisu2(number: f64) -> (u64, i32) {
         }
     };
     let scaled = |value: u64| (u128::from(value << shift) * u128::from(POWERS[index].0) + (1 << 63)) >> 64;
-    let (lower, upper) = (scaled(exact - if fraction == 0 { 1 } else { 2 }) + 1, scaled(exact + 2) - 1);
+    let lower = scaled(exact - if fraction == 0 { 1 } else { 2 }) + 1;
+    let upper = scaled(exact + 2) - 1;
 
     // Take digits of the upper bound until the rest is within the interval, then move towards the exact value.
-    let (mut rest, mut width, mut target) = (upper, upper - lower, upper - scaled(exact));
-    let (mut digits, mut place, mut unit) = (0, 10, 10_u128.pow(10) << bits);
+    let mut rest = upper;
+    let mut width = upper - lower;
+    let mut target = upper - scaled(exact);
+    let mut digits = 0;
+    let mut place = 10;
+    let mut unit = 10_u128.pow(10) << bits;
     while rest + u128::from(place < 0) > width {
         if place > 0 {
             unit /= 10;
         } else {
-            (rest, width, target) = (rest * 10, width * 10, target * 10);
+            rest *= 10;
+            width *= 10;
+            target *= 10;
         }
-        (digits, rest, place) = (digits * 10 + (rest / unit) as u64, rest % unit, place - 1);
+        digits = digits * 10 + (rest / unit) as u64;
+        rest %= unit;
+        place -= 1;
     }
     while rest + unit <= width && (rest + unit).abs_diff(target) < rest.abs_diff(target) {
-        (digits, rest) = (digits - 1, rest + unit);
+        digits -= 1;
+        rest += unit;
     }
     (digits, place - FIRST_POWER - 8 * index as i32)
 }

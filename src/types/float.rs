@@ -64,7 +64,8 @@ impl Extended {
         let sign = if self.to_f64().is_sign_negative() { "-" } else { "" };
         let (mantissa, exponent) = scientific.split_once('e').expect("the format has an exponent");
         let exponent = exponent.parse::<i32>().expect("an exponent is an integer") - scale;
-        let (digits, places) = (mantissa.replace('.', ""), exponent.unsigned_abs() as usize);
+        let digits = mantissa.replace('.', "");
+        let places = exponent.unsigned_abs() as usize;
         let (text, suffix) = match exponent {
             -4..0 => (format!("0.{}{digits}", "0".repeat(places - 1)), String::new()),
             0..17 => {
@@ -121,7 +122,8 @@ impl Extended {
             Self::Fixed { negative, size: n } => {
                 let sign = if negative { "-" } else { "" };
                 let fraction = (n & u128::from(u64::MAX)) * 10u128.pow(PLACES);
-                let (mut places, rest) = (fraction >> 64, fraction as u64);
+                let mut places = fraction >> 64;
+                let rest = fraction as u64;
                 let half = 1 << 63;
                 places += u128::from(rest > half || rest == half && places & 1 == 1);
                 let carry = places / 10u128.pow(PLACES);
@@ -143,7 +145,9 @@ fn rounded(size: u128, sticky: bool) -> Option<u128> {
         return Some(size);
     }
     let drop = bits - 64;
-    let (kept, rest, half) = (size >> drop, size & ((1 << drop) - 1), 1 << (drop - 1));
+    let kept = size >> drop;
+    let rest = size & ((1 << drop) - 1);
+    let half = 1 << (drop - 1);
     let up = rest > half || rest == half && (sticky || kept & 1 == 1);
     (kept + u128::from(up)).checked_mul(1 << drop)
 }

@@ -149,7 +149,8 @@ pub(crate) fn purge(hash: &mut Editor<'_>, limit: usize, now: UnixMs) {
 
 /// Returns true if the collection has the layout of a hash.
 pub(crate) fn is_valid(hash: CollectionRef<'_>) -> bool {
-    let (by_field, by_time) = (hash.section(BY_FIELD), hash.section(BY_TIME));
+    let by_field = hash.section(BY_FIELD);
+    let by_time = hash.section(BY_TIME);
     let is_indexed = |Pair { key, value }| {
         let at = time_in(value).filter(|at| value.len() == size_of::<UnixMs>() && *at <= TIME_MAX);
         Dict::of(hash).get(key).is_some() && at.is_some_and(|at| by_time.search(&time_key(at, key)).1.is_some())

@@ -149,7 +149,8 @@ pub(crate) fn score(set: CollectionRef<'_>, member: &[u8]) -> Option<f64> {
 
 /// Returns about `count` members from `cursor`, and the next cursor or 0.
 pub(crate) fn scan(set: CollectionRef<'_>, cursor: u64, count: usize) -> (Vec<Scored<'_>>, u64) {
-    let (dict, ranking) = (Dict::of(set), Ranking::of(set));
+    let dict = Dict::of(set);
+    let ranking = Ranking::of(set);
     let (pairs, cursor) = dict.scan_with_hashes(cursor, count);
     let members = pairs.into_iter().filter_map(|pair| match pair.value.len() {
         ..=SCORE_BYTES => Some((decode_score(pair.value), dict.without_hash(pair).key)),
@@ -184,7 +185,8 @@ impl<'a> Entry<'a> {
             if let Some(old) = self.score {
                 set.delete(BY_SCORE, &order_key((old, member)));
             }
-            let (key, value) = (map_key(member), add_to_order(set, (score, member)));
+            let key = map_key(member);
+            let value = add_to_order(set, (score, member));
             return match self.score {
                 Some(_) => set.replace(LARGE, at, &key, &value),
                 None => set.insert(LARGE, at, &key, &value),
@@ -198,7 +200,9 @@ impl<'a> Entry<'a> {
         } else {
             let small = set.view().to_collection();
             set.remove(SMALL, 0..usize::MAX);
-            Ranking::of(small.view()).iter().chain([(score, member)]).for_each(|scored| add_large(set, scored));
+            for scored in Ranking::of(small.view()).iter().chain([(score, member)]) {
+                add_large(set, scored);
+            }
         }
     }
 
@@ -215,7 +219,8 @@ impl<'a> Entry<'a> {
 
 /// Adds a new member to [`BY_SCORE`], and returns its [`map_value`].
 fn add_to_order(set: &mut Editor<'_>, scored: Scored<'_>) -> SmallVec<[u8; 8]> {
-    let (key, ranking) = (order_key(scored), Ranking { section: set.section(BY_SCORE), is_large: true });
+    let key = order_key(scored);
+    let ranking = Ranking { section: set.section(BY_SCORE), is_large: true };
     let at = ranking.section.locate(&key).0;
     let prefix_len = if is_long(scored.1) { ranking.unique_prefix_len(scored, at.index) } else { 0 };
     set.insert(BY_SCORE, at, &key, b"");
@@ -261,7 +266,8 @@ pub(crate) fn build(members: &[Scored<'_>]) -> Collection {
 
 /// Checks a sorted set from an untrusted source.
 pub(crate) fn is_valid(set: CollectionRef<'_>) -> bool {
-    let (ranking, dict) = (Ranking::of(set), Dict::of(set));
+    let ranking = Ranking::of(set);
+    let dict = Dict::of(set);
     let used: &[usize] = if ranking.is_large { &[LARGE, BY_SCORE] } else { &[SMALL] };
     (0..SECTIONS_MAX).all(|number| set.section(number).len() == if used.contains(&number) { ranking.len() } else { 0 })
         && ranking.iter().is_sorted_by(|a, b| a < b)
@@ -306,7 +312,8 @@ mod tests {
     fn random_edits_match_a_model() {
         for members in [10_u64, 200, 1_000] {
             let mut rng = SmallRng::seed_from_u64(members);
-            let (mut set, mut model) = (build(&[]), BTreeMap::new());
+            let mut set = build(&[]);
+            let mut model = BTreeMap::new();
             for _ in 0..3_000 {
                 let number = rng.random_range(0..members);
                 let member = if number % 2 == 0 { number.to_string() } else { format!("{number:x^60}") };

@@ -60,6 +60,16 @@ fn functions_are_short() {
 }
 
 #[test]
+fn each_let_has_one_binding() {
+    enforce(rules::one_binding_for_each_let, CODE);
+}
+
+#[test]
+fn effects_use_loops() {
+    enforce(rules::effects_use_loops, CODE);
+}
+
+#[test]
 fn nothing_unwraps_outside_tests() {
     enforce(rules::no_bare_unwrap, CODE);
 }
@@ -187,10 +197,23 @@ fn detects_long_functions_and_missing_headers() {
     assert_eq!(caught(header, "src/x.rs", "//! Counts what is refused."), []);
 
     let sizes: Rule = rules::functions_are_short;
-    let function = |lines: usize| format!("\nfn f(\n) -> [u8; 3]\n{{{}}}\nfn g();\n", "\n".repeat(lines - 3));
-    assert_eq!(caught(sizes, "src/x.rs", &function(80)), []);
-    assert_eq!(caught(sizes, "src/x.rs", &function(81)), [2]);
-    assert_eq!(caught(sizes, "src/x.rs", &function(81).replace("f(", "f(Pair { a, .. }: Pair")), [2]);
+    let function = |lines: usize| {
+        format!("\nfn f(\n) -> [u8; 3]\n{{{}}}\nfn g();\n", "\n\n// A comment.\nstep();".repeat(lines - 3))
+    };
+    assert_eq!(caught(sizes, "src/x.rs", &function(100)), []);
+    assert_eq!(caught(sizes, "src/x.rs", &function(101)), [2]);
+    assert_eq!(caught(sizes, "src/x.rs", &function(101).replace("f(", "f(Pair { a, .. }: Pair")), [2]);
+}
+
+#[test]
+fn detects_dense_statements() {
+    let bindings: Rule = rules::one_binding_for_each_let;
+    assert_eq!(caught(bindings, "src/x.rs", "let (a, b) = (f(x), y);\nlet (c, d) =\n    (x, y);"), [1, 2]);
+    assert_eq!(caught(bindings, "src/x.rs", "let (a, b) = f(x, y);\nlet (c, d) = (0..9).partition(f);"), []);
+    assert_eq!(caught(bindings, "src/x.rs", "let (Some(a), Some(b)) = (x, y) else { return };"), []);
+
+    let effects: Rule = rules::effects_use_loops;
+    assert_eq!(caught(effects, "src/x.rs", "keys.for_each(send);\nremoved.for_each(drop);"), [1]);
 }
 
 #[test]

@@ -25,7 +25,8 @@ const LAYERS: [&[&str]; 10] = [
 const CORES_TOP: usize = 5;
 const IO_LAYER: usize = 6;
 const INTERFACE_LAYER: usize = 8;
-const FUNCTION_LINES_MAX: usize = 80;
+/// Blank lines and comments do not count.
+const FUNCTION_LINES_MAX: usize = 100;
 
 /// Returns the top-level module of a file in `src`, or `None` for `lib.rs`.
 fn top_module(path: &str) -> Option<&str> {
@@ -192,13 +193,51 @@ pub(crate) fn functions_are_short(source: &Source) -> Vec<Violation> {
         // `fn(u8)` is a type and has no body.
         let declares = word_at(line, "fn").is_some_and(|at| line[at + 2..].starts_with(' '));
         let Some(end) = declares.then(|| block_end(&source.code, i)).flatten() else { continue };
-        let lines = end + 1 - i;
+        let lines = source.code[i..=end].iter().filter(|code| !code.trim().is_empty()).count();
         if lines > FUNCTION_LINES_MAX {
-            violations
-                .push(violation(i + 1, format!("a function has at most {FUNCTION_LINES_MAX} lines, this has {lines}")));
+            let why = format!("a function has at most {FUNCTION_LINES_MAX} lines of code, this has {lines}");
+            violations.push(violation(i + 1, why));
         }
     }
     violations
+}
+
+/// Clippy has no lint for `let (a, b) = (x, y);`. A tuple that a function or a branch returns may be destructured.
+pub(crate) fn one_binding_for_each_let(source: &Source) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for (i, line) in source.code.iter().enumerate() {
+        if !line.trim_start().starts_with("let (") {
+            continue;
+        }
+
+        let rest = source.code[i..].concat();
+        if rest.split_once('=').is_some_and(|(_, value)| is_tuple_statement(value.trim_start())) {
+            violations.push(violation(i + 1, "give each value its own `let`"));
+        }
+    }
+    violations
+}
+
+/// Returns true if `code` starts with an expression in parentheses that ends its statement.
+fn is_tuple_statement(code: &str) -> bool {
+    let mut depth = 0;
+    for (at, character) in code.char_indices() {
+        match character {
+            '(' => depth += 1,
+            _ if depth == 0 => return false,
+            ')' if depth == 1 => return code[at..].starts_with(");"),
+            ')' => depth -= 1,
+            _ => {}
+        }
+    }
+    false
+}
+
+/// Clippy's `needless_for_each` finds only a closure with a block, called directly on `iter()`.
+pub(crate) fn effects_use_loops(source: &Source) -> Vec<Violation> {
+    let is_effect = |line: &str| line.contains(".for_each(") && !line.contains(".for_each(drop)");
+    let lines = source.code.iter().enumerate().filter(|(_, line)| is_effect(line));
+    lines.map(|(i, _)| violation(i + 1, "cause effects with `for` or `if let`")).collect()
 }
 
 pub(crate) fn no_bare_unwrap(source: &Source) -> Vec<Violation> {

@@ -28,8 +28,10 @@ impl Blobs {
     /// Streams the part of a blob that lies in `range`.
     pub async fn read(&self, hash: Hash, range: Range<u64>) -> Result<LocalBoxStream<'static, Result<Bytes>>> {
         let manifest = self.manifest(hash).await?.ok_or(BlobError::NotFound)?;
-        let (range, chunks) = (range.start..range.end.min(manifest.size()), manifest.chunks.into());
-        let ((to, mut pieces), blobs) = (mpsc::channel(1), self.clone());
+        let range = range.start..range.end.min(manifest.size());
+        let chunks = manifest.chunks.into();
+        let (to, mut pieces) = mpsc::channel(1);
+        let blobs = self.clone();
         spawn(async move {
             if let Err(error) = blobs.send(chunks, range, &to).await {
                 // The client may have disconnected.
@@ -40,7 +42,9 @@ impl Blobs {
     }
 
     async fn send(&self, chunks: Chunks, mut range: Range<u64>, to: &mpsc::Sender<Result<Bytes>>) -> Result<()> {
-        let (permits, clock, mut prefetch) = (&self.state.downloads, self.handles.clock, PREFETCH_CHUNKS);
+        let permits = &self.state.downloads;
+        let clock = self.handles.clock;
+        let mut prefetch = PREFETCH_CHUNKS;
         'permits: while !range.is_empty() && to.reserve().await.is_ok() {
             let mut parts = self.read_chunks(chunks.clone(), range.clone(), prefetch).await?;
             let ends_at = clock.monotonic() + TIME_SLICE;
@@ -82,14 +86,17 @@ impl Blobs {
         range: Range<u64>,
         prefetch: usize,
     ) -> Result<LocalBoxStream<'static, Result<Bytes>>> {
-        let (permit, blobs, mut start) = (admit(&self.state.downloads).await?, self.clone(), 0);
+        let permit = admit(&self.state.downloads).await?;
+        let blobs = self.clone();
+        let mut start = 0;
         let parts = (0..chunks.len()).map(move |n| chunks[n]).filter_map(move |(hash, size)| {
             let [from, to] = [range.start, range.end].map(|offset| offset.saturating_sub(start).min(size) as usize);
             start += size;
             (from < to).then_some((hash, from..to))
         });
         let reads = stream::iter(parts).map(move |(hash, part)| {
-            let (_permit, blobs) = (&permit, blobs.clone());
+            let _permit = &permit;
+            let blobs = blobs.clone();
             async move { retry(|| blobs.fetch(hash)).await.map(|data| data.slice(part)) }
         });
         Ok(reads.buffered(prefetch).boxed_local())

@@ -108,7 +108,8 @@ impl Blobs {
     pub async fn list(&self, after: Option<Hash>, limit: usize) -> Result<(Vec<(Hash, u64)>, Option<Hash>)> {
         let limit = limit.clamp(1, PAGE_MAX);
         let positions = Records(&self.handles).positions(&records::query(after.map(Name::Blob), limit + 1)).await?;
-        let (mut page, mut last) = (Vec::new(), None);
+        let mut page = Vec::new();
+        let mut last = None;
         for (n, position) in positions.iter().enumerate() {
             let Some(Name::Blob(hash)) = Name::parse(&position.id) else { break };
             if n == limit {

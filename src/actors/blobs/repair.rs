@@ -59,8 +59,10 @@ impl Blobs {
 
     /// The state of the chunks on this node alone.
     pub(crate) fn own_chunks(&self) -> ClusterChunks {
-        let (view, now) = (self.handles.view.load(), self.handles.clock.unix_ms());
-        let (mut status, mut has_untried) = (ChunkStatus::default(), false);
+        let view = self.handles.view.load();
+        let now = self.handles.clock.unix_ms();
+        let mut status = ChunkStatus::default();
+        let mut has_untried = false;
         for chunk in self.state.chunks.missing().0.values().filter(|chunk| self.is_overdue(&view, chunk, now)) {
             if let Search::Absent(blobs) = &chunk.search {
                 status.lost.extend(blobs.iter().take(LOST_NAMED_MAX.saturating_sub(status.lost.len())));
@@ -74,7 +76,8 @@ impl Blobs {
     }
 
     pub(crate) async fn cluster_chunks(&self) -> ClusterChunks {
-        let (view, own) = (self.handles.view.load_full(), self.own_chunks());
+        let view = self.handles.view.load_full();
+        let own = self.own_chunks();
         let has_part = !self.state.chunks.is_empty() || own.own != ChunkStatus::default();
         let others = view.others().filter(|(peer, _)| has_part && view.is_alive(*peer)).map(async |(peer, details)| {
             let call = Call::ask(&Ask::Blob(&encode(&ChunkRequest::Status)));
@@ -107,12 +110,13 @@ impl Blobs {
     }
 
     fn due_chunks(&self) -> Vec<(Hash, Search)> {
-        let (view, now, missing) =
-            (self.handles.view.load(), self.handles.clock.unix_ms(), self.state.chunks.missing());
+        let view = self.handles.view.load();
+        let now = self.handles.clock.unix_ms();
+        let missing = self.state.chunks.missing();
         let due = || missing.0.iter().filter(|(_, chunk)| chunk.retry_ms <= now && self.is_overdue(&view, chunk, now));
         // Repeated searches must not keep a chunk from its first one.
-        let (new, old) =
-            (due().filter(|(_, chunk)| chunk.retry_ms == 0), due().filter(|(_, chunk)| chunk.retry_ms > 0));
+        let new = due().filter(|(_, chunk)| chunk.retry_ms == 0);
+        let old = due().filter(|(_, chunk)| chunk.retry_ms > 0);
         new.chain(old).take(REPAIRS_PER_ROUND).map(|(hash, chunk)| (*hash, chunk.search.clone())).collect()
     }
 
@@ -134,7 +138,8 @@ impl Blobs {
     }
 
     async fn classify_absent(&self, hash: Hash, before: Search) -> Result<Option<Search>> {
-        let (uploads, mut blobs) = (self.references(Name::Chunk(hash)).await?, Vec::new());
+        let uploads = self.references(Name::Chunk(hash)).await?;
+        let mut blobs = Vec::new();
         if uploads.is_empty() {
             return Ok(None);
         } else if matches!(before, Search::NotTried | Search::Failed) {
@@ -156,11 +161,12 @@ impl Blobs {
 
     fn record_search(&self, hash: Hash, result: Result<Option<Search>>) {
         let is_persistent = matches!(result, Ok(Some(Search::Absent(_))) | Err(BlobError::NoSpace));
-        let (mut missing, delay_ms) =
-            (self.state.chunks.missing(), if is_persistent { SLOW_RETRY_MS } else { RETRY_MS });
+        let mut missing = self.state.chunks.missing();
+        let delay_ms = if is_persistent { SLOW_RETRY_MS } else { RETRY_MS };
         match (result.unwrap_or(Some(Search::Failed)), missing.0.get_mut(&hash)) {
             (Some(search), Some(chunk)) => {
-                (chunk.search, chunk.retry_ms) = (search, self.handles.clock.unix_ms() + delay_ms);
+                chunk.search = search;
+                chunk.retry_ms = self.handles.clock.unix_ms() + delay_ms;
             }
             _ => _ = missing.0.remove(&hash),
         }

@@ -45,13 +45,15 @@ impl Blobs {
     }
 
     async fn sweep_when_needed(&self) {
-        let (mut swept_view, mut swept_at) = (self.handles.view.load_full(), self.handles.clock.monotonic());
+        let mut swept_view = self.handles.view.load_full();
+        let mut swept_at = self.handles.clock.monotonic();
         loop {
             sleep(TICK).await;
             let view = self.handles.view.load_full();
             let is_due = self.state.is_simulated || swept_at.elapsed() >= PERIOD || !Arc::ptr_eq(&view, &swept_view);
             if self.state.needs_sweep.swap(false, Ordering::Relaxed) || is_due {
-                (swept_view, swept_at) = (view, self.handles.clock.monotonic());
+                swept_view = view;
+                swept_at = self.handles.clock.monotonic();
                 if let Err(error) = self.sweep().await {
                     tracing::debug!(%error, "the blob sweep will be repeated");
                     self.state.needs_sweep.store(true, Ordering::Relaxed);
@@ -68,7 +70,8 @@ impl Blobs {
         let mut names = Vec::new();
         loop {
             let page = self.handles.local.list_jobs(&records::query(names.last().copied(), PAGE_MAX)).await;
-            let (page, known) = (page.map_err(|_| BlobError::Busy)?, names.len());
+            let page = page.map_err(|_| BlobError::Busy)?;
+            let known = names.len();
             names.extend(page.iter().filter_map(|position| Name::parse(&position.id)));
             if names.len() - known < PAGE_MAX {
                 break;
@@ -106,7 +109,9 @@ impl Blobs {
         .await;
         let mut by_upload = BTreeMap::<UploadId, Vec<Name>>::new();
         for (name, uploads) in references {
-            uploads.into_iter().for_each(|id| by_upload.entry(id).or_default().push(name));
+            for id in uploads {
+                by_upload.entry(id).or_default().push(name);
+            }
         }
         let (changed, swept) = run_all(by_upload.into_iter().map(|(id, names)| self.sweep_upload(id, names))).await;
         if changed.contains(&true) {
@@ -160,7 +165,9 @@ impl Blobs {
         let wanted: BTreeSet<Hash> = owned.filter_map(|name| name.chunk()).collect();
         let stored = self.state.run(|state| state.chunks.mark_all()).await?;
         // A repair that ended just as a new record arrived has stopped expecting its chunk.
-        wanted.iter().filter(|hash| !stored.contains_key(hash)).for_each(|hash| self.state.chunks.expect(*hash, 0));
+        for hash in wanted.iter().filter(|hash| !stored.contains_key(hash)) {
+            self.state.chunks.expect(*hash, 0);
+        }
         for hash in wanted.iter().filter(|hash| stored.get(hash) == Some(&false)).take(VERIFIED_MAX) {
             self.state.answer(ChunkRequest::Has(*hash)).await;
             self.state.needs_sweep.store(true, Ordering::Relaxed);
@@ -206,8 +213,9 @@ impl Blobs {
 
 /// Runs every step even if some fail. Returns the values and the last error.
 pub(super) async fn run_all<T>(steps: impl Iterator<Item = impl Future<Output = Result<T>>>) -> (Vec<T>, Result<()>) {
-    let (mut results, mut values, mut outcome) =
-        (stream::iter(steps).buffer_unordered(STEPS_IN_FLIGHT), Vec::new(), Ok(()));
+    let mut results = stream::iter(steps).buffer_unordered(STEPS_IN_FLIGHT);
+    let mut values = Vec::new();
+    let mut outcome = Ok(());
     while let Some(result) = results.next().await {
         match result {
             Ok(value) => values.push(value),

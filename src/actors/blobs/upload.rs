@@ -87,7 +87,8 @@ impl<S: Stream<Item = Result<Bytes>> + Unpin> Splitter<'_, S> {
         }
         let average = if blobs.state.is_simulated { SIMULATED_CHUNK_BYTES } else { CHUNK_BYTES };
         let limit = BATCH_CHUNKS * blobs.handles.clock.round_trip.batch_factor() * average;
-        let (hashed, buffer) = (self.tail.len(), self.receive(limit, &blobs.state.uploads).await);
+        let hashed = self.tail.len();
+        let buffer = self.receive(limit, &blobs.state.uploads).await;
         self.size += (buffer.len() - hashed) as u64;
         if self.size > BLOB_BYTES_MAX {
             return Err(BlobError::TooLarge);
@@ -147,7 +148,8 @@ impl Blobs {
         if size.is_some_and(|size| size > BLOB_BYTES_MAX) {
             return Err(BlobError::TooLarge);
         }
-        let (active_ms, identity) = (self.handles.clock.unix_ms(), &self.handles.identity);
+        let active_ms = self.handles.clock.unix_ms();
+        let identity = &self.handles.identity;
         let sequence = self.state.next_upload.fetch_add(1, Ordering::Relaxed);
         let unique = Hash::of(format!("{} {} {active_ms} {sequence}", identity.node, identity.incarnation).as_bytes());
         let id = upload_id::new(active_ms, &unique, self.user.as_ref().map_or(DEFAULT_USER, |user| user.name()));
@@ -229,7 +231,8 @@ impl Blobs {
         };
         let mut splitter =
             Splitter { body, tail, start, hasher: self.take_hasher(id, offset), size: offset, is_over: false };
-        let (mut batch, mut saved_ms) = (self.next_chunks(id, &mut splitter).await?, self.handles.clock.unix_ms());
+        let mut batch = self.next_chunks(id, &mut splitter).await?;
+        let mut saved_ms = self.handles.clock.unix_ms();
         while !batch.is_empty() {
             let copies = try_join_all(batch.iter().map(|(hash, data)| retry(|| self.replicate(*hash, data))));
             let (_, next) = try_join(copies, self.next_chunks(id, &mut splitter)).await?;
@@ -240,7 +243,8 @@ impl Blobs {
             if (batch.is_empty() || is_due) && upload.size() >= offset {
                 upload.state = State::Open { active_ms };
                 self.swap(id, Some(&saved), Some(&upload)).await?;
-                (saved, saved_ms) = (upload.clone(), active_ms);
+                saved = upload.clone();
+                saved_ms = active_ms;
             }
         }
         if let Some(hasher) = splitter.hasher {
@@ -281,8 +285,8 @@ impl Blobs {
         if let Some(hasher) = self.take_hasher(id, upload.size()) {
             return Ok(finish(hasher));
         }
-        let (mut hasher, mut parts) =
-            (Context::new(&SHA256), self.read_chunks(upload.chunks[..].into(), 0..u64::MAX, PREFETCH_CHUNKS).await?);
+        let mut hasher = Context::new(&SHA256);
+        let mut parts = self.read_chunks(upload.chunks[..].into(), 0..u64::MAX, PREFETCH_CHUNKS).await?;
         while let Some(part) = parts.next().await.transpose()? {
             let update = self.state.run(move |_| {
                 hasher.update(&part);

@@ -49,7 +49,9 @@ async fn write(handles: &Handles, saved: Bytes, replace: bool) -> Result<Json, O
     let saved = Catalog::decode(saved).map_err(|error| ErrorText::from(format!("ERR {error}")))?;
     let body = Cell::new(Json::Null);
     let edit = |current: &Catalog| {
-        let (mut changes, mut counts, mut skipped) = (Vec::new(), json!({}), 0);
+        let mut changes = Vec::new();
+        let mut counts = json!({});
+        let mut skipped = 0;
         for (section, section_name) in SECTIONS {
             let before = changes.len();
             for (name, value) in saved.iter(section) {

@@ -111,7 +111,8 @@ fn refuse(handles: &Handles, no_change: NoChange, edit: Edit<'_>, error: Request
 
 /// Sends this node's catalog to the members that are not `known` to have it. Returns true if a majority has stored it.
 async fn spread(handles: &Handles, known: &[(PeerIx, Status)]) -> bool {
-    let (catalog, view) = (handles.catalog().load(), handles.view.load_full());
+    let catalog = handles.catalog().load();
+    let view = handles.view.load_full();
     if catalog.encoded().is_empty() {
         return true;
     }

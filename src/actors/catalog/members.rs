@@ -46,7 +46,8 @@ pub(super) fn stored_status(handles: &Handles) -> Status {
 
 fn own_status(handles: &Handles, includes_catalog: bool) -> Status {
     let catalog = handles.catalog().load();
-    let (version, encoded) = (catalog.version(), if includes_catalog { Some(catalog.encoded().clone()) } else { None });
+    let version = catalog.version();
+    let encoded = if includes_catalog { Some(catalog.encoded().clone()) } else { None };
     Status { version, is_stored: handles.catalog().is_stored(version), encoded }
 }
 

@@ -31,7 +31,8 @@ pub(super) struct Record {
 impl Record {
     pub(super) async fn read(handles: &Handles) -> RecordResult<Self> {
         let stored = Records(handles).execute(key(), &SystemOp::Get).await?.record;
-        let (hash, own) = (stored.as_deref().map(xxh3_128), handles.catalog().load());
+        let hash = stored.as_deref().map(xxh3_128);
+        let own = handles.catalog().load();
         let catalog = stored.filter(|stored| stored != own.encoded()).map(Catalog::decode).transpose();
         let catalog: RecordResult<_> =
             catalog.map_err(|error| error::Kind::Command("ERR").error(&error.to_string()).into());

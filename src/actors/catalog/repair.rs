@@ -83,8 +83,10 @@ impl Repair {
 
     /// Completes a change whose node failed after deciding it. The record's first replica does this for the cluster.
     async fn check_record(&mut self) {
-        let (handles, key) = (&self.handles, record::key());
-        let (partition, view) = (Partition::of(&key), handles.view.load_full());
+        let handles = &self.handles;
+        let key = record::key();
+        let partition = Partition::of(&key);
+        let view = handles.view.load_full();
         let store = handles.local.store_of(partition);
         if view.route(partition).serving.first() == Some(&view.me)
             && let Ok(KeyState::Present(version)) = read_store(store, move |core, now| core.inspect(&key, now)).await

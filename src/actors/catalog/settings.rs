@@ -22,7 +22,8 @@ impl Handles {
     /// when the stores, or the brokers of the reachable members, have them.
     pub(crate) fn change_settings(&self, edit: &dyn Fn(&mut Setting) -> bool) -> OptionFuture<JoinHandle<()>> {
         // The lock also keeps the messages of concurrent changes in order.
-        let (live, mut settings) = (&self.live, lock(&self.live.overrides));
+        let live = &self.live;
+        let mut settings = lock(&self.live.overrides);
         let names = live.update(&mut settings, edit);
         if names.is_empty() {
             return None.into();
@@ -42,7 +43,8 @@ impl Handles {
             handles.live.memory.set_restoring(is_restoring);
             handles.change_settings(&|setting| setting.name == MEMORY)
         };
-        let (turn, handles) = (self.live.restore_turn.fetch_add(1, Ordering::Relaxed) + 1, self.clone());
+        let turn = self.live.restore_turn.fetch_add(1, Ordering::Relaxed) + 1;
+        let handles = self.clone();
         spawn(async move {
             sleep(RESTORE_MARGIN_LASTS).await;
             if handles.live.restore_turn.load(Ordering::Relaxed) == turn {

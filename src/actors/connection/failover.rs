@@ -41,7 +41,9 @@ pub(super) async fn step_down(handles: &Handles) -> bool {
         let connections = handles.connection_actors().to_vec();
         spawn(async move {
             sleep(ANNOUNCE_TIME).await;
-            connections.iter().for_each(|actor| actor.do_send(Visit::new(dismiss_clients)));
+            for actor in &connections {
+                actor.do_send(Visit::new(dismiss_clients));
+            }
         });
     }
     has_stepped_down

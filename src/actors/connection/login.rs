@@ -47,7 +47,9 @@ pub(super) async fn accept_tls(
     match tls.accept_unless(stream, marker).await {
         Ok(stream) => {
             let user = context.handles.user_of_certificate(&stream).await;
-            user.into_iter().for_each(|user| entry.session.borrow_mut().log_in(Login::User(user)));
+            if let Some(user) = user {
+                entry.session.borrow_mut().log_in(Login::User(user));
+            }
             Some(stream)
         }
         Err(reason) => {
@@ -98,8 +100,10 @@ fn log_denial(
         Some(Denied::Channel) => "channel",
         None => "auth",
     };
-    let (session, now) = (entry.session.borrow(), context.now());
-    let (denial, client) = (Denial::new(reason, session.is_in_transaction(), object, user), session.line(now));
+    let session = entry.session.borrow();
+    let now = context.now();
+    let denial = Denial::new(reason, session.is_in_transaction(), object, user);
+    let client = session.line(now);
     lock(&context.handles.services().denials).add(denial, &client, context.handles.clock.wall_ms());
 }
 

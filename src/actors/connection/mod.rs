@@ -232,7 +232,9 @@ impl ConnectionState {
     /// Makes a RESP or memcached connection that waits for its socket check the state of the node again.
     fn wake(&self) {
         self.is_woken.set(true);
-        self.waker.get().into_iter().for_each(Waker::wake_by_ref);
+        if let Some(waker) = self.waker.get() {
+            waker.wake_by_ref();
+        }
     }
 }
 
@@ -410,7 +412,9 @@ fn enforce_timeouts(context: &ConnectionContext) {
         };
         if let Some(reason) = late {
             context.count(reason);
-            entry.task.borrow().iter().for_each(AbortHandle::abort);
+            if let Some(task) = &*entry.task.borrow() {
+                task.abort();
+            }
         }
     }
 }
@@ -424,7 +428,9 @@ fn enforce_reply_budget(context: &ConnectionContext) {
         let is_stalled = matches!(entry.wait_state.get(), WaitState::Stalled { .. }) || entry.stalled.get().is_some();
         if is_stalled && entry.backlog.tick_stalled() {
             context.count(Counter::ConnectionsOutput);
-            entry.task.borrow().iter().for_each(AbortHandle::abort);
+            if let Some(task) = &*entry.task.borrow() {
+                task.abort();
+            }
         } else if entry.backlog.has_room() {
             entry.wake();
         }
@@ -501,7 +507,8 @@ impl Actor for Connections {
                 waiters::renew(&context.handles);
             }
         });
-        let (mut rates, mut replaced) = (RateSampler::default(), Duration::ZERO);
+        let mut rates = RateSampler::default();
+        let mut replaced = Duration::ZERO;
         ctx.run_interval(Backlog::TICK, move |actor, _| {
             enforce_reply_budget(&actor.context);
             flow::freeze::close_replaced(&actor.context, &mut replaced);
@@ -529,7 +536,8 @@ handlers!(
         self.context.count(Counter::ConnectionsAccepted);
         let (entry, registration) = self.register(&stream, service, permit);
         login::require_authentication(&self.context, &entry, service);
-        let (context, served) = (self.context.clone(), entry.clone());
+        let context = self.context.clone();
+        let served = entry.clone();
         let task = spawn(async move {
             // Control connections start TLS after their token, and legs carry it from end to end.
             let marker = (service == Service::Main).then_some(paths::MARKER);

@@ -59,7 +59,9 @@ async fn push_array(values: &ReplyBuf, out: &mut ReplyBuf) {
     }
     out.open_array(count);
     for start in (0..count).step_by(ELEMENTS_PER_YIELD) {
-        (start..count.min(start + ELEMENTS_PER_YIELD)).for_each(|n| mget_element(values, n, out));
+        for n in start..count.min(start + ELEMENTS_PER_YIELD) {
+            mget_element(values, n, out);
+        }
         tokio::task::yield_now().await;
     }
     out.close(ReplyKind::Value);

@@ -79,14 +79,17 @@ impl Handles {
         }
         let events = port.config.names.iter().flat_map(|name| new.events_since(&old, name));
         let events = Events(events.map(|(channel, message)| (channel, message.into())).collect());
-        self.connections.get().into_iter().flatten().for_each(|actor| actor.do_send(events.clone()));
+        for actor in self.connections.get().into_iter().flatten() {
+            actor.do_send(events.clone());
+        }
     }
 }
 
 /// Replaces a master whose process has ended, without waiting for gossip. Its clients ask for the master at once, and
 /// many retry only a few times, or after seconds. Concurrent callers share one check.
 pub(super) async fn confirm_master(handles: &Handles) {
-    let (state, asked_at) = (&handles.services().sentinel, handles.clock.monotonic());
+    let state = &handles.services().sentinel;
+    let asked_at = handles.clock.monotonic();
     let mut confirmed_at = state.confirmed_at.lock().await;
     if *confirmed_at > Some(asked_at) {
         return;
@@ -138,7 +141,9 @@ struct Events(Arc<[(&'static str, Bytes)]>);
 handlers!(
     fn handle(self: &mut Connections, Events(events): Events) {
         for entry in self.context.clients.borrow().values().filter(|entry| entry.is_sentinel()) {
-            events.iter().for_each(|(channel, message)| entry.subscriber.deliver(channel, message));
+            for (channel, message) in events.iter() {
+                entry.subscriber.deliver(channel, message);
+            }
         }
     }
 );

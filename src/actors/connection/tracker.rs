@@ -46,7 +46,8 @@ impl ConnectionTracker {
     pub(crate) fn with_services(clients_max: usize, services: NodeServices) -> Self {
         let pools = [UNDECIDED_CONNECTIONS_MAX, clients_max, PEER_CONNECTIONS_MAX]
             .map(|max| Pool { taken: AtomicUsize::new(0), max });
-        let (next_id, accepts_failed) = (AtomicU64::new(0), AtomicU64::new(0));
+        let next_id = AtomicU64::new(0);
+        let accepts_failed = AtomicU64::new(0);
         Self { pools, next_id, accepts_failed, stopping: AtomicBool::new(false), services: Arc::new(services) }
     }
 
@@ -126,7 +127,8 @@ mod tests {
         let tracker = Arc::new(ConnectionTracker::new(1));
         let peers: Vec<ConnectionPermit> = (0..3).map(|_| arrive(&tracker)).collect();
         assert!(peers.iter().all(|peer| peer.set_role(Role::Peer)));
-        let (client, late) = (arrive(&tracker), arrive(&tracker));
+        let client = arrive(&tracker);
+        let late = arrive(&tracker);
         assert!(client.set_role(Role::Client) && !late.set_role(Role::Client));
         assert!(late.set_role(Role::Peer), "a peer is accepted when the client pool is full");
         drop(client);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use super::handles::Handles;
@@ -39,8 +38,11 @@ pub(super) fn has_lost_access(entry: &ConnectionState) -> bool {
 impl Handles {
     /// Loads the run-time users, and follows their changes from now on.
     pub(crate) fn follow_users(&self) {
-        let (users, connections) = (self.services().users.clone(), Arc::downgrade(&self.connections));
-        self.identity.guard.iter().for_each(|authenticator| authenticator.attach(users.clone()));
+        let users = self.services().users.clone();
+        let connections = Arc::downgrade(&self.connections);
+        if let Some(authenticator) = &self.identity.guard {
+            authenticator.attach(users.clone());
+        }
         self.catalog().search_time(&self.clock);
         let revision = AtomicU64::new(u64::MAX);
         self.catalog().on_change(Box::new(move |catalog| {
@@ -51,14 +53,17 @@ impl Handles {
                 tracing::warn!(?user, "the stored rules of a user are unreadable, so it has no access");
             }
             if let Some(connections) = connections.upgrade() {
-                connections.get().into_iter().flatten().for_each(|actor| actor.do_send(Visit::new(close_revoked)));
+                for actor in connections.get().into_iter().flatten() {
+                    actor.do_send(Visit::new(close_revoked));
+                }
             }
         }));
     }
 
     /// Returns false while a member that may be reachable could know of a change of the run-time users.
     pub(crate) fn are_users_current(&self) -> bool {
-        let (catalog, view) = (self.catalog(), self.view.load());
+        let catalog = self.catalog();
+        let view = self.view.load();
         catalog.note_freezes(&self.clock);
         let has_searched = !view.is_replicated() || catalog.search_time(&self.clock) > self.clock.allow(SEARCH_MAX, 12);
         catalog.uncompared(&view).is_empty() && (catalog.has_compared() || has_searched)
@@ -112,7 +117,9 @@ fn close_revoked(Connections { context }: &mut Connections) {
     for entry in context.clients.borrow().values() {
         if !entry.is_changing_users.get() && has_lost_access(entry) {
             context.count(Counter::ConnectionsKilled);
-            entry.task.borrow().iter().for_each(AbortHandle::abort);
+            if let Some(task) = &*entry.task.borrow() {
+                task.abort();
+            }
         }
     }
 }

@@ -58,7 +58,8 @@ pub(super) async fn page(handles: &Handles, rest: &str) -> (u16, Value) {
     else {
         return (404, error("not_found", "no such process"));
     };
-    let (address, bootstrap) = (peer.member.address.clone(), view.bootstrap());
+    let address = peer.member.address.clone();
+    let bootstrap = view.bootstrap();
     let is_stopping = if ix == view.me {
         handles.services().drain.has_begun()
     } else {

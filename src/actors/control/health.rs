@@ -125,7 +125,8 @@ impl Handles {
         problems.extend(self.groups().into_iter().flat_map(|groups| groups.set_aside_folders().to_vec()));
         problems.extend(self.identity.tls.as_ref().and_then(|tls| tls.expiry_warning()));
         if let Some(backups) = &self.live.backups {
-            let (last, now) = (LastBackup::of(&self.catalog().load()), self.clock.wall_ms());
+            let last = LastBackup::of(&self.catalog().load());
+            let now = self.clock.wall_ms();
             let is_late = now > last.due(&backups.schedule, self.clock.started_wall_ms(), now).saturating_add(LATE_MS);
             problems.extend(match (last.error, last.running, last.attempt_node) {
                 (Some(error), _, node) => Some(format!("backup: failed on `{node}`: {error}")),
@@ -153,7 +154,8 @@ impl Handles {
 
     fn catalog_health(&self, has_joined: bool) -> Health {
         let catalog = self.catalog();
-        let (view, has_users) = (self.view.load(), catalog.load().iter(Section::Users).next().is_some());
+        let view = self.view.load();
+        let has_users = catalog.load().iter(Section::Users).next().is_some();
         let has_caught_up = catalog.has_caught_up(&view, has_joined && (!has_users || self.are_users_current()));
         let unreadable = |name: &String| format!("the search index {name:?} is kept, but this release cannot read it");
         let is_unconfirmed = has_users && view.is_replicated() && !catalog.has_compared();
@@ -212,7 +214,8 @@ impl Handles {
     }
 
     fn blob_health(&self, chunks: &ClusterChunks, has_joined: bool) -> Health {
-        let (blobs, me) = (self.blobs(), &self.identity.node);
+        let blobs = self.blobs();
+        let me = &self.identity.node;
         // A chunk that goes missing later is served by its other replicas, so the node stays ready.
         let has_caught_up = &blobs.state.has_caught_up;
         has_caught_up.fetch_or(has_joined && !chunks.is_catching_up, Ordering::Relaxed);

@@ -67,7 +67,8 @@ impl Input<String> {
     }
 
     pub(super) fn duration_ms(self, name: &str, range: RangeInclusive<u64>) -> Result<Option<u64>> {
-        let (min, max) = (Millis(*range.start()), Millis(*range.end()));
+        let min = Millis(*range.start());
+        let max = Millis(*range.end());
         self.and_then(|text| parse_duration(&text)?.as_millis().try_into().ok().filter(|ms| range.contains(ms)))
             .get(name, &format_args!("a duration from \"{min}\" to \"{max}\": {DURATION_SYNTAX}"))
     }

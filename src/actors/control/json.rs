@@ -42,7 +42,8 @@ async fn serve(handles: &Handles, method: &str, target: &str, body: &[u8]) -> Re
         ("GET", Endpoint::Routes | Endpoint::Hooks) => &["cursor", "limit"],
         _ => &[],
     };
-    let (records, query) = (Records(handles), decode_query(query, parameters)?);
+    let records = Records(handles);
+    let query = decode_query(query, parameters)?;
     Ok(match (method, endpoint) {
         ("GET", Endpoint::AllJobs) => list_jobs(records, None, query).await?,
         ("GET", Endpoint::Jobs(collection)) => list_jobs(records, Some(collection), query).await?,
@@ -90,7 +91,8 @@ async fn list_jobs(records: Records<'_>, collection: Option<String>, query: Quer
 
 /// Serves `PUT`, which has an ID in its path, and `POST`.
 async fn put_jobs(records: Records<'_>, collection: &str, id: Option<&str>, body: &[u8]) -> Result<Response> {
-    let (collection, body) = (Collection::new(collection)?, parse_body(body)?);
+    let collection = Collection::new(collection)?;
+    let body = parse_body(body)?;
     if id.is_some() || !body.get().starts_with('[') {
         let outcome = create::put(records, collection, decode_job(body, id)?).await?;
         return Ok(respond(put_status(outcome.stored.is_some_and(|stored| stored.replaced)), &outcome));
@@ -102,7 +104,8 @@ async fn put_jobs(records: Records<'_>, collection: &str, id: Option<&str>, body
 
 /// Each parameter must be in `names` and appear at most once. Empty means absent.
 fn decode_query(text: &str, names: &[&str]) -> Result<Query> {
-    let (mut query, mut seen) = (Query::first_page(), Vec::new());
+    let mut query = Query::first_page();
+    let mut seen = Vec::new();
     for part in text.split('&').filter(|part| !part.is_empty()) {
         let (name, value) = part.split_once('=').unwrap_or((part, ""));
         if seen.contains(&name) {
@@ -128,7 +131,8 @@ fn decode_job(object: &RawValue, path_id: Option<&str>) -> Result<JobSpec> {
         Some(id) => fields.same_as_path("id", id)?,
         None => {}
     }
-    let (cron, trigger_ms) = (fields.take("cron"), fields.integer("trigger_ms"));
+    let cron = fields.take("cron");
+    let trigger_ms = fields.integer("trigger_ms");
     Ok(JobSpec {
         id: path_id.map_or_else(|| fields.take("id"), |id| Input::Given(id.to_owned())),
         route: fields.take("route"),
@@ -146,7 +150,8 @@ fn decode_job(object: &RawValue, path_id: Option<&str>) -> Result<JobSpec> {
 fn decode_route(id: &str, body: &[u8]) -> Result<RouteSpec> {
     let mut fields = Fields::new(parse_body(body)?, None)?;
     fields.same_as_path("id", id)?;
-    let (mut retry, mut retention) = (fields.object("retry")?, fields.object("retention")?);
+    let mut retry = fields.object("retry")?;
+    let mut retention = fields.object("retention")?;
     Ok(RouteSpec {
         kind: fields.take("type"),
         url: fields.take("url"),
@@ -177,7 +182,10 @@ fn encode_route(id: &str, Route { target, policy }: &Route) -> Value {
         "retention": { "done": duration(policy.keep_done_ms), "dead": duration(policy.keep_dead_ms) },
     });
     match target {
-        Target::Http { url, headers, .. } => (body["url"], body["headers"]) = (json!(url), json!(headers)),
+        Target::Http { url, headers, .. } => {
+            body["url"] = json!(url);
+            body["headers"] = json!(headers);
+        }
         Target::Publish { channel } => body["channel"] = channel.as_str().into(),
         Target::Exec { command } => body["command"] = command.as_str().into(),
     }

@@ -124,7 +124,8 @@ async fn meet(handles: &Handles, ours: &Summary, theirs: &Summary, address: Sock
         ours.describe()
     );
     {
-        let (mut met, now) = (lock(&handles.services().other_clusters), handles.clock.uptime());
+        let mut met = lock(&handles.services().other_clusters);
+        let now = handles.clock.uptime();
         met.retain(|other| now < other.met_at + LISTED_FOR);
         if met.extract_if(.., |other| other.id == theirs.id).count() == 0 {
             tracing::error!("{problem}");
@@ -148,7 +149,8 @@ async fn meet(handles: &Handles, ours: &Summary, theirs: &Summary, address: Sock
 
 async fn has_stored_nothing(handles: &Handles) -> bool {
     let Some(groups) = handles.groups() else { return false };
-    let (report, catalog) = (handles.report().await, handles.catalog().load());
+    let report = handles.report().await;
+    let catalog = handles.catalog().load();
     report.silent.is_empty()
         && report.store.keys + report.store.tombstones == 0
         && !catalog.has_user_entries()
@@ -204,7 +206,8 @@ pub(super) async fn note_restore(handles: &Handles) -> (u16, Value) {
 impl Handles {
     /// A line for each cluster of the same name that this node has met lately.
     pub(crate) fn other_clusters(&self) -> Vec<String> {
-        let (met, now) = (lock(&self.services().other_clusters), self.clock.uptime());
+        let met = lock(&self.services().other_clusters);
+        let now = self.clock.uptime();
         met.iter().filter(|other| now < other.met_at + LISTED_FOR).map(|other| other.problem.clone()).collect()
     }
 

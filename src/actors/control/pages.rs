@@ -86,7 +86,8 @@ fn live(report: &Report) -> (u16, Value) {
 async fn status(handles: &Handles, report: &Report) -> Value {
     let last_round = report.sync.last_round_age_ms;
     let checked = handles.check_health(report).await;
-    let (HealthReport { health, groups: local, chunks, .. }, main_shard) = (&checked, checked.main_shard(&report.view));
+    let HealthReport { health, groups: local, chunks, .. } = &checked;
+    let main_shard = checked.main_shard(&report.view);
     // The roles are those that the last leader announced.
     let has_leader = main_shard.is_none_or(|survey| survey.leader().is_some());
     let mut members = members(&report.view);
@@ -107,7 +108,8 @@ async fn status(handles: &Handles, report: &Report) -> Value {
     });
     let warnings = [reach::warnings(&report.view), Box::pin(overview::overridden_limits(handles)).await].concat();
     let problems = [health.problems.clone(), Vec::from_iter(Box::pin(overview::missing_mode(handles)).await)].concat();
-    let (stored, lost) = (handles.blobs().state.chunks.len(), chunks.lost());
+    let stored = handles.blobs().state.chunks.len();
+    let lost = chunks.lost();
     json!({
         "node_id": handles.identity.node.as_str(),
         "cluster": handles.identity.cluster.as_str(),
@@ -151,7 +153,8 @@ fn last_backup(handles: &Handles) -> Option<Value> {
 }
 
 fn disk(handles: &Handles, report: &Report) -> Option<Value> {
-    let (disk, space) = (report.disk.as_ref()?, handles.disk.as_ref()?.space());
+    let disk = report.disk.as_ref()?;
+    let space = handles.disk.as_ref()?.space();
     Some(json!({
         "fsync": disk.fsync,
         "on_disk": disk.on_disk,
@@ -234,7 +237,8 @@ fn ring(view: &View) -> Value {
 /// `/v1/ring/{key}`. `holds` is null for a replica that is not alive, because its last claim may be stale.
 /// Versions are shown only to a user who may read the key.
 async fn replicas_of(handles: &Handles, user: Option<&User>, key: &[u8]) -> Value {
-    let (view, slot) = (handles.view.load_full(), Slot::of(key));
+    let view = handles.view.load_full();
+    let slot = Slot::of(key);
     let may_read = !is_system(key) && user.is_none_or(|user| equivalents::resource(user, key, "GET").is_ok());
     let replica = async |(ix, holds): (PeerIx, bool)| {
         let peer = view.peer(ix)?;

@@ -45,7 +45,8 @@ pub(super) async fn plan(handles: &Handles, rest: &str) -> (u16, Value) {
 /// Renders the data that each member receives and sends to reach the ring `after`.
 fn page(view: &View, after: &Ring, plan: Plan) -> Value {
     let places = |ring: &Ring| ring.members().iter().map(|m| (m.id.clone(), m.places)).collect::<VecMap<_, _>>();
-    let (before, then) = (places(&view.ring), places(after));
+    let before = places(&view.ring);
+    let then = places(after);
     let ids: BTreeSet<&NodeId> = before.keys().chain(then.keys()).chain(plan.keys()).collect();
     let load = |load: Load| json!({ "partitions": load.partitions, "keys": load.keys, "bytes": load.bytes });
     let member = |id: &&NodeId| {

@@ -87,7 +87,9 @@ impl Report {
         let refused = ring.first().and_then(|stats| stats.refused.clone());
         let others = routers.into_iter().map(|stats| stats.0).chain(ring.into_iter().map(|stats| stats.counters));
         let alone = gossip.first().and_then(|stats| stats.alone.clone());
-        others.chain(gossip.into_iter().map(|stats| stats.counters)).for_each(|own| counters.merge(&own));
+        for own in others.chain(gossip.into_iter().map(|stats| stats.counters)) {
+            counters.merge(&own);
+        }
         let sync = sync.into_iter().next().unwrap_or_default();
         counters.merge(&sync.counters);
         let broker = broker.into_iter().next().unwrap_or_default();
@@ -158,7 +160,8 @@ impl Report {
 
     /// Returns the values for `INFO`.
     pub fn info(&self, handles: &Handles) -> InfoFacts {
-        let (live, baseline) = (&handles.live, handles.live.baseline());
+        let live = &handles.live;
+        let baseline = handles.live.baseline();
         let counters = self.counters.since(&baseline.counters);
         let count = |counter| counters.count(counter);
         InfoFacts {

@@ -20,7 +20,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 impl Handles {
     /// Why a node that is otherwise ready must still wait.
     pub(super) async fn not_usable(&self) -> Option<String> {
-        let (is_confirmed, view) = (&self.services().is_usable, self.view.load_full());
+        let is_confirmed = &self.services().is_usable;
+        let view = self.view.load_full();
         if is_confirmed.load(Relaxed) || self.clock.uptime() > view.record_changed + WAIT_MAX {
             return None;
         }

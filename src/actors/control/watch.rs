@@ -79,7 +79,8 @@ impl Watcher {
             handles.note(Counter::Busy);
             return Err(Error::new(503, "busy", format!("a node serves at most {WATCHES_MAX} watches")));
         };
-        let (prefix, (ready, polls, polling)) = (Bytes::copy_from_slice(prefix), Default::default());
+        let prefix = Bytes::copy_from_slice(prefix);
+        let (ready, polls, polling) = Default::default();
         let mut watcher = Self { handles, user, prefix, cursor, ready, polls, polling, _permit };
         watcher.poll_all(is_new).await;
         Ok(watcher)
@@ -144,7 +145,8 @@ impl Watcher {
 
     fn poll(&self, member: u32, peer: PeerIx, waits: bool) -> BoxFuture<'static, Polled> {
         let MemberCursor { position, is_unreachable } = self.cursor.0.get(&member).cloned().unwrap_or_default();
-        let (handles, poll) = (self.handles.clone(), Poll { prefix: self.prefix.clone(), from: position, waits });
+        let handles = self.handles.clone();
+        let poll = Poll { prefix: self.prefix.clone(), from: position, waits };
         Box::pin(async move {
             let started = handles.clock.monotonic();
             let mut pages = handles.poll_member(peer, &poll).await;
@@ -191,7 +193,8 @@ impl Watcher {
 impl Handles {
     /// Answers the native `GET v1/watch?{query}` with one batch of events. Waits for events only if given a cursor.
     pub(crate) async fn watch_batch(&self, user: Option<Arc<User>>, query: &[u8]) -> (u16, String) {
-        let (mut prefix, mut cursor) = (Vec::new(), Vec::new());
+        let mut prefix = Vec::new();
+        let mut cursor = Vec::new();
         for parameter in String::from_utf8_lossy(query).replace('+', " ").split_terminator('&') {
             match parameter.split_once('=') {
                 Some(("prefix", text)) => prefix = percent_decode_str(text).collect(),

@@ -20,7 +20,9 @@ impl GossipActor {
         let receivers = view
             .others()
             .filter(|(peer, _)| view.may_answer(*peer) && view.peer_supports(*peer, Feature::LongRequests));
-        receivers.filter_map(|(_, peer)| peer.address).for_each(|to| self.send(to, bytes.clone()));
+        for to in receivers.filter_map(|(_, peer)| peer.address) {
+            self.send(to, bytes.clone());
+        }
     }
 
     /// Returns false if the datagram is not a busy notice.

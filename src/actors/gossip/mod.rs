@@ -266,7 +266,10 @@ impl GossipActor {
     }
 
     fn resolve(&self, ctx: &mut Context<Self>) {
-        let (net, seeds, me, own) = (self.identity.net, self.seeds.clone(), ctx.address(), self.names.family);
+        let net = self.identity.net;
+        let seeds = self.seeds.clone();
+        let me = ctx.address();
+        let own = self.names.family;
         if seeds.is_empty() {
             return;
         }
@@ -371,7 +374,9 @@ handlers!(
         self.core.seeds(now_ms, seeds.iter().flat_map(|seed| seed.found.iter().flatten().copied()).collect());
         self.run_effects(ctx);
         if self.watch.look(now_ms, &seeds, self.core.address(), self.core.answered()) {
-            let (dialer, to_ask, me) = (self.dialer.clone(), self.watch.to_ask(), ctx.address());
+            let dialer = self.dialer.clone();
+            let to_ask = self.watch.to_ask();
+            let me = ctx.address();
             spawn(async move {
                 let probes = to_ask.iter().map(async |address| (*address, probe::diagnose(&dialer, *address).await));
                 me.do_send(SeedsProbed(join_all(probes).await));

@@ -48,9 +48,11 @@ impl GossipActor {
         self.names.round += 1;
         let first = self.names.round * LOOKUPS_MAX % lost.len().max(1);
         let lost = lost.iter().cycle().skip(first).take(LOOKUPS_MAX.min(lost.len())).copied();
-        let (net, family) = (self.identity.net, self.names.family);
+        let net = self.identity.net;
+        let family = self.names.family;
         let lookups = Vec::from_iter(named().filter(|(ix, _)| *ix == view.me).chain(lost).map(|(ix, peer)| {
-            let (is_own, name) = (ix == view.me, peer.member.address.clone());
+            let is_own = ix == view.me;
+            let name = peer.member.address.clone();
             async move { (is_own, net.resolve_for(family, &name).await.unwrap_or_default()) }
         }));
         ctx.spawn(join_all(lookups).into_actor(self).map(|found, gossip, ctx| {

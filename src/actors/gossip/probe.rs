@@ -11,7 +11,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connects to `address` and returns a human-readable diagnosis.
 pub(super) async fn diagnose(dialer: &Dialer, address: SocketAddr) -> String {
-    let (identity, timeout) = (&dialer.identity, dialer.round_trip.allow(HANDSHAKE_TIMEOUT, 4));
+    let identity = &dialer.identity;
+    let timeout = dialer.round_trip.allow(HANDSHAKE_TIMEOUT, 4);
     let connected = tokio::time::timeout(timeout, dialer.client(address)).await.unwrap_or_else(|late| Err(late.into()));
     match connected.map(|client| client.welcomed) {
         Ok(welcomed) if welcomed.node == identity.node.as_str() => "the seed has this node's id".into(),

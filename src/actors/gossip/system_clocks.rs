@@ -7,9 +7,12 @@ use crate::protocol::datagram::ClockReport;
 impl GossipActor {
     pub(super) fn follow_system_clocks(&mut self) {
         let Some(view) = self.view.as_ref().map(|view| view.load_full()) else { return };
-        let (system_ahead_ms, now) = (self.clock.system_ahead_ms(), self.clock.uptime());
+        let system_ahead_ms = self.clock.system_ahead_ms();
+        let now = self.clock.uptime();
         let receivers = self.clock.with_system_clocks(|clocks| clocks.tick(&view, system_ahead_ms, now));
-        receivers.into_iter().for_each(|peer| self.report_clock(&view, peer));
+        for peer in receivers {
+            self.report_clock(&view, peer);
+        }
     }
 
     /// Returns false if the datagram is not a report.

@@ -48,8 +48,11 @@ pub(super) async fn run(handles: Handles) {
 
 /// Claims the next attempt if it is due, and returns the new record.
 async fn claim(handles: &Handles, backups: &Backups) -> Option<LastBackup> {
-    let (view, me, now) = (handles.view.load_full(), handles.identity.node.as_str(), handles.clock.wall_ms());
-    let (last, started) = (LastBackup::of(&handles.catalog().load()), handles.clock.started_wall_ms());
+    let view = handles.view.load_full();
+    let me = handles.identity.node.as_str();
+    let now = handles.clock.wall_ms();
+    let last = LastBackup::of(&handles.catalog().load());
+    let started = handles.clock.started_wall_ms();
     // A claim of this node that it finds here is one whose outcome was unknown.
     let is_running = view.others().any(|(ix, peer)| {
         peer.member.id.as_str() == last.attempt_node

@@ -49,15 +49,22 @@ impl DataArbiters<'_> {
         let bulk = self.start_replication(0);
         let local = Local { stores: self.start_stores(cores, blobs, &replications), replications };
         let sync = self.start_repair(planner, local.clone(), bulk.clone());
-        local.replications.iter().chain([&bulk]).for_each(|replication| subscribe(self.ring, replication));
-        local.stores.iter().for_each(|store| subscribe(self.ring, store));
+        for replication in local.replications.iter().chain([&bulk]) {
+            subscribe(self.ring, replication);
+        }
+        for store in &local.stores {
+            subscribe(self.ring, store);
+        }
         subscribe(self.ring, &sync);
         (local, sync, bulk)
     }
 
     fn start_replication(&self, index: usize) -> Addr<Replication> {
-        let (count, clock, dialer) = (self.placements.len(), self.world.clock, self.dialer.clone());
-        let (view, hints) = (self.view.load_full(), settings::hints(self.config, count, derive_seed(self.world, 102)));
+        let count = self.placements.len();
+        let clock = self.world.clock;
+        let dialer = self.dialer.clone();
+        let view = self.view.load_full();
+        let hints = settings::hints(self.config, count, derive_seed(self.world, 102));
         let outbox_bytes = settings::outbox_bytes(&self.live.memory, count, self.world.outbox_bytes_max);
         self.placements[index].start(move |_| {
             Replication::new(dialer.identity.clone(), clock, view, outbox_bytes, hints)
@@ -68,9 +75,13 @@ impl DataArbiters<'_> {
     fn start_stores(&self, cores: Vec<Store>, blobs: &BlobState, links: &[Addr<Replication>]) -> Vec<Addr<StoreActor>> {
         let mut stores = Vec::new();
         for ((placement, core), links) in self.placements.iter().zip(cores).zip(links.iter().cloned()) {
-            let (clock, view, disk) = (self.world.clock, self.view.clone(), self.disk.cloned());
-            let (data_dir, catalog) = (self.config.data_dir.clone(), self.live.catalog.clone());
-            let (leases, chunks) = (Leases::new(derive_seed(self.world, 101)), blobs.chunks.clone());
+            let clock = self.world.clock;
+            let view = self.view.clone();
+            let disk = self.disk.cloned();
+            let data_dir = self.config.data_dir.clone();
+            let catalog = self.live.catalog.clone();
+            let leases = Leases::new(derive_seed(self.world, 101));
+            let chunks = blobs.chunks.clone();
             let search = self.live.search_setup();
             stores.push(placement.start(move |ctx| {
                 StoreActor::new(core, leases, clock, view, links)
@@ -81,14 +92,21 @@ impl DataArbiters<'_> {
             }));
         }
         let weak: Vec<_> = stores.iter().map(Addr::downgrade).collect();
-        let make_room = move || weak.iter().filter_map(WeakAddr::upgrade).for_each(|store| store.do_send(MakeRoom));
+        let make_room = move || {
+            for store in weak.iter().filter_map(WeakAddr::upgrade) {
+                store.do_send(MakeRoom);
+            }
+        };
         self.live.memory.on_excess(make_room);
         stores
     }
 
     fn start_repair(&self, planner: Planner, local: Local, bulk: Addr<Replication>) -> Addr<SyncActor> {
-        let (view, clock, live) = (self.view.load_full(), self.world.clock, self.live.clone());
-        let (actors, disk) = ((local.replications[0].clone(), self.ring.clone()), self.disk.cloned());
+        let view = self.view.load_full();
+        let clock = self.world.clock;
+        let live = self.live.clone();
+        let actors = (local.replications[0].clone(), self.ring.clone());
+        let disk = self.disk.cloned();
         self.placements[0]
             .start(move |_| SyncActor::new(planner, view, clock, local, actors, live, disk).with_bulk_links(bulk))
     }
@@ -102,8 +120,11 @@ impl DataArbiters<'_> {
     ) -> Vec<Addr<Router>> {
         let shards = self.placements.len();
         let start = |(n, placement): (usize, &Placement)| {
-            let (view, local, ring) = (groups.view.clone(), groups.local.clone(), self.ring.clone());
-            let (replication, groups) = (local.replications[n % shards].clone(), groups.clone());
+            let view = groups.view.clone();
+            let local = groups.local.clone();
+            let ring = self.ring.clone();
+            let replication = local.replications[n % shards].clone();
+            let groups = groups.clone();
             let id = derive_seed(self.world, 1_000 + n as u64) ^ self.dialer.identity.incarnation;
             placement.start(move |_| {
                 let router = Router::new(groups.clock, view, local, replication, ring, id);
@@ -114,8 +135,10 @@ impl DataArbiters<'_> {
     }
 
     pub(super) fn start_broker(&self, local: Local) -> Addr<Broker> {
-        let (identity, view) = (self.dialer.identity.clone(), self.view.load_full());
-        let (clock, classes) = (self.world.clock, self.live.event_classes());
+        let identity = self.dialer.identity.clone();
+        let view = self.view.load_full();
+        let clock = self.world.clock;
+        let classes = self.live.event_classes();
         let scripts = self.live.scripts.clone();
         let broker =
             self.placements[0].start(move |_| Broker::new(identity, clock, view, local, classes).with_scripts(scripts));

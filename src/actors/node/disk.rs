@@ -73,7 +73,9 @@ impl Recovered {
             return Ok(Self { directory, id: None, membership: Membership::default() });
         };
         let mismatch = |what, there: &str, asked: &str| {
-            let (place, there, asked) = (place.clone(), there.to_owned(), asked.to_owned());
+            let place = place.clone();
+            let there = there.to_owned();
+            let asked = asked.to_owned();
             Err(DiskError::Another { place, what, there, asked })
         };
         if record.cluster != config.cluster_name.as_str() {
@@ -151,7 +153,8 @@ impl Recovered {
         config: &Config,
         node: Vec<u8>,
     ) -> Result<Disk, OpenError> {
-        let (directory, now) = (&self.directory, clock.unix_ms());
+        let directory = &self.directory;
+        let now = clock.unix_ms();
         let had_cold = config.data_dir.as_deref().is_some_and(ColdStore::is_in);
         let cold = Self::cold(config)?;
         let (_, rules) = ring::decode_tables(&directory.node_extension).expect("checked when opened");
@@ -159,7 +162,8 @@ impl Recovered {
         let read = |store: &mut Store| {
             // A logged flush must spare immutable keys.
             store.start_with_keyspaces(keyspaces.clone());
-            let (mut replay, mut lacks) = (Replay::begin(store, cold.as_ref()), false);
+            let mut replay = Replay::begin(store, cold.as_ref());
+            let mut lacks = false;
             directory.replay(|change| {
                 replay.apply(change, now);
                 lacks |= matches!(change, Change::Cold { .. }) && !had_cold;

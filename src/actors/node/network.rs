@@ -75,7 +75,8 @@ pub(super) fn start(
     view: Arc<View>,
     address: SocketAddr,
 ) -> (Addr<Paths>, Dialer) {
-    let (table, own) = (view.paths.clone(), identity.clone());
+    let table = view.paths.clone();
+    let own = identity.clone();
     let paths = placement.start(move |_| Paths::new(own, clock, view, address));
     (paths.clone(), Dialer::direct(identity.clone(), clock.round_trip).with_paths(table, paths))
 }

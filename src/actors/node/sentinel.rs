@@ -59,7 +59,8 @@ pub(super) async fn bind(config: &Config, net: Net, services: &Services) -> Resu
 /// Sets the initial state, and returns the listeners and the task that keeps the state current. Without a port, the
 /// task is idle until a member that has one asks.
 pub(super) fn start(handles: Handles, bound: BoundSentinel) -> (Listeners, impl Future<Output = ()>) {
-    let ((sentinel, port), (replica, address)) = (bound.sentinel.unzip(), bound.replica.unzip());
+    let (sentinel, port) = bound.sentinel.unzip();
+    let (replica, address) = bound.replica.unzip();
     let state = &handles.services().sentinel;
     let port = port.map(|port| state.port.get_or_init(|| port).address.port());
     let replica_port = address.map(|address| state.replica_address.get_or_init(|| address).port());
@@ -113,7 +114,8 @@ async fn announce(handles: Handles, peer: PeerIx, announcement: Announcement) {
 }
 
 async fn follow_readiness(handles: &Handles) {
-    let (mut is_ready, mut answered_at) = (false, handles.clock.uptime());
+    let mut is_ready = false;
+    let mut answered_at = handles.clock.uptime();
     loop {
         let mut report = handles.report().await;
         if report.silent.is_empty() {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use actix::Arbiter;
 use futures_util::future::OptionFuture;
-use tokio::task::JoinHandle;
 
 use super::{Node, disk, sentinel};
 use crate::actors::connection::drain;
@@ -41,12 +40,15 @@ impl Node {
     /// # Errors
     /// [`Hung`] names what is still running then.
     pub async fn stop(self) -> Result<(), Hung> {
-        let (began, mut parts) = (self.handles.clock.monotonic(), Vec::new());
+        let began = self.handles.clock.monotonic();
+        let mut parts = Vec::new();
         let close_listeners = || {
             if let Some(Err(error)) = self.unix.as_ref().map(SocketFile::remove) {
                 tracing::warn!(%error, "cannot remove the unix socket");
             }
-            self.acceptors.iter().for_each(JoinHandle::abort);
+            for acceptor in &self.acceptors {
+                acceptor.abort();
+            }
         };
         self.blob_task.abort();
         let hand_over = OptionFuture::from(self.handles.groups().map(|groups| groups.hand_over()));

@@ -56,11 +56,15 @@ pub(super) async fn start(
     transport: NewTransport,
 ) -> Result<Node, StartError> {
     world.clock.round_trip = services.round_trip();
-    let (clock, require_join, io_threads) = (world.clock, services.require_join, services.io_threads);
+    let clock = world.clock;
+    let require_join = services.require_join;
+    let io_threads = services.io_threads;
 
     // 1. Bind the remaining sockets and open the data directory.
-    let (sentinel, (unix, file)) = (sentinel::bind(config, world.net, &services).await?, bind_unix(config)?.unzip());
-    let (recovered, raft) = (Recovered::open(config)?, groups::RaftDirectory::open(config)?);
+    let sentinel = sentinel::bind(config, world.net, &services).await?;
+    let (unix, file) = bind_unix(config)?.unzip();
+    let recovered = Recovered::open(config)?;
+    let raft = groups::RaftDirectory::open(config)?;
     let store_wall_time = time::resume(config, world, recovered.as_ref().map(Recovered::last_run).unwrap_or_default())?;
     let (ref config, forming) = add_seeds(config, &services, recovered.as_ref())?;
 
@@ -87,14 +91,20 @@ pub(super) async fn start(
     // 4. Start the arbiters, the paths and the ring.
     let mut arbiters = Vec::new();
     let [placements, io] = [cores.len(), io_threads].map(|count| Placement::many(count, world, &mut arbiters));
-    let (network, liveness) = (Placement::new(world, &mut arbiters), Placement::new(world, &mut arbiters));
-    let (view, departed) = (Arc::new(ArcSwap::from_pointee(view)), Arc::new(Notify::new()));
+    let network = Placement::new(world, &mut arbiters);
+    let liveness = Placement::new(world, &mut arbiters);
+    let view = Arc::new(ArcSwap::from_pointee(view));
+    let departed = Arc::new(Notify::new());
     let (paths, dialer) = network::start(&network, &identity, clock, view.load_full(), reachable);
-    let (shared, own, forget_after) = (view.clone(), dialer.clone(), config.forget_after);
+    let shared = view.clone();
+    let own = dialer.clone();
+    let forget_after = config.forget_after;
     let options = RingConfig { identity: identity.clone(), clock, me, forget_after, departed: departed.clone() };
     let ring = liveness
         .start(move |_| RingActor::new(options, membership, builder, shared).with_dialer_and_forming(own, forming));
-    disk.iter().for_each(|disk| ring.do_send(PersistTo(disk.clone())));
+    if let Some(disk) = &disk {
+        ring.do_send(PersistTo(disk.clone()));
+    }
 
     // 5. Start the shards, the Raft groups and the routers.
     let data = DataArbiters {
@@ -122,7 +132,9 @@ pub(super) async fn start(
     let listeners = [(Some(listener), Service::Main), (unix, Service::Main), (memcached, Service::Memcached)];
     let mut acceptors = serve(&handles, listeners, sentinel).await;
     let late_seeds = |sync| settings::resolve_late_seeds(config.seeds.clone(), world.net, [address, reachable], sync);
-    acceptors.extend(has_seeds.is_none().then(|| spawn(late_seeds(handles.sync.clone()))));
+    if has_seeds.is_none() {
+        acceptors.push(spawn(late_seeds(handles.sync.clone())));
+    }
     acceptors.extend([spawn(store_wall_time), spawn(defend_id(handles.clone(), advertised))]);
     let scheduler = RunningScheduler::start(handles.clone(), world, transport);
     Ok(Node { handles, address, arbiters, scheduler, blob_task, acceptors, unix: file })
@@ -174,8 +186,11 @@ fn start_gossip(
     udp: Udp,
     address: SocketAddr,
 ) -> Addr<GossipActor> {
-    let (seeds, ring, view) = (data.config.seeds.clone(), data.ring.clone(), data.view.clone());
-    let (time, dialer) = ((data.world.clock, data.world.clock.monotonic()), data.dialer.clone());
+    let seeds = data.config.seeds.clone();
+    let ring = data.ring.clone();
+    let view = data.view.clone();
+    let time = (data.world.clock, data.world.clock.monotonic());
+    let dialer = data.dialer.clone();
     let gossip = liveness.start(move |_| {
         GossipActor::new(core, time, dialer.identity.clone(), udp, ring, seeds)
             .with_view(view)
@@ -227,7 +242,8 @@ fn connect_actors(
 /// Tells each replication sender where to report.
 fn connect_replication(local: &Local, sync: &Addr<SyncActor>, gossip: &Addr<GossipActor>) {
     for (shard, (replication, store)) in local.replications.iter().zip(&local.stores).enumerate() {
-        let (diverged, doubts) = (sync.clone().recipient(), gossip.clone().recipient());
+        let diverged = sync.clone().recipient();
+        let doubts = gossip.clone().recipient();
         let partitions = Partition::all().filter(|partition| local.shard_of(*partition) == shard).collect();
         replication.do_send(ReportTo { diverged, doubts, store: store.clone().recipient(), partitions });
     }

@@ -57,7 +57,8 @@ pub(super) fn resume(
     world: World,
     last: LastRun,
 ) -> Result<impl Future<Output = ()> + use<>, DiskError> {
-    let (clock, files) = (world.clock, config.data_dir.as_deref().map(SmallFiles::new));
+    let clock = world.clock;
+    let files = config.data_dir.as_deref().map(SmallFiles::new);
     let stored = files.as_ref().map(SmallFiles::read_wall_time).transpose()?.unwrap_or_default();
     clock.with_system_clocks(|clocks| clocks.setting = stored.wall);
     // A clock that was wrong may have been corrected since. The shorter time since the last run expires fewer keys.
@@ -72,7 +73,8 @@ async fn store_changes(World { clock, net, .. }: World, files: Option<SmallFiles
     let mut logged = stored.wall;
     loop {
         tokio::time::sleep(REPORT_EVERY).await;
-        let (wall, ahead_ms) = (clock.wall_setting(), clock.system_ahead_ms());
+        let wall = clock.wall_setting();
+        let ahead_ms = clock.system_ahead_ms();
         let step_ms = wall.offset.0 - std::mem::replace(&mut logged, wall).offset.0;
         if step_ms != 0 {
             tracing::warn!(step_ms, "wall time follows a correction of the system clocks");
@@ -136,9 +138,15 @@ fn correction_ms(mut seeds: Vec<i64>, disk: i64, members: usize) -> i64 {
 pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: SharedView, links: Vec<Addr<Replication>>) {
     let wall_ahead_ms =
         || matches!(dialer.identity.net, Net::Os).then(|| clock.wall_ahead_ms() - clock.wall_offset().0);
-    let (mut wall_was, mut needs_check) = (wall_ahead_ms(), false);
-    let (mut wall_at_handshake, mut has_stepped) = (wall_was, false);
-    let measure_offsets = || links.iter().for_each(|links| links.do_send(ClockDrifted(None)));
+    let mut wall_was = wall_ahead_ms();
+    let mut needs_check = false;
+    let mut wall_at_handshake = wall_was;
+    let mut has_stepped = false;
+    let measure_offsets = || {
+        for links in &links {
+            links.do_send(ClockDrifted(None));
+        }
+    };
     loop {
         needs_check = needs_check || tokio::time::timeout(CHECK_EVERY, clock.check_requested()).await.is_ok();
         let wall_is = wall_ahead_ms();
@@ -156,7 +164,8 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
         }
         wall_was = wall_is;
         // A node whose seeds did not answer at startup takes the time of the members that have data.
-        let (is_empty, is_formed) = (view.load().claimed().is_empty(), view.load().bootstrap().is_some());
+        let is_empty = view.load().claimed().is_empty();
+        let is_formed = view.load().bootstrap().is_some();
         let is_joining = is_empty && is_formed;
         let (living, is_alone): (Vec<SocketAddr>, bool) = {
             let view = view.load();
@@ -175,7 +184,9 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
         if std::mem::take(&mut has_stepped) && offsets.iter().any(|ahead_ms| ahead_ms.unsigned_abs() > SKEW_MS_MAX) {
             measure_offsets();
         }
-        offsets.extend((!is_joining).then_some(0));
+        if !is_joining {
+            offsets.push(0);
+        }
         if offsets.len() == 2 && !is_joining {
             // A wall clock that is behind even this node's clock cannot break the tie: the later time wins.
             let peer = offsets[0];

@@ -59,7 +59,9 @@ impl StoredData {
                 let keys = Vec::from_iter(records.iter().filter(|key| Section::of(key) == Some(section)).cloned());
                 self.save_keys(&keys, sink)?;
             }
-            records.iter().filter_map(|key| self.blob(key)).try_for_each(&mut *sink)?;
+            for record in records.iter().filter_map(|key| self.blob(key)) {
+                sink(record)?;
+            }
         }
         let hooks = self.save_replicas(sink)?;
         let record =
@@ -83,7 +85,9 @@ impl StoredData {
                     sink(BackupPart::Entries(entries, count))?;
                 }
             }
-            offloaded.into_iter().for_each(|(key, version)| image.store.unload_value(key, version, false));
+            for (key, version) in offloaded {
+                image.store.unload_value(key, version, false);
+            }
             keys = rest;
         }
         Ok(())
@@ -91,7 +95,8 @@ impl StoredData {
 
     /// Returns the latest hook table, of which each group has a copy.
     fn save_replicas(&mut self, sink: Sink<'_>) -> io::Result<HookTable> {
-        let (context, mut hooks) = (&self.context, self.leaderless.image.store.hooks().clone());
+        let context = &self.context;
+        let mut hooks = self.leaderless.image.store.hooks().clone();
         for mut replica in std::mem::take(&mut self.replicas).into_iter().filter(|it| it.is_backed_up(context)) {
             replica.apply_whole_log()?;
             let image = ShardImage::of(replica.machine.store);
@@ -141,7 +146,8 @@ impl StoredData {
 
     /// The later of the catalog's file and its record, unless it has only settings.
     fn catalog_record(&self) -> Option<Record> {
-        let (key, bootstrap) = (catalog_record::key(), self.context.me().map(|me| me.held.founding));
+        let key = catalog_record::key();
+        let bootstrap = self.context.me().map(|me| me.held.founding);
         let stored = self.record(&key).and_then(|stored| Catalog::decode(Bytes::copy_from_slice(stored)).ok());
         let newer = stored.as_ref().filter(|stored| stored.version().supersedes(self.catalog.version(), bootstrap));
         let latest = newer.unwrap_or(&self.catalog);

@@ -40,7 +40,9 @@ impl Leaderless {
         store.start_with_keyspaces(context.keyspaces.clone());
         store.begin_replay();
         let cold = ColdStore::is_in(&context.path).then(|| ColdCopy::open(&context.path, scratch)).transpose()?;
-        let (mut offloaded, mut newest, mut lost_snapshot_bytes) = (Vec::new(), Version::ZERO, 0);
+        let mut offloaded = Vec::new();
+        let mut newest = Version::ZERO;
+        let mut lost_snapshot_bytes = 0;
         let mut apply = |change: &Change<'_>| {
             // The check below reports a value that cannot be read.
             if let Some(((key, version), cold)) = store.cold_base(change).zip(cold.as_ref())
@@ -59,11 +61,15 @@ impl Leaderless {
             lost_snapshot_bytes = snapshot.len().saturating_sub(FILE_HEAD_BYTES);
             for mut block in snapshot.intact_blocks() {
                 lost_snapshot_bytes = lost_snapshot_bytes.saturating_sub(block.end() - block.offset);
-                std::iter::from_fn(|| Change::take(&mut block.content)).for_each(|change| apply(&change));
+                for change in std::iter::from_fn(|| Change::take(&mut block.content)) {
+                    apply(&change);
+                }
             }
         }
         directory.replay(&mut apply).map_err(without_place)?;
-        let (lost_keys, image, newest_write_ms) = (store.lost_keys(), ShardImage::of(store), newest.unix_ms());
+        let lost_keys = store.lost_keys();
+        let image = ShardImage::of(store);
+        let newest_write_ms = newest.unix_ms();
         let mut read = Self {
             directory,
             image,

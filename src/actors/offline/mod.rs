@@ -121,7 +121,8 @@ impl StoredData {
         } else {
             directory.damage.node.get_or_insert(Damage::new(NODE, 0));
         }
-        let (small_files, mut dispensable) = (SmallFiles::new(path), Vec::new());
+        let small_files = SmallFiles::new(path);
+        let mut dispensable = Vec::new();
         let mut note_damage = |name: &str, error| match without_place(error) {
             error if error.kind() == io::ErrorKind::InvalidData => {
                 dispensable.push(Damage::new(&format!("{}/{name}", raft::DIRECTORY), 0));
@@ -136,7 +137,8 @@ impl StoredData {
         small_files.read_joining().map(drop).or_else(|error| note_damage(JOINING, error))?;
         context.now = context.wall.to_cluster(Clock::os().unix_ms());
         dispensable.extend(damaged_chunks(path)?);
-        let (leaderless, mut replicas) = (Leaderless::read(directory, &context, scratch)?, Vec::new());
+        let leaderless = Leaderless::read(directory, &context, scratch)?;
+        let mut replicas = Vec::new();
         for group in groups {
             replicas.extend(StoredReplica::read(&raft_files, group, &context)?);
         }
@@ -152,7 +154,8 @@ impl StoredData {
 }
 
 fn damaged_chunks(path: &Path) -> io::Result<Vec<Damage>> {
-    let (files, mut damaged) = (subdirectory(path.join(chunks::DIRECTORY)), Vec::new());
+    let files = subdirectory(path.join(chunks::DIRECTORY));
+    let mut damaged = Vec::new();
     for name in files.names()? {
         if let Ok(hash) = name.parse::<Hash>()
             && Hash::of(DamagedFile::read(&*files, &name)?.bytes()) != hash

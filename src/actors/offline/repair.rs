@@ -43,9 +43,11 @@ impl StoredReplica {
         }
         let mut lines = Vec::from_iter(self.snapshot_damage.as_ref().map(|_| lost_pages(self.lost_snapshot_bytes)));
         if self.log_damage.is_some() {
-            let (kept, lost) = (self.last_index, self.last_written_index.saturating_sub(self.last_index));
+            let kept = self.last_index;
+            let lost = self.last_written_index.saturating_sub(self.last_index);
             let count = if lost > 0 { format!(" (at least {lost} entries)") } else { String::new() };
-            let (keys, written_ms) = (self.machine.store.len(), self.machine.store.next_stamp(0).unix_ms());
+            let keys = self.machine.store.len();
+            let written_ms = self.machine.store.next_stamp(0).unix_ms();
             let time = if written_ms > 0 { format!(", as of {}", context.time(written_ms)) } else { String::new() };
             lines.push(format!("the log entries after {kept} are lost{count}; about {keys} keys are kept{time}"));
             match self.complete_at {
@@ -88,7 +90,8 @@ impl StoredData {
         if self.leaderless_starts_empty() {
             return vec![format!("this node loses its copy, and the other members must supply the data; {SALVAGE}")];
         }
-        let (leaderless, directory) = (&self.leaderless, &self.leaderless.directory);
+        let leaderless = &self.leaderless;
+        let directory = &self.leaderless.directory;
         let mut lines =
             Vec::from_iter(directory.damage.snapshot.as_ref().map(|_| lost_pages(leaderless.lost_snapshot_bytes)));
         if directory.damage.log.is_some() {
@@ -116,7 +119,8 @@ impl StoredData {
     /// # Errors
     /// This user cannot repair the directory, or nobody can.
     pub fn losses(&self) -> io::Result<Vec<String>> {
-        let (context, path) = (&self.context, &self.context.path);
+        let context = &self.context;
+        let path = &self.context.path;
         self.leaderless.directory.node.as_ref().ok_or_else(|| io::Error::other(NO_NODE))?;
         let owner = fs::metadata(path.join(NODE))?.uid();
         if tempfile::tempfile_in(path)?.metadata()?.uid() != owner {
@@ -147,7 +151,8 @@ impl StoredData {
     /// # Errors
     /// An I/O error. The repair can be repeated.
     pub fn repair(mut self) -> io::Result<PathBuf> {
-        let (path, time) = (self.context.path.clone(), self.context.time(self.context.now));
+        let path = self.context.path.clone();
+        let time = self.context.time(self.context.now);
         self.replicas.retain(|replica| replica.damage().next().is_some());
         let mut files = Vec::from_iter(self.dispensable.iter().map(|damage| PathBuf::from(&damage.file)));
         files.extend(self.replicas.iter().flat_map(|it| &it.names).map(|name| Path::new(raft::DIRECTORY).join(name)));
@@ -162,7 +167,9 @@ impl StoredData {
         if is_leaderless_damaged {
             self.repair_leaderless(&folder)?;
         }
-        self.replicas.iter_mut().try_for_each(|replica| replica.repair(&self.context))?;
+        for replica in &mut self.replicas {
+            replica.repair(&self.context)?;
+        }
         for file in self.dispensable.iter().map(|damage| path.join(&damage.file)) {
             fs::remove_file(&file)?;
             file.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
@@ -171,14 +178,17 @@ impl StoredData {
     }
 
     fn repair_leaderless(&self, folder: &Path) -> io::Result<()> {
-        let (path, leaderless, directory) = (&self.context.path, &self.leaderless, &self.leaderless.directory);
+        let path = &self.context.path;
+        let leaderless = &self.leaderless;
+        let directory = &self.leaderless.directory;
         let node = directory.node.as_ref().ok_or_else(|| io::Error::other(NO_NODE))?;
         let set_cold_aside = || match path.join(COLD).exists() {
             true => fs::rename(path.join(COLD), folder.join(COLD)).and_then(|()| File::open(folder)?.sync_all()),
             false => Ok(()),
         };
         if let Some(me) = self.context.me().filter(|_| self.leaderless_starts_empty()) {
-            let (mut membership, none) = (self.context.membership.clone(), PartitionSet::default());
+            let mut membership = self.context.membership.clone();
+            let none = PartitionSet::default();
             membership
                 .set_held(&me.id, me.held.incarnation, none, me.held.founding, &none)
                 .map_err(io::Error::other)?;

@@ -65,7 +65,8 @@ impl StoredReplica {
     /// Returns `None` if the replica has no data.
     pub(super) fn read(fs: &Arc<dyn FileSystem>, group: GroupId, context: &Context) -> io::Result<Option<Self>> {
         let mut files = ReplicaFiles::new(fs.clone(), group);
-        let (names, was_repaired) = (files.current_names()?, files.has_marker(Marker::Repaired)?);
+        let names = files.current_names()?;
+        let was_repaired = files.has_marker(Marker::Repaired)?;
         let Some((snapshot, logs)) = names.split_first() else { return Ok(None) };
         let mut replica = Self {
             group,
@@ -118,14 +119,18 @@ impl StoredReplica {
 
     /// Loads the intact blocks of a damaged snapshot.
     fn salvage_snapshot(&mut self, file: &DamagedFile) {
-        (self.machine, self.knows_members) = (new_machine(self.group), false);
+        self.machine = new_machine(self.group);
+        self.knows_members = false;
         self.lost_snapshot_bytes = file.len().saturating_sub(FILE_HEAD_BYTES);
-        let (mut sessions_at, mut has_ended) = (None, false);
+        let mut sessions_at = None;
+        let mut has_ended = false;
         for block in file.intact_blocks() {
             self.lost_snapshot_bytes = self.lost_snapshot_bytes.saturating_sub(block.end() - block.offset);
             if block.offset == FILE_HEAD_BYTES {
                 let Ok(at) = decode_payload(block.content) else { continue };
-                (self.log, self.knows_members, sessions_at) = (Log::new(at), true, Some(block.end()));
+                self.log = Log::new(at);
+                self.knows_members = true;
+                sessions_at = Some(block.end());
             } else if Some(block.offset) == sessions_at {
                 self.machine.restore(block.content);
             } else if has_ended {
@@ -195,7 +200,8 @@ impl StoredReplica {
         {
             state.replica = *voter;
         }
-        (state.commit, state.term) = (*index, state.term.max(*term));
+        state.commit = *index;
+        state.term = state.term.max(*term);
     }
 
     /// Applies the entries beyond the commit index.
@@ -227,7 +233,8 @@ impl StoredReplica {
 
     /// Returns false if the node would not serve the keys, because their keyspace is dropped or not active yet.
     pub(super) fn is_backed_up(&self, context: &Context) -> bool {
-        let (keyspaces, id) = (&context.keyspaces, self.group.keyspace);
+        let keyspaces = &context.keyspaces;
+        let id = self.group.keyspace;
         context.is_set_aside || !keyspaces.is_dropped(id) && keyspaces.all().all(|rule| rule.id != id || rule.is_active)
     }
 }

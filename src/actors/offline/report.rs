@@ -19,17 +19,25 @@ impl StoredData {
         let is_user_key = |key: &&Bytes| !is_system(key);
         let mut keys: usize =
             Partition::all().map(|it| self.leaderless_keys(it).iter().filter(is_user_key).count()).sum();
-        let (context, directory) = (&self.context, &self.leaderless.directory);
-        let (mut newest_ms, mut groups) = (self.leaderless.newest_write_ms, Vec::new());
+        let context = &self.context;
+        let directory = &self.leaderless.directory;
+        let mut newest_ms = self.leaderless.newest_write_ms;
+        let mut groups = Vec::new();
         for replica in &mut self.replicas {
-            let (title, commit, last) = (replica.title(context), replica.log.applied.index, replica.last_index);
+            let title = replica.title(context);
+            let commit = replica.log.applied.index;
+            let last = replica.last_index;
             replica.apply_whole_log()?;
-            let (store, members) = (&replica.machine.store, &replica.log.applied.members);
+            let store = &replica.machine.store;
+            let members = &replica.log.applied.members;
             if replica.is_backed_up(context) {
-                (keys, newest_ms) = (keys + store.len(), newest_ms.max(store.next_stamp(0).unix_ms()));
+                keys += store.len();
+                newest_ms = newest_ms.max(store.next_stamp(0).unix_ms());
             }
             let voters = Vec::from_iter(members.voters.iter().filter_map(|id| Some(members.nodes.get(id)?.as_str())));
-            let (keys, term, voters) = (store.len(), replica.log.state.term, voters.join(" "));
+            let keys = store.len();
+            let term = replica.log.state.term;
+            let voters = voters.join(" ");
             let text =
                 format!("{title}: {keys} keys, term {term}, last entry {last}, committed {commit}, voters {voters}");
             groups.push(("raft", text));
@@ -49,7 +57,8 @@ impl StoredData {
 
     /// The live keys and records of a partition, without the copies that a conversion to a Raft group has left.
     pub(super) fn leaderless_keys(&self, partition: Partition) -> Vec<Bytes> {
-        let (context, keyspaces) = (&self.context, &self.context.keyspaces);
+        let context = &self.context;
+        let keyspaces = &self.context.keyspaces;
         let has_group = |key: &[u8]| self.replicas.iter().any(|replica| Some(replica.group) == keyspaces.group_of(key));
         let mut keys = self.leaderless.image.live_keys(partition, context.now);
         keys.retain(|key| !keyspaces.is_strong(key) || context.is_set_aside && !has_group(key));
@@ -58,7 +67,9 @@ impl StoredData {
 
     /// The reasons why a backup of the directory is not one of the whole cluster.
     pub fn omissions(&self) -> Vec<String> {
-        let (context, directory, mut lines) = (&self.context, &self.leaderless.directory, Vec::new());
+        let context = &self.context;
+        let directory = &self.leaderless.directory;
+        let mut lines = Vec::new();
         let records = match context.keyspaces.has_leaderless_keys() {
             true => "leaderless keys, jobs, routes, hooks and blobs",
             false => "jobs, routes, hooks and blobs",
@@ -96,7 +107,8 @@ impl StoredData {
 
     /// What else the operator should know about the files.
     pub fn notes(&self) -> Vec<String> {
-        let (mut lines, directory) = (Vec::new(), &self.leaderless.directory);
+        let mut lines = Vec::new();
+        let directory = &self.leaderless.directory;
         if let Ok(Some(address)) = SmallFiles::new(&self.context.path).read_copied() {
             lines.push(format!("a node refuses this directory, because it is a copy of the one in use at {address}"));
         }

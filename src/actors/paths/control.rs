@@ -51,7 +51,8 @@ pub(super) async fn dial(identity: Identity, clock: Clock, own: SocketAddr, to: 
     let mut stream = legs::dial(identity.net, to, CONTROL, step).await?;
     let open = async {
         stream.read_u8().await?;
-        let (mut stream, mut buf) = (identity.connector().secure(stream, None, step).await?, BytesMut::new());
+        let mut stream = identity.connector().secure(stream, None, step).await?;
+        let mut buf = BytesMut::new();
         let me = PeerHello { node: identity.node.as_str(), incarnation: identity.incarnation, expects: None };
         let hello = (identity.pass(), identity.cluster.as_str(), Some(me));
         let welcomed = handshake(&mut stream, &mut buf, hello, || {}).await.map_err(refusal)?;

@@ -42,7 +42,8 @@ impl Dialer {
         shard: Shard,
         node: Option<&NodeId>,
     ) -> io::Result<Stream> {
-        let (connector, timeout) = (self.identity.connector(), self.round_trip.dial_timeout());
+        let connector = self.identity.connector();
+        let timeout = self.round_trip.dial_timeout();
         match self.actor.as_ref().filter(|_| path != Path::Direct) {
             Some(actor) => {
                 let opened = actor.send(Open { to, path, shard: shard.index as u16 }).await;

@@ -105,8 +105,8 @@ impl Paths {
     pub(super) fn connect(&mut self, from: ControlId, token: Token, target: Option<SocketAddr>, shard: u16) {
         let wait = self.leg_timeout();
         let Some(target) = target else {
-            let (leg, serve) =
-                (self.grant(token, from), self.recipients.as_ref().map(|recipients| recipients.serve.clone()));
+            let leg = self.grant(token, from);
+            let serve = self.recipients.as_ref().map(|recipients| recipients.serve.clone());
             spawn(async move {
                 if let (Ok(Ok(stream)), Some(serve)) = (timeout(wait, async { leg.await?.hand_over() }).await, serve) {
                     serve(stream, shard.into());
@@ -115,7 +115,8 @@ impl Paths {
             return;
         };
         if self.may_relay(from, target) && self.view.paths.relayed.load(Relaxed) < RELAYED_MAX {
-            let (far, near) = (self.request(target, None, shard), self.grant(token, from));
+            let far = self.request(target, None, shard);
+            let near = self.grant(token, from);
             let counted = count_relayed(self.view.paths.clone());
             spawn(async move {
                 if let Ok(Ok(legs)) = timeout(wait, async { io::Result::Ok([far.await?, near.await?]) }).await {

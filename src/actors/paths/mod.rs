@@ -157,12 +157,16 @@ impl Paths {
             self.seeds.iter().filter(|(_, node)| !node.as_ref().is_some_and(is_connected)).map(|(seed, _)| seed);
         let seeds = seeds.filter(|seed| is_outbound_only(self.own) && !is_outbound_only(**seed));
         let wanted: BTreeSet<SocketAddr> = seeds.chain(&in_view).copied().collect();
-        wanted.iter().for_each(|address| _ = self.member(*address));
+        for address in &wanted {
+            self.member(*address);
+        }
         for (address, member) in &mut self.members {
             member.is_in_view = in_view.contains(address);
             member.should_dial = wanted.contains(address) && !is_outbound_only(*address);
         }
-        wanted.into_iter().for_each(|address| self.maintain(address, ctx));
+        for address in wanted {
+            self.maintain(address, ctx);
+        }
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
@@ -188,7 +192,8 @@ impl Paths {
 
     /// Pings the member's control connections, and closes those that do not answer.
     fn check_connections(&mut self, address: SocketAddr, now: Moment, ctx: &mut Context<Self>) {
-        let (interval, timeout) = (self.ping_interval(), answer_timeout(self.clock));
+        let interval = self.ping_interval();
+        let timeout = answer_timeout(self.clock);
         for control_id in self.controls(address) {
             match self.connection(address, control_id.id).map(|it| (it.awaits_answer, now.saturating_sub(it.pinged_at)))
             {
@@ -201,7 +206,8 @@ impl Paths {
 
     /// Dials the member and looks for a relay, if either is due. Forgets a member that is no longer needed.
     fn maintain(&mut self, address: SocketAddr, ctx: &mut Context<Self>) {
-        let (now, interval) = (self.clock.uptime(), self.ping_interval());
+        let now = self.clock.uptime();
+        let interval = self.ping_interval();
         let Some(member) = self.members.get_mut(&address) else { return };
         let has = |is_outbound| member.connections.iter().any(|it| it.control_id.is_outbound == is_outbound);
         if !member.is_in_view && !member.should_dial && !has(false) {
@@ -225,7 +231,8 @@ impl Paths {
         // A member that returns dials this node, which then dials at once. An outbound-only node has to keep trying.
         let pause = if is_outbound_only(self.own) { TICK / 2 } else { 2 * self.ping_interval() };
         let Some(member) = self.members.get_mut(&address) else { return };
-        (member.is_dialling, member.dial_at) = (false, self.clock.uptime() + pause);
+        member.is_dialling = false;
+        member.dial_at = self.clock.uptime() + pause;
         match result {
             Ok(control) => {
                 if let Some(node) = self.seeds.get_mut(&address) {
@@ -249,13 +256,15 @@ impl Paths {
     }
 
     fn add(&mut self, control: Control, is_outbound: bool, ctx: &mut Context<Self>) {
-        let (address, node, now) = (control.address, control.node.clone(), self.clock.uptime());
+        let address = control.address;
+        let node = control.node.clone();
+        let now = self.clock.uptime();
         if self.members.len() >= 2 * MEMBERS_MAX && !self.members.contains_key(&address) {
             return;
         }
         self.next_id += 1;
-        let (control_id, (frames, queued)) =
-            (ControlId { member: address, id: self.next_id, is_outbound }, mpsc::channel(QUEUED_MAX));
+        let control_id = ControlId { member: address, id: self.next_id, is_outbound };
+        let (frames, queued) = mpsc::channel(QUEUED_MAX);
         let carry = control.carry(control_id.id, queued, ctx.address());
         let task = spawn(async { drop(carry.await) });
         let connection = Connection {
@@ -301,7 +310,8 @@ impl Paths {
     fn change(&mut self, address: SocketAddr, change: Change, ctx: &mut Context<Self>) {
         let now = self.clock.uptime();
         let changed = self.view.paths.with(address, |state| {
-            let (before, was_indirect) = (state.path(), state.has_indirect_path());
+            let before = state.path();
+            let was_indirect = state.has_indirect_path();
             state.change(change, now);
             (before, state.path(), !was_indirect && state.has_indirect_path())
         });
@@ -320,10 +330,9 @@ impl Paths {
     }
 
     fn notify(&self, address: SocketAddr) {
-        self.recipients
-            .iter()
-            .flat_map(|recipients| &recipients.links)
-            .for_each(|links| links.do_send(PathChanged(address)));
+        for links in self.recipients.iter().flat_map(|recipients| &recipients.links) {
+            links.do_send(PathChanged(address));
+        }
     }
 }
 
@@ -351,7 +360,9 @@ handlers!(
         if std::mem::replace(&mut self.own, own) != own {
             // Members know these connections by the previous address.
             let controls = Vec::from_iter(self.members.keys().flat_map(|address| self.controls(*address)));
-            controls.into_iter().for_each(|control_id| self.close(control_id, ctx));
+            for control_id in controls {
+                self.close(control_id, ctx);
+            }
         }
         self.update_members(ctx);
     }

@@ -46,7 +46,8 @@ impl Paths {
     pub(super) fn ping(&mut self, control_id: ControlId) {
         let now = self.clock.uptime();
         if let Some(connection) = self.connection(control_id.member, control_id.id).filter(|it| !it.awaits_answer) {
-            (connection.pinged_at, connection.awaits_answer) = (now, true);
+            connection.pinged_at = now;
+            connection.awaits_answer = true;
             self.send(control_id, &Message::Direct(self.ping_for(control_id.member)));
         }
     }
@@ -144,6 +145,8 @@ handlers!(
     }
 
     fn handle(self: &mut Paths, Check(address): Check) {
-        self.controls(address).into_iter().for_each(|control_id| self.ping(control_id));
+        for control_id in self.controls(address) {
+            self.ping(control_id);
+        }
     }
 );

@@ -44,9 +44,11 @@ impl Broker {
         let mut subscribers = lock(&self.scripts.subscribers);
         let mut before = std::mem::take(&mut subscribers.peers);
         for (_, peer) in self.view.others() {
-            let (node, incarnation) = (peer.member.id.to_string(), peer.member.incarnation);
+            let node = peer.member.id.to_string();
+            let incarnation = peer.member.incarnation;
             let known = before.iter_mut().find(|known| known.node == node && known.incarnation == incarnation);
-            let (known, is_reachable) = (known.map(std::mem::take), peer.liveness != Liveness::Down);
+            let known = known.map(std::mem::take);
+            let is_reachable = peer.liveness != Liveness::Down;
             subscribers.peers.push(Peer { node, incarnation, is_reachable, ..known.unwrap_or_default() });
         }
     }
@@ -58,7 +60,8 @@ impl Broker {
         if self.advertised.omits_names || !change.everything && counts.iter().all(|count| *count == 1) {
             return None;
         }
-        let (node, incarnation) = (self.identity.node.to_string(), self.identity.incarnation);
+        let node = self.identity.node.to_string();
+        let incarnation = self.identity.incarnation;
         let encoded = record::encode(&SubscriberCounts { node, incarnation, version: change.version, counts });
         Some(Call::ask(&Ask::Script(&[&[SubscriberCounts::ACTION], &encoded[..]].concat())))
     }
@@ -74,7 +77,9 @@ impl Broker {
         if change.base == 0 {
             peer.counts = Counts::default();
         }
-        change.removed.iter().for_each(|(kind, name)| peer.counts.set(*kind, name, 0));
+        for (kind, name) in &change.removed {
+            peer.counts.set(*kind, name, 0);
+        }
         for (n, (kind, name)) in change.added.iter().enumerate() {
             peer.counts.set(*kind, name, announced.as_ref().and_then(|it| it.counts.get(n).copied()).unwrap_or(1));
         }

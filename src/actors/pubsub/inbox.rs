@@ -49,8 +49,9 @@ impl Inbox {
         if self.is_closed.load(Ordering::Relaxed) {
             return Ok(0);
         }
-        let (bytes, queued_bytes, node_bytes) =
-            (pushed.bytes(), self.queued_bytes.load(Ordering::Relaxed), self.node_bytes.load(Ordering::Relaxed));
+        let bytes = pushed.bytes();
+        let queued_bytes = self.queued_bytes.load(Ordering::Relaxed);
+        let node_bytes = self.node_bytes.load(Ordering::Relaxed);
         let after = queued_bytes + bytes;
         let too_slow = after > PUSH_BYTES_MAX || node_bytes > PUSHES_BYTES_MAX && after > PUSH_BYTES_KEPT;
         if queued_bytes > 0 && too_slow {

@@ -123,7 +123,8 @@ impl Broker {
             }
             return 0;
         }
-        let (mut sent, mut cut) = (0, 0);
+        let mut sent = 0;
+        let mut cut = 0;
         for (pattern, inbox) in self.subscriptions.matching(kind, channel) {
             let pushed = Pushed { kind, pattern: pattern.cloned(), channel: channel.clone(), payload: payload.clone() };
             match inbox.push(pushed) {
@@ -161,7 +162,8 @@ impl Broker {
         self.counters.add(Counter::MessagesPublished, u64::from(kind != Kind::MONITOR));
         // Copy small values, so that a slow subscriber does not keep the whole read buffer in memory.
         let own = |bytes: Bytes| if bytes.len() < LARGE_VALUE_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
-        let (channel, payload) = (own(channel), own(payload));
+        let channel = own(channel);
+        let payload = own(payload);
         let here = self.deliver(kind, &channel, &payload);
         if peers.is_empty() {
             return Box::pin(async move { here });
@@ -191,7 +193,9 @@ impl Broker {
     /// Counts messages with failed or unknown delivery as lost.
     fn record_lost(&mut self, tickets: Vec<Option<u64>>) {
         self.counters.add(Counter::MessagesLost, tickets.len() as u64);
-        tickets.into_iter().flatten().for_each(|ticket| self.record_delivery(ticket, 0));
+        for ticket in tickets.into_iter().flatten() {
+            self.record_delivery(ticket, 0);
+        }
     }
 
     fn record_delivery(&mut self, ticket: u64, count: u64) {
@@ -246,7 +250,8 @@ impl Broker {
 
     /// Completes the confirmations that are acknowledged or have timed out.
     fn confirm(&mut self) {
-        let (known, now) = (self.advertised.known(), self.clock.monotonic());
+        let known = self.advertised.known();
+        let now = self.clock.monotonic();
         for done in self.confirmations.extract_if(.., |waits| waits.version <= known || waits.by <= now) {
             if done.version > known {
                 self.counters.inc(Counter::SubscriptionsUnconfirmed);
@@ -262,7 +267,9 @@ impl Actor for Broker {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(super::MAILBOX);
         let sink = MessageSink { to: ctx.address().recipient(), room: Arc::new(Semaphore::new(PUBLISH_BYTES_MAX)) };
-        self.local.stores.iter().for_each(|store| store.do_send(sink.clone()));
+        for store in &self.local.stores {
+            store.do_send(sink.clone());
+        }
     }
 }
 

@@ -69,8 +69,10 @@ impl Broker {
             added: change.added.iter().map(|(kind, name)| (*kind, Key(name))).collect(),
             removed: change.removed.iter().map(|(kind, name)| (*kind, Key(name))).collect(),
         });
-        let (counts, update) = (self.counts_call(&change), Call::ask(&ask));
-        let (links, broker) = (self.local.replications[0].clone(), ctx.address());
+        let counts = self.counts_call(&change);
+        let update = Call::ask(&ask);
+        let links = self.local.replications[0].clone();
+        let broker = ctx.address();
         spawn(async move {
             // An older member refuses the counts, and needs none.
             let are_counts_sent = match counts {
@@ -93,7 +95,8 @@ impl Broker {
             payload: Key(&message.payload),
         });
         let call = Call::ask(&Ask::Publish(messages.collect()));
-        let (request, broker) = (call_peer(&self.local.replications[0], peer, call), ctx.address());
+        let request = call_peer(&self.local.replications[0], peer, call);
+        let broker = ctx.address();
         spawn(async move {
             let counts = match request.await.as_deref().map(frame::decode_answer) {
                 Ok(Some(Answer::Counts(counts))) => Some(counts),
@@ -122,7 +125,9 @@ handlers!(
         match counts {
             Some(counts) if counts.len() == tickets.len() => {
                 for (ticket, count) in tickets.into_iter().zip(counts) {
-                    ticket.into_iter().for_each(|ticket| self.record_delivery(ticket, count));
+                    if let Some(ticket) = ticket {
+                        self.record_delivery(ticket, count);
+                    }
                 }
             }
             _ => self.record_lost(tickets),
@@ -142,7 +147,8 @@ handlers!(
         let (known_incarnation, interest) =
             self.interests.entry(peer).or_insert_with(|| (incarnation, Interest::default()));
         if *known_incarnation != incarnation {
-            (*known_incarnation, *interest) = (incarnation, Interest::default());
+            *known_incarnation = incarnation;
+            *interest = Interest::default();
         }
         let is_new = change.version > interest.version();
         let accepted = interest.take(change.clone()).is_ok();

@@ -46,8 +46,8 @@ impl SyncActor {
         };
         self.standby_since.get_or_insert(self.clock.uptime());
         for peer in self.planner.polls(&self.view, standby) {
-            let (client, view) =
-                (RepairClient::new(peer, self.replication.clone(), self.counters.clone()), self.view.clone());
+            let client = RepairClient::new(peer, self.replication.clone(), self.counters.clone());
+            let view = self.view.clone();
             let reply = async move { poll(&client, &view).await };
             ctx.spawn(reply.into_actor(self).map(move |backlog, sync, ctx| {
                 let now = sync.clock.unix_ms();

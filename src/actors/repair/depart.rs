@@ -26,7 +26,8 @@ impl SyncActor {
             return;
         }
         let peers = self.view.others().map(|(ix, _)| ix).filter(|ix| self.view.is_alive(*ix)).collect();
-        let (local, me) = (self.local.clone(), ctx.address());
+        let local = self.local.clone();
+        let me = ctx.address();
         spawn(async move {
             let is_empty = is_empty(&local, peers).await.unwrap_or(false);
             me.do_send(Visit::new(move |sync: &mut Self| {

@@ -13,7 +13,8 @@ impl SyncActor {
     /// Runs on every tick.
     pub(super) fn watch_disk(&mut self) {
         let Some(disk) = &self.disk else { return };
-        let (is_stalled, is_full) = (self.watchdog.tick(disk), disk.space().room() >= Room::Full);
+        let is_stalled = self.watchdog.tick(disk);
+        let is_full = disk.space().room() >= Room::Full;
         let is_held = is_stalled || is_full || disk.is_failed();
         self.view.standby.set_current(is_full && !is_stalled && self.can_persist());
         match (self.view.standby.set_held(is_held), is_held) {
@@ -25,7 +26,9 @@ impl SyncActor {
             (false, _) => {}
         }
         if disk.is_stalled() {
-            self.local.stores.iter().for_each(|store| store.do_send(DiskStalled));
+            for store in &self.local.stores {
+                store.do_send(DiskStalled);
+            }
         }
     }
 }

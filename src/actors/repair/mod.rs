@@ -173,15 +173,19 @@ impl SyncActor {
     fn tick(&mut self, ctx: &mut Context<Self>) {
         self.ticks = self.ticks.wrapping_add(1);
         if self.ticks.is_multiple_of(FILLED_EVERY_TICKS) {
-            let (stores, me) = (self.local.stores.clone(), ctx.address());
+            let stores = self.local.stores.clone();
+            let me = ctx.address();
             spawn(async move {
                 let stats = join_all(stores.iter().map(|store| store.send(store::AskStats))).await;
-                let (mut filled, mut unsettled) = (PartitionSet::EMPTY, PartitionSet::EMPTY);
+                let mut filled = PartitionSet::EMPTY;
+                let mut unsettled = PartitionSet::EMPTY;
                 for own in stats.into_iter().flatten() {
-                    (filled, unsettled) = (filled.union(&own.filled), unsettled.union(&own.unsettled));
+                    filled = filled.union(&own.filled);
+                    unsettled = unsettled.union(&own.unsettled);
                 }
                 me.do_send(visit::Visit::new(move |sync: &mut Self| {
-                    (sync.filled, sync.unsettled) = (filled, unsettled)
+                    sync.filled = filled;
+                    sync.unsettled = unsettled;
                 }));
             });
         }
@@ -211,9 +215,15 @@ impl SyncActor {
             }
             Step::Settle(partitions) => self.propose(partitions, ctx),
             Step::Depart => self.depart(ctx),
-            Step::Unsettle => self.local.stores.iter().for_each(|store| store.do_send(store::ResetWatermarks)),
+            Step::Unsettle => {
+                for store in &self.local.stores {
+                    store.do_send(store::ResetWatermarks);
+                }
+            }
             Step::Lapse(partitions) => {
-                self.local.stores.iter().for_each(|store| store.do_send(store::MarkStale(partitions)));
+                for store in &self.local.stores {
+                    store.do_send(store::MarkStale(partitions));
+                }
             }
             Step::Compare(peer, partitions) => {
                 let Some(me) = self.view.peer(self.view.me) else { return };
@@ -238,13 +248,19 @@ impl SyncActor {
                     streams: self.streams.clone(),
                     awaited: self.awaited(),
                 };
-                let (me, local, delay) = (ctx.address(), self.local.clone(), self.repair_delay());
+                let me = ctx.address();
+                let local = self.local.clone();
+                let delay = self.repair_delay();
                 spawn(async move {
                     if let Some(delay) = delay {
                         tokio::time::sleep(delay).await;
                     }
                     local.hand_over(peer, HANDOVER_FIRST_MAX).await;
-                    let report = |repair| local.replications.iter().for_each(|sender| sender.do_send(repair));
+                    let report = |repair| {
+                        for sender in &local.replications {
+                            sender.do_send(repair);
+                        }
+                    };
                     report(Repair::Started(peer));
                     let (compared, end) = session.run(partitions).await;
                     let complete = compared.iter().filter(|(_, outcome)| !outcome.incomplete);

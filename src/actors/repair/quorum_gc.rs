@@ -68,7 +68,9 @@ impl SyncActor {
                 return;
             }
             let partitions: PartitionSet = due.iter().map(|(partition, _)| *partition).collect();
-            sync.view.others().for_each(|(peer, _)| sync.planner.diverged(peer, &partitions));
+            for (peer, _) in sync.view.others() {
+                sync.planner.diverged(peer, &partitions);
+            }
             sync.gc.pending.extend(partitions.iter().map(|partition| (partition, quorum_up_to(now))));
         }));
     }

@@ -229,7 +229,8 @@ impl Reconciler<'_> {
     }
 
     async fn send(&self, keys: &[(Bytes, Version)], held: &[Option<Entry>]) -> Result<(), RepairAborted> {
-        let (mut bytes, mut records) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut records = Vec::new();
         for ((key, _), entry) in keys.iter().zip(held) {
             // It may have been evicted or dropped meanwhile.
             let Some(entry) = entry else { continue };

@@ -86,7 +86,8 @@ struct Pair {
 impl Pair {
     /// Returns true if the data matches and the peer has no later GC watermark.
     fn is_equal(&self) -> bool {
-        let (ours, theirs) = (self.ours, self.theirs);
+        let ours = self.ours;
+        let theirs = self.theirs;
         ours.digest == theirs.digest && ours.floor == theirs.floor && ours.settled >= theirs.settled
     }
 }
@@ -119,7 +120,9 @@ impl Session {
         found.end.refused |= !found.agreed;
         let compared: PartitionSet = found.compared.iter().map(|(partition, _)| *partition).collect();
         self.streams.finish(compared.intersection(&self.streamed()));
-        found.compared.iter_mut().for_each(|(_, outcome)| outcome.agreed = found.agreed);
+        for (_, outcome) in &mut found.compared {
+            outcome.agreed = found.agreed;
+        }
         (found.compared, found.end)
     }
 
@@ -172,7 +175,9 @@ impl Session {
         let (equal, differ): (Vec<Pair>, Vec<Pair>) =
             pairs.into_iter().partition(|pair| pair.is_equal() && !self.is_first_copy(pair.partition));
         self.client.count(Counter::SyncsEqual, equal.len());
-        equal.iter().for_each(|pair| found.add(pair.partition, Compared::default()));
+        for pair in &equal {
+            found.add(pair.partition, Compared::default());
+        }
         let sessions = differ.into_iter().map(async |pair| {
             self.client.count(Counter::SyncsDifferent, 1);
             self.compare(pair).await.map(|outcome| (pair.partition, outcome))
@@ -221,7 +226,8 @@ impl Session {
     }
 
     async fn ask_digests(&self, partitions: PartitionSet) -> Result<Vec<Option<PartitionDigest>>, RepairAborted> {
-        let (bits, node) = (partitions.to_bytes(), self.me.1.as_str());
+        let bits = partitions.to_bytes();
+        let node = self.me.1.as_str();
         let ask = Ask::Digests(Digests { node, partitions: &bits, recent: self.evicts });
         let payload = self.client.ask(&ask).await?;
         match frame::decode_answer(&payload) {
@@ -311,7 +317,8 @@ impl Session {
 
     /// Finds and repairs the keys that differ.
     async fn walk(&self, reconciler: &Reconciler<'_>, agreed: bool) -> Result<Compared, RepairAborted> {
-        let (partition, store) = (reconciler.partition, self.local.store_of(reconciler.partition));
+        let partition = reconciler.partition;
+        let store = self.local.store_of(reconciler.partition);
         let scope = Scope { salt: self.salt(), above: reconciler.rules.compared_above() };
         let mut walk = Walk::new(scope);
         // With different routes the peer may no longer be a holder, so its horizon waits for the next session.
@@ -351,7 +358,8 @@ impl Session {
         let ask = AskRangeDigests { partition, scope, ranges: ranges.clone() };
         let ours = self.local.store_of(partition).send(ask).await?;
         let count = ours.sums.len() / SUM_BYTES;
-        let (depth, numbers) = (ranges.depth(), ranges.numbers()[..count].to_vec());
+        let depth = ranges.depth();
+        let numbers = ranges.numbers()[..count].to_vec();
         let sums = RangeDigests { partition: partition.0, scope, depth, ranges: numbers, sums: &ours.sums };
         let (compared, mut divergent, _) = self.ask_divergent(&Ask::Sums(sums)).await?;
         divergent.retain(|at| depth > 4 || at % 2 == 0 || !injected_bug!(SkippedLeaves));

@@ -65,7 +65,8 @@ impl Streams {
 
     /// Copies the rest of a partition from the reconciler's peer.
     pub(super) async fn copy(&self, reconciler: &Reconciler<'_>) -> Result<Compared, RepairAborted> {
-        let (partition, rules) = (reconciler.partition, reconciler.rules);
+        let partition = reconciler.partition;
+        let rules = reconciler.rules;
         let mut outcome = Compared::default();
         // A node with a watermark, or a cache past its first copy, needs only the differences.
         if rules.standing.ours > Version::ZERO || rules.standing.evicts && !rules.backfills {

@@ -117,7 +117,8 @@ impl Round {
 
     /// Returns the partitions for which `peer` accepts the watermark.
     async fn ask(&self, peer: PeerIx, routed: &RoutedPartitions) -> Result<PartitionSet, RepairAborted> {
-        let (bits, routes) = (set(routed).to_bytes(), fingerprints(routed));
+        let bits = set(routed).to_bytes();
+        let routes = fingerprints(routed);
         let call = Call::ask(&Ask::Settles { partitions: &bits, routes, up_to: self.up_to });
         let payload = call_peer_within(&self.replication, peer, call, REQUEST_TIMEOUT).await?;
         let Some(Answer::Partitions(bits)) = frame::decode_answer(&payload) else {
@@ -129,7 +130,8 @@ impl Round {
     /// Sends the commit. A peer that misses it adopts the watermark during repair.
     async fn commit(&self, peer: PeerIx, routed: RoutedPartitions) {
         if !routed.is_empty() {
-            let (bits, routes) = (set(&routed).to_bytes(), fingerprints(&routed));
+            let bits = set(&routed).to_bytes();
+            let routes = fingerprints(&routed);
             let call = Call::ask(&Ask::Settle { partitions: &bits, routes, up_to: self.up_to });
             let _ = call_peer_within(&self.replication, peer, call, REQUEST_TIMEOUT).await;
         }
@@ -180,7 +182,8 @@ handlers!(
             Some((partition, fingerprint, watermark::others(&self.view, route).collect()))
         };
         let in_sync: Vec<_> = self.in_sync(&proposal.partitions).into_iter().filter_map(others).collect();
-        let (me, local) = (ctx.address(), self.local.clone());
+        let me = ctx.address();
+        let local = self.local.clone();
         Box::pin(async move {
             if in_sync.is_empty() {
                 return PartitionSet::EMPTY;
@@ -200,7 +203,9 @@ handlers!(
         let partitions: PartitionSet =
             partitions.iter().filter(route_matches).map(|(partition, _)| *partition).collect();
         if !partitions.is_empty() {
-            self.local.stores.iter().for_each(|store| store.do_send(store::AdvanceWatermark { partitions, up_to }));
+            for store in &self.local.stores {
+                store.do_send(store::AdvanceWatermark { partitions, up_to });
+            }
         }
     }
 );

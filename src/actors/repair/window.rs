@@ -42,7 +42,8 @@ impl Window {
         let permit = self.permits.acquire().await.expect("the semaphore is never closed");
         let begun = clock.uptime();
         let result = request.await;
-        let (is_late, before) = (clock.uptime().saturating_sub(begun) > 2 * self.rtt, self.size());
+        let is_late = clock.uptime().saturating_sub(begun) > 2 * self.rtt;
+        let before = self.size();
         self.has_queued.update(|has_queued| has_queued || is_late);
         let growth = if self.has_queued.get() { 1 } else { STEPS };
         self.steps.update(|steps| if is_late { steps - 1 } else { steps + growth }.clamp(STEPS, SIZE_MAX * STEPS));
@@ -61,7 +62,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_size_follows_the_delay_within_its_bounds() {
-        let (window, clock) = (Window::new(Duration::from_millis(100)), Clock::starting_at(0));
+        let window = Window::new(Duration::from_millis(100));
+        let clock = Clock::starting_at(0);
         for (delay_ms, size) in [(110, SIZE_MAX), (300, 1), (110, SIZE_MAX)] {
             for _ in 0..STEPS * SIZE_MAX {
                 window.run(clock, async { tokio::time::sleep(Duration::from_millis(delay_ms)).await }).await;

@@ -257,7 +257,9 @@ impl PeerChannel {
     /// Sends a call and returns the deadline for the peer to start it.
     fn send_call(&mut self, id: u64, call: &Call, now: Moment) -> Moment {
         let begins_until = call.begins_until(self.link.begins_until(now, self.unwritten_bytes() + call.bytes() as u64));
-        call.frame_parts(id, self.link.their_ms(begins_until)).for_each(|part| self.send(part));
+        for part in call.frame_parts(id, self.link.their_ms(begins_until)) {
+            self.send(part);
+        }
         begins_until
     }
 
@@ -277,7 +279,9 @@ impl PeerChannel {
     pub(super) fn close(&mut self, now: Moment) -> Lost {
         let was_open = self.is_open();
         self.link.close(now);
-        (self.frames, self.previous, self.is_closing) = (None, None, false);
+        self.frames = None;
+        self.previous = None;
+        self.is_closing = false;
         for pending in std::mem::take(&mut self.calls).into_values() {
             // If the link never opened, the call was not sent.
             let broken = LinkError::Broken { within: pending.begins_until.saturating_sub(now) };
@@ -287,7 +291,9 @@ impl PeerChannel {
         self.queued.clear();
         self.drained.clear();
         let lost = self.outbox.lose_all();
-        self.take_diverged().iter().for_each(|partition| self.mark_diverged(partition));
+        for partition in self.take_diverged().iter() {
+            self.mark_diverged(partition);
+        }
         lost
     }
 
@@ -436,7 +442,9 @@ impl PeerChannel {
     /// Sends a call with ID 0, or drops it if the link is congested.
     pub(super) fn send_unanswered(&mut self, call: &Call) {
         if self.unwritten_bytes() <= LINK_BYTES_MAX {
-            call.frame_parts(0, 0).for_each(|part| self.send(part));
+            for part in call.frame_parts(0, 0) {
+                self.send(part);
+            }
         }
     }
 
@@ -553,7 +561,8 @@ mod tests {
     #[test]
     fn call_to_silent_peer_fails_after_start_deadline() {
         let mut channel = open();
-        let (begun, tick) = (Moment::from_millis(50), Duration::from_millis(1));
+        let begun = Moment::from_millis(50);
+        let tick = Duration::from_millis(1);
         let mut early = call(&mut channel, Moment::ZERO);
         let mut late = call(&mut channel, begun);
         assert_eq!(channel.check(LINK_SILENCE_MAX + tick), LinkHealth::Silent);
@@ -576,7 +585,8 @@ mod tests {
 
     #[test]
     fn only_sustained_writes_are_paced() {
-        let (mut channel, burst) = (open(), u64::from(BURST_FRAMES));
+        let mut channel = open();
+        let burst = u64::from(BURST_FRAMES);
         for sequence in 1..=burst {
             assert_eq!(post(&mut channel, None), sequence);
             channel.acknowledged(sequence, &[], &[]);

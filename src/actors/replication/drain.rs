@@ -23,7 +23,9 @@ impl Replication {
     ) -> impl Future<Output = Option<PeerIx>> + use<> {
         // A peer without a channel has no outstanding writes.
         let channel = self.entry(peer);
-        let (drained, handed_over, me) = (channel.drained(), self.handed_over(peer, ctx), ctx.address());
+        let drained = channel.drained();
+        let handed_over = self.handed_over(peer, ctx);
+        let me = ctx.address();
         async move {
             drained.await.ok()?;
             if let Some(handed_over) = handed_over {

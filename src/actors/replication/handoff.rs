@@ -77,7 +77,8 @@ impl Replication {
                 && let Ok((record, after)) = frame::decode_record(rest)
             {
                 self.store_hint(peer, &record);
-                (rest, room) = (after, room - 1);
+                rest = after;
+                room -= 1;
             }
         }
     }
@@ -172,7 +173,8 @@ impl RecordBatch {
     fn add(&mut self, hint: Hint, entry: &Entry) {
         let record = RecordRef::Entry { key: &hint.key, entry: entry.as_ref(), answered: None, counted: None };
         frame::encode_record(&record, &mut self.bytes);
-        let (end, partition) = (self.bytes.len(), Partition::of(&hint.key));
+        let end = self.bytes.len();
+        let partition = Partition::of(&hint.key);
         let op = u32::try_from(self.records.len()).expect("pages are bounded");
         self.records.push(Outgoing { end, partition, op, route: None });
         self.hints.push(hint);

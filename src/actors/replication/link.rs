@@ -135,7 +135,8 @@ pub(super) async fn run(
     frames: UnboundedReceiver<Bytes>,
     owner: Addr<Replication>,
 ) {
-    let (peer, generation) = (dial.peer, dial.generation);
+    let peer = dial.peer;
+    let generation = dial.generation;
     match open(&dial).await {
         Ok(opened) => {
             owner.do_send(LinkUp { peer, generation, their_ms: opened.their_ms, at: dial.clock.uptime() });
@@ -162,7 +163,8 @@ impl Opened {
         owner: Addr<Replication>,
     ) {
         if let Err(end) = carry(self.stream, self.rest, frames, &dial, &activity, &owner).await {
-            let (peer, generation) = (dial.peer, dial.generation);
+            let peer = dial.peer;
+            let generation = dial.generation;
             owner.do_send(LinkDown { peer, generation, was_open: true, reason: end.to_string() });
         }
     }
@@ -170,11 +172,13 @@ impl Opened {
 
 /// Connects and performs the handshake. Each step has its own timeout, so a hung peer fails after the first.
 pub(super) async fn open(dial: &Dial) -> Result<Opened, LinkEnd> {
-    let (me, clock) = (&dial.dialer.identity, dial.clock);
+    let me = &dial.dialer.identity;
+    let clock = dial.clock;
     let mut stream = dial.dialer.connect(dial.address, dial.path, dial.shard, Some(&dial.expects)).await?;
     let peer = PeerHello { node: me.node.as_str(), incarnation: me.incarnation, expects: Some(dial.expects.as_str()) };
     let hello = (me.pass(), me.cluster.as_str(), Some(peer));
-    let (mut rest, deadline) = (BytesMut::new(), Cell::new(clock.monotonic()));
+    let mut rest = BytesMut::new();
+    let deadline = Cell::new(clock.monotonic());
     let next_step = || deadline.set(clock.monotonic() + clock.round_trip.dial_timeout());
     next_step();
     let welcomed = {
@@ -244,7 +248,8 @@ async fn write(
     mut frames: UnboundedReceiver<Bytes>,
     clock: Clock,
 ) -> Result<(), LinkEnd> {
-    let (mut chunks, opened) = (Vec::with_capacity(FRAMES_PER_WRITE), clock.uptime());
+    let mut chunks = Vec::with_capacity(FRAMES_PER_WRITE);
+    let opened = clock.uptime();
     while frames.recv_many(&mut chunks, FRAMES_PER_WRITE).await > 0 {
         let now = clock.uptime();
         if clock.freezes().has_occurred_since(opened.max(now.saturating_sub(QUEUED_MAX)), now) {

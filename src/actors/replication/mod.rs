@@ -155,7 +155,9 @@ impl Replication {
         now: Moment,
         ctx: &mut Context<Self>,
     ) -> Vec<(&'a [u8], Posted)> {
-        let (mut sent, mut bytes, mut dropped) = (0, 0, Vec::new());
+        let mut sent = 0;
+        let mut bytes = 0;
+        let mut dropped = Vec::new();
         if self.view.may_answer(peer)
             && let Some(channel) = self.channel(peer, ctx)
         {
@@ -176,7 +178,9 @@ impl Replication {
         self.counters.add(Counter::EntriesSent, sent);
         self.counters.add(Counter::ReplicationBytes, bytes);
         self.counters.add(Counter::EntriesDropped, dropped.len() as u64);
-        dropped.iter().for_each(|(_, posted)| self.mark_diverged(peer, posted.partition));
+        for (_, posted) in &dropped {
+            self.mark_diverged(peer, posted.partition);
+        }
         dropped
     }
 
@@ -188,7 +192,9 @@ impl Replication {
     fn record_verdicts(&mut self, peer: PeerIx, verdicts: &[(Ticket, Verdict)]) {
         for batch in verdicts.chunk_by(|(a, _), (b, _)| a.tally == b.tally) {
             let Entry::Occupied(mut pending) = self.pending.entry(batch[0].0.tally) else { continue };
-            batch.iter().for_each(|(ticket, verdict)| pending.get_mut().record(ticket.op, peer, *verdict));
+            for (ticket, verdict) in batch {
+                pending.get_mut().record(ticket.op, peer, *verdict);
+            }
             if pending.get().is_decided() {
                 pending.remove().finish();
             }
@@ -222,7 +228,9 @@ impl Replication {
         let flush = move |actor: &mut Self, ctx: &mut Context<Self>| {
             actor.flushes[due as usize] = false;
             let now = actor.clock.uptime();
-            actor.channels.values_mut().for_each(|channel| channel.flush(due, now));
+            for channel in actor.channels.values_mut() {
+                channel.flush(due, now);
+            }
             actor.schedule_flush(now, ctx);
         };
         match due {
@@ -245,7 +253,9 @@ impl Replication {
                 actor.watching = false;
                 let now = actor.clock.uptime();
                 if now > begun + 2 * WATCH_EVERY {
-                    actor.channels.values_mut().for_each(|channel| channel.discount_pause(now));
+                    for channel in actor.channels.values_mut() {
+                        channel.discount_pause(now);
+                    }
                 }
                 actor.check_links(now, ctx);
             });
@@ -253,7 +263,8 @@ impl Replication {
     }
 
     fn check_links(&mut self, now: Moment, ctx: &mut Context<Self>) {
-        let (mut silent, mut lost) = (Vec::new(), Vec::new());
+        let mut silent = Vec::new();
+        let mut lost = Vec::new();
         let mut outstanding = false;
         for (peer, channel) in &mut self.channels {
             if let Some(at) = self.clock.busy.blocked_at(*peer, now) {
@@ -447,7 +458,9 @@ handlers!(
         // Between distant sites, a handshake takes too long to wait for the first request.
         if self.clock.round_trip.is_raised() {
             let alive = view.others().map(|(peer, _)| peer).filter(|peer| view.is_alive(*peer));
-            alive.for_each(|peer| _ = self.channel(peer, ctx));
+            for peer in alive {
+                self.channel(peer, ctx);
+            }
         }
         // Start handoff at once for members that have returned.
         if self.hand_over(ctx) {

@@ -29,7 +29,9 @@ impl Pending {
     pub(super) fn for_peer(peer: PeerIx, records: &[Outgoing], commit: oneshot::Sender<Committed>) -> Self {
         let mut pending = Self::new(records.len(), commit);
         let tally = pending.tallies.insert(Tally::new(Required::one_of(peer)));
-        records.iter().for_each(|record| pending.add(tally, record.op));
+        for record in records {
+            pending.add(tally, record.op);
+        }
         pending
     }
 

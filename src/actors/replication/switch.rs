@@ -55,7 +55,8 @@ impl Replication {
     }
 
     fn switch(&mut self, opened: Opened, dial: Dial, ctx: &mut Context<Self>) {
-        let (now, owner) = (self.clock.uptime(), ctx.address());
+        let now = self.clock.uptime();
+        let owner = ctx.address();
         let channel = self.entry(dial.peer);
         if !channel.is_generation(dial.generation) || channel.has_previous_connection() {
             return;

@@ -29,7 +29,8 @@ impl Fixture {
         let mut clock = Clock::starting_at(NOW_MS);
         // The longest timeouts, so that a busy machine does not stall the link.
         clock.round_trip = RoundTrip::MAX;
-        let (identity, view) = (Identity::for_tests(id("a"), 10), view_with(&listener, Liveness::Alive));
+        let identity = Identity::for_tests(id("a"), 10);
+        let view = view_with(&listener, Liveness::Alive);
         Self { replication: Replication::new(identity, clock, view, 1 << 20, Hints::new(0, 1)).start(), listener }
     }
 
@@ -63,7 +64,8 @@ impl Fixture {
 fn view_with(listener: &TcpListener, liveness: Liveness) -> Arc<View> {
     let membership = with_claims(["a", "b"].map(|name| (member(name), PartitionSet::FULL)));
     let report = LivenessReport { incarnation: 10, liveness, address: listener.local_addr().unwrap() };
-    let (ring, reports) = (Arc::new(Ring::build(&membership)), BTreeMap::from([(id("b"), report)]));
+    let ring = Arc::new(Ring::build(&membership));
+    let reports = BTreeMap::from([(id("b"), report)]);
     Arc::new(ViewBuilder::new(id("a")).build(&membership, ring, &reports))
 }
 
@@ -110,7 +112,8 @@ fn run(test: impl Future<Output = ()>) {
 fn answers_still_arrive_from_a_member_that_has_just_stopped() {
     run(async {
         let fixture = Fixture::start().await;
-        let (answered, ignored) = (fixture.call(), fixture.call());
+        let answered = fixture.call();
+        let ignored = fixture.call();
         let mut link = fixture.accept(NOW_MS).await;
         let (id, _) = link.next_call().await.unwrap();
         link.next_call().await.unwrap();

@@ -82,7 +82,9 @@ impl RingActor {
             if silent.is_empty() && !found.is_empty() {
                 self.forming.missing.retain(|missing| *missing != name);
             } else if self.forming.missing.contains(&name) {
-                silent.into_iter().for_each(|address| self.pull(address, ctx));
+                for address in silent {
+                    self.pull(address, ctx);
+                }
             }
         }
         if self.forming.missing.is_empty() {

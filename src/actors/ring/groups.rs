@@ -46,7 +46,8 @@ impl RingActor {
         let Some(groups) = self.groups.clone().filter(|_| has_groups && member.durable) else {
             return self.forget_absent(&member.id);
         };
-        let (id, incarnation) = (member.id.clone(), member.incarnation);
+        let id = member.id.clone();
+        let incarnation = member.incarnation;
         ctx.spawn(groups.can_forget(id.clone()).into_actor(self).map(move |is_safe, ring, _| {
             let view = ring.view.load_full();
             let is_down =

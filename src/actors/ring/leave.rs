@@ -103,10 +103,15 @@ impl RingActor {
     fn announce_departure(&mut self, ctx: &mut Context<Self>) {
         let others: Vec<_> = self.view.load().others().filter_map(|(_, peer)| peer.address).collect();
         let timeout = self.config.clock.allow(ANNOUNCE_TIMEOUT, 8);
-        let (dialer, ours) = (self.dialer.clone(), encode_payload(&self.membership));
-        let (me, features) = (ctx.address(), self.features.clone());
+        let dialer = self.dialer.clone();
+        let ours = encode_payload(&self.membership);
+        let me = ctx.address();
+        let features = self.features.clone();
         spawn(async move {
-            let (dialer, ours, features, notified) = (&dialer, &ours, &features, &Cell::new(0));
+            let dialer = &dialer;
+            let ours = &ours;
+            let features = &features;
+            let notified = &Cell::new(0);
             let announcements = others.into_iter().map(async |to| {
                 if exchange::exchange(dialer, to, ours, features, &RuleTable::default()).await.is_ok() {
                     notified.update(|notified| notified + 1);

@@ -224,7 +224,8 @@ pub fn initial_view(me: &Member, mut membership: Membership) -> (Membership, Vie
 impl RingActor {
     /// Creates the actor from the results of [`initial_view`].
     pub fn new(config: RingConfig, membership: Membership, view_builder: ViewBuilder, view: SharedView) -> Self {
-        let (ring, features) = (view.load().ring.clone(), view.load().features.clone());
+        let ring = view.load().ring.clone();
+        let features = view.load().features.clone();
         let rules = view.load().rules.clone();
         Self {
             dialer: Dialer::direct(config.identity.clone(), config.clock.round_trip),
@@ -295,8 +296,11 @@ impl RingActor {
         view.lapses = self.lapses;
         view.set_features(self.features.clone());
         view.set_rules(self.rules.clone());
-        self.returned.iter().for_each(|id| view.ask_last(id));
-        let (before, now) = (self.view.load_full(), self.config.clock.uptime());
+        for id in &self.returned {
+            view.ask_last(id);
+        }
+        let before = self.view.load_full();
+        let now = self.config.clock.uptime();
         let is_same = view.peer(view.me).map(|me| &me.member) == before.peer(before.me).map(|me| &me.member);
         view.record_changed = if is_same { before.record_changed } else { now };
         let view = Arc::new(view);
@@ -335,7 +339,9 @@ impl RingActor {
         self.pulling.insert(from);
         let dialer = self.dialer.clone();
         let ours = encode_payload(&self.membership);
-        let (me, features, rules) = (ctx.address(), self.features.clone(), self.rules.clone());
+        let me = ctx.address();
+        let features = self.features.clone();
+        let rules = self.rules.clone();
         spawn(async move {
             me.do_send(Pulled { from, membership: exchange::exchange(&dialer, from, &ours, &features, &rules).await });
         });
@@ -346,7 +352,8 @@ impl RingActor {
     /// again.
     fn forget_down_member(&mut self, ctx: &mut Context<Self>) {
         let Some(after) = self.config.forget_after else { return };
-        let (view, uptime) = (self.view.load_full(), self.config.clock.uptime());
+        let view = self.view.load_full();
+        let uptime = self.config.clock.uptime();
         self.absences.tick(&view, uptime, self.wall_ms());
         let first = view.peers().filter(|(_, p)| p.liveness == Liveness::Alive).map(|(_, p)| &p.member.id).min();
         if first != Some(&self.config.me.id) {
@@ -513,7 +520,8 @@ handlers!(
         if !holds.partitions.is_empty() {
             self.begin_forming_if_first();
         }
-        let (me, owned) = (&self.config.me, self.view.load().owned());
+        let me = &self.config.me;
+        let owned = self.view.load().owned();
         match self.membership.set_held(&me.id, me.incarnation, holds.partitions, holds.founding, &owned) {
             Ok(true) => self.publish(false),
             Ok(false) => {}

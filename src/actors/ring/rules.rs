@@ -59,7 +59,8 @@ impl RingActor {
         let foundings = |membership: &Membership| -> BTreeSet<u64> {
             membership.iter().filter(|it| !it.held.partitions.is_empty()).map(|it| it.held.founding).collect()
         };
-        let (our_ids, their_ids) = (foundings(&self.membership), foundings(theirs));
+        let our_ids = foundings(&self.membership);
+        let their_ids = foundings(theirs);
         let are_unrelated = !our_ids.is_empty() && !their_ids.is_empty() && our_ids.is_disjoint(&their_ids);
         let are_separate = match (self.rules.final_built_in(), rules.final_built_in()) {
             _ if self.forming.abandoned.is_some_and(|id| their_ids.contains(&id)) => true,

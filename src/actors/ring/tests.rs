@@ -8,7 +8,8 @@ use crate::cluster::fixtures::{id, member};
 /// A node may restart with a different weight before it learns of its previous incarnation.
 #[test]
 fn new_incarnation_changes_weight_at_same_epoch() {
-    let (former, later) = (member("b"), Member { weight: 3, incarnation: 11, ..member("b") });
+    let former = member("b");
+    let later = Member { weight: 3, incarnation: 11, ..member("b") };
     let weights = actix::System::new().block_on(async move {
         let (membership, view_builder, view) = initial_view(&member("a"), Membership::default());
         let view: SharedView = Arc::new(ArcSwap::from_pointee(view));
@@ -40,7 +41,8 @@ fn arrays_wait_for_older_members_and_then_exclude_them() {
             RingConfig { identity, clock: Clock::os(), me: member("a"), forget_after: None, departed: Arc::default() };
         let ring = RingActor::new(config, membership, view_builder, view.clone()).start();
         // The bits of release 0.3.0, and those of a later one that has stored an array.
-        let (older, with_arrays) = (0x7ff_u64, 0x7_ffff_u64 | 1 << 62);
+        let older = 0x7ff_u64;
+        let with_arrays = 0x7_ffff_u64 | 1 << 62;
         for (incarnation, bits, is_accepted, allows_format_6) in
             [(11, older, true, false), (12, with_arrays, true, true), (13, older, false, true)]
         {

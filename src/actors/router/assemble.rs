@@ -32,7 +32,8 @@ pub(super) enum Shape {
 }
 
 pub(super) fn split(requests: Vec<Request>) -> (Vec<Op>, Assembly) {
-    let (mut all, mut shapes) = (Vec::with_capacity(requests.len()), Vec::with_capacity(requests.len()));
+    let mut all = Vec::with_capacity(requests.len());
+    let mut shapes = Vec::with_capacity(requests.len());
     for request in requests {
         let (ops, shape) = match request {
             Request::One(op) => {
@@ -60,7 +61,8 @@ impl Assembly {
         if out.replies() == 0 && replies.replies() == self.0.len() && is_plain() {
             return out.append_all(replies);
         }
-        let (mut range, mut yielded_at) = (0..0, out.remaining());
+        let mut range = 0..0;
+        let mut yielded_at = out.remaining();
         for (shape, count) in self.0 {
             maybe_yield(out, &mut yielded_at).await;
             range = range.end..range.end + count;
@@ -128,8 +130,11 @@ mod tests {
     use futures_util::FutureExt;
 
     fn assembled(gather: Gather, writes: bool, parts: &[ReplyRef<'_>]) -> String {
-        let (mut replies, mut out) = (ReplyBuf::new(Wire::Resp2), ReplyBuf::new(Wire::Resp2));
-        parts.iter().for_each(|part| replies.reply(part.clone()));
+        let mut replies = ReplyBuf::new(Wire::Resp2);
+        let mut out = ReplyBuf::new(Wire::Resp2);
+        for part in parts {
+            replies.reply(part.clone());
+        }
         let mut yielded_at = 0;
         let assembled = gathered(&replies, 0..parts.len(), gather, writes, &mut out, &mut yielded_at);
         assembled.now_or_never().expect("small replies do not yield");

@@ -146,7 +146,9 @@ pub(super) async fn rerun_scripts(
     options: RequestOptions,
 ) -> Result<ReplyBuf, NeedsLocks> {
     let total = ops.ops.len();
-    let (mut indexes, mut done, mut runs) = (Vec::from_iter(0..total), InOrder::default(), 0);
+    let mut indexes = Vec::from_iter(0..total);
+    let mut done = InOrder::default();
+    let mut runs = 0;
     loop {
         let pending: Vec<usize>;
         let mut is_transaction = false;

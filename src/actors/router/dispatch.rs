@@ -33,8 +33,10 @@ impl Dispatcher {
 
     /// Returns one reply for each request. The future must be polled to completion.
     pub(super) async fn run(self: Rc<Self>, batch: Batch, client: ClientOptions) -> ReplyBuf {
-        let (router, mut options) = (&self.router, RequestOptions::new(&batch, client));
-        let (mut rest, mut out) = (batch.requests.into_iter(), ReplyBuf::new(batch.wire));
+        let router = &self.router;
+        let mut options = RequestOptions::new(&batch, client);
+        let mut rest = batch.requests.into_iter();
+        let mut out = ReplyBuf::new(batch.wire);
         // The level, the start and the first reply of the current run of requests.
         let mut run = None::<(Level, Instant, usize)>;
         while rest.len() > 0 {
@@ -67,7 +69,8 @@ impl Dispatcher {
             match step {
                 Step::Direct(requests) => {
                     let (ops, assembly) = assemble::split(requests);
-                    let (mut rest, mut replies) = (ops.into_iter(), ReplyBuf::new(options.wire));
+                    let mut rest = ops.into_iter();
+                    let mut replies = ReplyBuf::new(options.wire);
                     while let Err(scripts) =
                         direct::send(router, &mut rest, options, out.remaining(), &mut replies).await
                     {
@@ -91,9 +94,11 @@ impl Dispatcher {
         phases: Vec<(Vec<Step>, Vec<usize>)>,
         mut options: RequestOptions,
     ) -> ReplyBuf {
-        let (mut done, mut total) = (InOrder::default(), 0);
+        let mut done = InOrder::default();
+        let mut total = 0;
         for (steps, indexes) in phases {
-            let (mut replies, started) = (ReplyBuf::new(options.wire), self.router.clock.monotonic());
+            let mut replies = ReplyBuf::new(options.wire);
+            let started = self.router.clock.monotonic();
             self.run_steps(steps, options, &mut replies).await;
             // A long pipeline must not time out while it makes progress.
             if replies.error(0).is_none() {
@@ -115,11 +120,12 @@ impl Dispatcher {
 
     async fn with_locks(self: &Rc<Self>, scripts: NeedsLocks, options: RequestOptions) -> ReplyBuf {
         let NeedsLocks { ops, indexes, replies } = scripts;
-        let (this, units) = (self.clone(), Units::pipeline(ops.into_iter().map(Request::One).collect()));
+        let this = self.clone();
+        let units = Units::pipeline(ops.into_iter().map(Request::One).collect());
         // This may be the task of a connection, which `CLIENT KILL` aborts.
         let locked = spawn_with_result(async move { this.transactions.run(units, options).await }).await;
-        let (locked, total) =
-            (locked.unwrap_or_else(|_| errors(options.wire, indexes.len(), INTERRUPTED)), replies.replies());
+        let locked = locked.unwrap_or_else(|_| errors(options.wire, indexes.len(), INTERRUPTED));
+        let total = replies.replies();
         InOrder(vec![(replies, (0..total).collect()), (locked, indexes)]).finish(total, options.wire)
     }
 }

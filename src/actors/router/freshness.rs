@@ -82,7 +82,8 @@ impl Freshness {
 
 async fn round(router: &RouterContext, number: u64) -> Option<Round> {
     let view = router.view.load_full();
-    let (standby, expires) = (view.standby.latest(), router.clock.monotonic() + router.clock.allow(STALENESS_MAX, 4));
+    let standby = view.standby.latest();
+    let expires = router.clock.monotonic() + router.clock.allow(STALENESS_MAX, 4);
     let answers = join(confirmed(router, &view), zone_reads::confirmed(router, &view));
     let (own, in_zone) = tokio::time::timeout_at(expires, answers).await.ok()?;
     Some(Round { number, confirmed: own.unwrap_or_default().union(&in_zone), view, standby, expires })

@@ -57,7 +57,8 @@ impl RouterHandle {
         mailbox: Recipient<ClientBatch>,
         shares_lanes: bool,
     ) -> Self {
-        let (context, freshness) = (dispatcher.router.clone(), Rc::default());
+        let context = dispatcher.router.clone();
+        let freshness = Rc::default();
         Self { lanes: Lanes::new(context.clone(), shares_lanes), context, dispatcher, mailbox, freshness }
     }
 
@@ -84,7 +85,8 @@ impl RouterHandle {
                 Box::pin(self.execute_scripts(shard, batch, client, &Sources::default())).await
             }
             Some(shard) if batch.together || (shard == self.context.shard && !self.is_on_io_thread()) => {
-                let (ops, (to, replies)) = (into_ops(batch.requests), oneshot::channel());
+                let ops = into_ops(batch.requests);
+                let (to, replies) = oneshot::channel();
                 coordinator::note_at_one(&self.context, &ops);
                 let batch = Execute::at_one(ops, batch.together, batch.wire, batch.deadline);
                 // Admission control bounds these messages. A stopped store drops `to`, which fails the receiver.
@@ -93,7 +95,8 @@ impl RouterHandle {
             }
             None if has_scripts || batch.together || is_ordered() => Box::pin(self.send(batch, client)).await,
             _ => {
-                let (options, ops) = (RequestOptions::new(&batch, client), into_ops(batch.requests));
+                let options = RequestOptions::new(&batch, client);
+                let ops = into_ops(batch.requests);
                 if let [first @ Destination::Group(group), rest @ ..] = &destinations[..]
                     && rest.iter().all(|to| to == first)
                     && let Some(client) = self.context.groups.get()
@@ -139,7 +142,8 @@ impl RouterHandle {
         if !self.context.view.load().supports(Feature::Transactions) {
             return Ok(read(batch, client).await);
         }
-        let (options, keyspaces) = (RequestOptions::new(&batch, client), self.context.view.load().keyspaces.clone());
+        let options = RequestOptions::new(&batch, client);
+        let keyspaces = self.context.view.load().keyspaces.clone();
         let slots = plan::slots_of(&keyspaces, &batch.requests);
         let read = async |holder| read(batch, ClientOptions { holder, ..client }).await;
         self.dispatcher.transactions.isolate_reads(slots, options, read).await
@@ -192,7 +196,8 @@ impl RouterHandle {
         client: ClientOptions,
         sources: &Sources,
     ) -> Result<ReplyBuf, MailboxError> {
-        let (options, atomic) = (RequestOptions::new(&batch, client), batch.together);
+        let options = RequestOptions::new(&batch, client);
+        let atomic = batch.together;
         let batch = Execute::at_one(into_ops(batch.requests), atomic, options.wire, options.deadline);
         let (mut ops, replies) =
             coordinator::send_at_one(&self.context, shard, batch).await.ok_or(MailboxError::Closed)?;
@@ -200,7 +205,9 @@ impl RouterHandle {
         if !(0..ops.len()).any(|n| has_failed(&n)) {
             return Ok(replies);
         }
-        (0..ops.len()).filter(has_failed).for_each(|n| sources.restore(&mut ops[n]));
+        for n in (0..ops.len()).filter(has_failed) {
+            sources.restore(&mut ops[n]);
+        }
         Ok(Box::pin(self.dispatcher.finish(Ops::new(ops, atomic), replies, options)).await)
     }
 

@@ -84,7 +84,9 @@ fn note_writes(request: &Request, written: &mut PartitionSet) -> bool {
         Request::One(op) if !(is_script(op) && op.act.writes()) => std::slice::from_ref(op),
         Request::Many(_, ops) => ops,
         Request::Several(command) => {
-            command.keys().into_iter().for_each(|key| _ = written.insert(Partition::of(key)));
+            for key in command.keys() {
+                written.insert(Partition::of(key));
+            }
             return false;
         }
         // A script may write any key. `SCAN` and `KEYS` count too, so that the client can read what they return.
@@ -95,7 +97,9 @@ fn note_writes(request: &Request, written: &mut PartitionSet) -> bool {
     };
     for op in ops.iter().filter(|op| op.act.writes()) {
         written.insert(Partition::of(&op.key));
-        other_stored_keys(op).for_each(|key| _ = written.insert(Partition::of(&key)));
+        for key in other_stored_keys(op) {
+            written.insert(Partition::of(&key));
+        }
     }
     ops.iter().any(is_plain_read)
 }
@@ -133,7 +137,8 @@ impl RouterHandle {
 
     /// Answers a request from another member of this zone, or returns `None` to refuse it.
     pub(crate) async fn answer_zone(&self, request: &[u8]) -> Option<Vec<u8>> {
-        let (router, view) = (&self.context, self.context.view.load_full());
+        let router = &self.context;
+        let view = self.context.view.load_full();
         router.refresh(&view, router.clock.monotonic());
         match decode_payload(request).ok()? {
             ZoneRequest::Confirm => Some(encode_payload(&freshness::confirmed(router, &view).await?)),
@@ -155,7 +160,8 @@ impl RouterHandle {
         names_level: bool,
         readable: &PartitionSet,
     ) -> Result<ReplyBuf, MailboxError> {
-        let (view, mut assembly) = (self.context.view.load_full(), Assembly::default());
+        let view = self.context.view.load_full();
+        let mut assembly = Assembly::default();
         for request in std::mem::take(&mut batch.requests) {
             // A replica may have only a part of a transaction across partitions.
             let may_split = !view.supports(Feature::Transactions) || request.partition().is_some();
@@ -174,7 +180,8 @@ impl RouterHandle {
                 }
             }
         }
-        let (mut out, deadline) = (ReplyBuf::with_room(batch.wire, batch.requests.len()), batch.deadline);
+        let mut out = ReplyBuf::with_room(batch.wire, batch.requests.len());
+        let deadline = batch.deadline;
         let replies = self.read_single_keys(batch, names_level, readable).await?;
         assembly.append(&self.context, replies, deadline, &mut out).await;
         Ok(out)
@@ -251,7 +258,8 @@ impl RouterHandle {
         shards: &Shards,
         mut results: Vec<(Replica, ReplicaReplies)>,
     ) -> Result<ReplyBuf, MailboxError> {
-        let (mut requests, mut remote) = (std::mem::take(&mut rest.requests).into_iter(), Vec::new());
+        let mut requests = std::mem::take(&mut rest.requests).into_iter();
+        let mut remote = Vec::new();
         let mut local = vec![Vec::new(); results.len()];
         for (n, shard) in shards.iter().enumerate() {
             let at = results.iter().position(|(other, _)| Some(*other) == *shard);
@@ -263,7 +271,8 @@ impl RouterHandle {
             }
             rest.requests.extend(request);
         }
-        let (wire, mut done) = (rest.wire, InOrder(results.into_iter().map(|(_, it)| it.replies).zip(local).collect()));
+        let wire = rest.wire;
+        let mut done = InOrder(results.into_iter().map(|(_, it)| it.replies).zip(local).collect());
         if !remote.is_empty() {
             rest.now = self.context.clock.monotonic();
             done.add(

@@ -122,7 +122,8 @@ handlers!(
     }
 
     fn handle(self: &mut Router, call: CallGroup) -> ResponseFuture<Result<EncodedReplies, OwnedError>> {
-        let (router, CallGroup(group, task)) = (self.router.clone(), call);
+        let router = self.router.clone();
+        let CallGroup(group, task) = call;
         Box::pin(async move {
             let client = router.groups.get().ok_or(STOPPING)?;
             client.call(group, task, router.clock.monotonic() + REQUEST_TIMEOUT).await

@@ -47,7 +47,8 @@ impl Ops {
     /// The message that makes a store execute them.
     #[inline]
     pub(super) fn into_message(self, options: RequestOptions, quorum: Option<QuorumContext>) -> Execute {
-        let (Self { ops, requests, atomic: together, .. }, grounds) = (self, quorum.map(Box::new));
+        let Self { ops, requests, atomic: together, .. } = self;
+        let grounds = quorum.map(Box::new);
         let RequestOptions { wire, level, deadline, start_by, holder, .. } = options;
         Execute { ops, requests, together, wire, level, deadline, start_by, grounds }.with_holder(holder)
     }
@@ -123,10 +124,14 @@ impl InOrder {
         }
         let mut at = vec![(0, 0); total];
         for (part, (replies, indexes)) in self.0.iter().enumerate() {
-            indexes.iter().zip(0..replies.replies()).for_each(|(index, n)| at[*index] = (part, n));
+            for (index, n) in indexes.iter().zip(0..replies.replies()) {
+                at[*index] = (part, n);
+            }
         }
         let mut out = ReplyBuf::with_room(wire, total);
-        at.into_iter().for_each(|(part, n)| out.append(&self.0[part].0, n..n + 1));
+        for (part, n) in at {
+            out.append(&self.0[part].0, n..n + 1);
+        }
         out
     }
 }
@@ -158,7 +163,9 @@ mod tests {
         let mut done = InOrder::default();
         for (number, indexes) in [(1, vec![2, 0]), (2, vec![1]), (3, vec![2])] {
             let mut replies = ReplyBuf::new(Wire::Resp2);
-            indexes.iter().for_each(|_| replies.reply(ReplyRef::Int(number)));
+            for _ in &indexes {
+                replies.reply(ReplyRef::Int(number));
+            }
             done.add(replies, indexes);
         }
         let replies = done.finish(3, Wire::Resp2);

@@ -23,7 +23,8 @@ use crate::protocol::zone_read::ZoneRequest;
 
 /// The member of this node's zone that replicates a partition, unless this node does or has no zone.
 pub(super) fn replica_in_zone(view: &View, partition: Partition) -> Option<PeerIx> {
-    let (owners, zone) = (&view.route(partition).owners, view.peer(view.me)?.member.zone.as_ref()?);
+    let owners = &view.route(partition).owners;
+    let zone = view.peer(view.me)?.member.zone.as_ref()?;
     let is_near = |peer: &PeerIx| view.peer(*peer).is_some_and(|peer| peer.member.zone.as_ref() == Some(zone));
     if owners.contains(&view.me) { None } else { owners.iter().copied().find(is_near) }
 }
@@ -55,7 +56,10 @@ pub(super) fn send(
     ops: Vec<Op>,
     batch: &Batch,
 ) -> oneshot::Receiver<ReplicaReplies> {
-    let ((to, replies), router, wire, deadline) = (oneshot::channel(), router.clone(), batch.wire, batch.deadline);
+    let (to, replies) = oneshot::channel();
+    let router = router.clone();
+    let wire = batch.wire;
+    let deadline = batch.deadline;
     spawn(async move {
         let request = ZoneRequest::Read(wire, ops.clone());
         let answer = router.clock.timeout_at(deadline, ask::<EncodedReplies>(&router, peer, &request)).await;

@@ -32,7 +32,8 @@ impl Admission {
     /// Admits a batch if it fits. To avoid starvation, any batch is admitted when nothing is in flight, and a large
     /// batch may exceed the byte limit while half of it is free.
     pub fn admit(self: &Rc<Self>, ops: usize, bytes: usize) -> Option<Permit> {
-        let (in_flight, in_flight_bytes) = (self.ops.get(), self.bytes.get());
+        let in_flight = self.ops.get();
+        let in_flight_bytes = self.bytes.get();
         let half = self.bytes_max / 2;
         let fits_bytes = in_flight_bytes + bytes <= self.bytes_max || bytes > half && in_flight_bytes <= half;
         let fits = in_flight + ops <= self.ops_max && fits_bytes;
@@ -141,7 +142,8 @@ mod tests {
     #[test]
     fn share_counts_excess_bytes_until_dropped() {
         let budget = Rc::new(Budget::new(100));
-        let (one, other) = (Share::of(budget.clone()), Share::of(budget.clone()));
+        let one = Share::of(budget.clone());
+        let other = Share::of(budget.clone());
         one.hold(Share::FREE_BYTES);
         other.hold(Share::FREE_BYTES + 99);
         assert!(!budget.is_used_up());

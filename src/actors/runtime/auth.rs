@@ -182,7 +182,9 @@ impl Authenticator {
         let keys = ClusterKeys::given(secrets)?;
         self.files.store(Arc::new(FileUsers::new(users.inherit_from(&self.files.load().users))));
         if let Some(runtime_users) = self.runtime_users.get() {
-            self.files.load().users.all().for_each(|user| runtime_users.log_out(user.name()));
+            for user in self.files.load().users.all() {
+                runtime_users.log_out(user.name());
+            }
         }
         match (keys, &secrets.password) {
             (Some(keys), _) => self.keys.store(Arc::new(keys)),
@@ -237,7 +239,8 @@ impl Authenticator {
         from: Option<IpAddr>,
         (name, password): (&[u8], &[u8]),
     ) -> Result<Arc<User>, LoginError> {
-        let (origin, credentials) = (Origin::from(from), Credentials::new(&self.token_key, name, password));
+        let origin = Origin::from(from);
+        let credentials = Credentials::new(&self.token_key, name, password);
         let known = || self.known(origin, credentials.as_ref()?);
         if let Some(answer) = known() {
             return answer;
@@ -259,7 +262,8 @@ impl Authenticator {
         if let Some(user) = credentials.as_ref().and_then(|credentials| self.find_quickly(credentials)) {
             return self.record(origin, credentials.as_ref(), user, clock);
         }
-        let (authenticator, clock) = (self.clone(), *clock);
+        let authenticator = self.clone();
+        let clock = *clock;
         // A disconnect drops this future but not the blocking task, so the task holds the permit and records the
         // failure.
         let verified = spawn_blocking(move || {
@@ -359,7 +363,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn abandoned_login_counts_as_failure() {
-        let (authenticator, clock) = (authenticator(&secrets("right", &[])), Clock::os());
+        let authenticator = authenticator(&secrets("right", &[]));
+        let clock = Clock::os();
         for guess in guesses(MISTAKES_FREE + 2 + TURN_MS_MAX / 1_000) {
             // Poll once and drop, like an HTTP request whose connection closes.
             let _ = authenticator.log_in(&clock, FROM, guess).now_or_never();
@@ -370,7 +375,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_logins_do_not_bypass_throttle() {
-        let (authenticator, clock) = (authenticator(&secrets("right", &[])), Clock::os());
+        let authenticator = authenticator(&secrets("right", &[]));
+        let clock = Clock::os();
         // Queue all attempts first, then verify them one at a time.
         let _other = authenticator.verifications.acquire().await.unwrap();
         let reservation = authenticator.verifications.acquire().await.unwrap();
@@ -386,7 +392,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn password_cache_is_per_address() {
-        let (authenticator, clock) = (authenticator(&secrets("right", &[])), Clock::os());
+        let authenticator = authenticator(&secrets("right", &[]));
+        let clock = Clock::os();
         assert!(authenticator.log_in(&clock, Some([127, 0, 0, 2].into()), RIGHT).await.is_ok());
         for guess in guesses(MISTAKES_FREE) {
             assert_eq!(authenticator.log_in(&clock, FROM, guess).await, Err(LoginError::Wrong));
@@ -398,7 +405,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stale_password_is_not_throttled_and_works_once_it_is_right() {
-        let (authenticator, clock) = (authenticator(&secrets("old", &["key"])), Clock::os());
+        let authenticator = authenticator(&secrets("old", &["key"]));
+        let clock = Clock::os();
         let answers = join_all([RIGHT; 100].map(|credentials| authenticator.log_in(&clock, FROM, credentials))).await;
         assert!(answers.iter().all(|answer| *answer == Err(LoginError::Wrong)));
         assert!(lock(&authenticator.throttle).is_free(FROM.into(), uptime_ms(&clock)));
@@ -408,7 +416,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_password_is_hashed_once_for_all_addresses() {
-        let (authenticator, clock) = (authenticator(&secrets("right", &["key"])), Clock::os());
+        let authenticator = authenticator(&secrets("right", &["key"]));
+        let clock = Clock::os();
         authenticator.log_in(&clock, FROM, RIGHT).await.unwrap();
         for host in 0..=255 {
             let login = authenticator.log_in(&clock, Some([10, 0, 0, host].into()), RIGHT);
@@ -418,8 +427,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_login_lasts_while_its_password_is_the_current_or_the_previous_one() {
-        let (authenticator, clock) = (authenticator(&secrets("right", &["key"])), Clock::os());
-        let (old, new) = (authenticator.log_in(&clock, FROM, RIGHT).await.unwrap(), secrets("new", &["key"]));
+        let authenticator = authenticator(&secrets("right", &["key"]));
+        let clock = Clock::os();
+        let old = authenticator.log_in(&clock, FROM, RIGHT).await.unwrap();
+        let new = secrets("new", &["key"]);
         authenticator.change_with_previous(&new, Some(&"right".to_owned().into())).unwrap();
         let updated = authenticator.log_in(&clock, FROM, (RIGHT.0, b"new")).await.unwrap();
         assert!(authenticator.log_in(&clock, None, RIGHT).await.is_ok() && !old.is_revoked());
@@ -430,8 +441,10 @@ mod tests {
 
     #[test]
     fn members_without_a_key_file_accept_each_other_throughout_a_rotation() {
-        let (old, new) = (secrets("old", &[]), secrets("new", &[]));
-        let (node, restarted) = (authenticator(&old), authenticator(&new).keys());
+        let old = secrets("old", &[]);
+        let new = secrets("new", &[]);
+        let node = authenticator(&old);
+        let restarted = authenticator(&new).keys();
         let before = node.keys();
         node.change_with_previous(&new, old.password.as_ref()).unwrap();
         let during = node.keys();

@@ -121,7 +121,8 @@ impl BlobState {
         if self.is_simulated {
             return Ok(work(self));
         }
-        let (state, (to, result)) = (self.clone(), oneshot::channel());
+        let state = self.clone();
+        let (to, result) = oneshot::channel();
         self.queue(Box::new(move || {
             if !to.is_closed() {
                 let _ = to.send(work(&state));

@@ -109,7 +109,9 @@ impl SharedCatalog {
         let listeners = lock(&self.0.listeners);
         if catalog.version().supersedes(self.load().version(), bootstrap) {
             // The listeners come first, so that no thread sees a catalog without the state that they derive from it.
-            listeners.iter().for_each(|listener| listener(&catalog));
+            for listener in listeners.iter() {
+                listener(&catalog);
+            }
             if catalog.revision(Section::Indexes) != self.0.indexes.load().revision {
                 self.0.indexes.store(Arc::new(self.0.indexes.load().updated(&catalog)));
             }
@@ -140,7 +142,8 @@ impl SharedCatalog {
     pub(crate) async fn persist(&self) {
         let Some(file) = self.0.file.clone() else { return };
         let writing = self.0.writing.clone().lock_owned().await;
-        let (state, catalog) = (self.0.clone(), self.load());
+        let state = self.0.clone();
+        let catalog = self.load();
         if self.is_stored(catalog.version()) {
             return;
         }

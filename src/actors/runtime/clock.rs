@@ -109,7 +109,9 @@ impl Clock {
     /// Steps the system clock of a machine that [`Self::starting_at`] simulates.
     #[doc(hidden)]
     pub fn step_system_clock(&self, ms: i64) {
-        self.shared.simulated_steps_ms.iter().for_each(|steps| _ = steps.fetch_add(ms, Ordering::Relaxed));
+        if let Some(steps) = &self.shared.simulated_steps_ms {
+            steps.fetch_add(ms, Ordering::Relaxed);
+        }
     }
 
     /// Reads or changes what this node knows about the members' system clocks.

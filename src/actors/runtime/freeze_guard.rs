@@ -72,7 +72,8 @@ impl FreezeGuard {
     /// If a freeze has just ended, waits until the other members can have reported that they replaced this node.
     pub(crate) async fn verdict(&self, clock: &Clock, view: &SharedView) -> Verdict {
         while self.is_due(clock, clock.monotonic()) && !self.is_replaced(clock) {
-            let (ended, is_alone) = (clock.freezes().latest().ended, !view.load().is_replicated());
+            let ended = clock.freezes().latest().ended;
+            let is_alone = !view.load().is_replicated();
             if is_alone || clock.uptime() >= ended + clock.allow(NOTICE_DELAY_MAX, 4) {
                 self.is_abandoned.set(!is_alone && self.socket.is_closed());
                 self.checked.set(ended);

@@ -12,11 +12,14 @@ static THREADS_MAX: LazyLock<usize> =
 
 /// Does a step of it, and starts a thread for the graphs of vectors if they need one. Returns true if more remains.
 pub(crate) fn maintain(store: &mut Store, clock: Clock) -> bool {
-    let (has_work, linking) = (store.maintain_indexes(clock.unix_ms()), store.start_linking(*THREADS_MAX));
+    let has_work = store.maintain_indexes(clock.unix_ms());
+    let linking = store.start_linking(*THREADS_MAX);
     #[cfg(any(test, feature = "sim"))]
     if clock.is_simulated() {
         store.verify_indexes();
-        linking.into_iter().for_each(crate::search::Linking::run);
+        if let Some(item) = linking {
+            item.run();
+        }
         return has_work;
     }
     if let Some(linking) = linking

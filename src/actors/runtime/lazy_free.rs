@@ -12,7 +12,11 @@ const WAITING_MAX: usize = 64;
 /// The queue to the thread, which starts on first use.
 static THREAD: LazyLock<Option<SyncSender<Bytes>>> = LazyLock::new(|| {
     let (sender, values) = sync_channel(WAITING_MAX);
-    let thread = std::thread::Builder::new().name("release".into()).spawn(move || values.into_iter().for_each(drop));
+    let thread = std::thread::Builder::new().name("release".into()).spawn(move || {
+        for value in values {
+            drop(value);
+        }
+    });
     thread.is_ok().then_some(sender)
 });
 

@@ -58,13 +58,15 @@ impl Setting {
     pub(crate) fn follow(&mut self, cluster: Option<String>) -> bool {
         let is_new = self.cluster != cluster;
         if is_new {
-            (self.cluster, self.node) = (cluster, None);
+            self.cluster = cluster;
+            self.node = None;
         }
         is_new
     }
 
     pub(crate) fn problem(&self, is_strong: bool) -> Option<String> {
-        let (name, release) = (self.name, if self.name == MEMORY { "0.5.0" } else { "0.4.0" });
+        let name = self.name;
+        let release = if self.name == MEMORY { "0.5.0" } else { "0.4.0" };
         (is_cluster_wide(name, is_strong) && self.current().1 == Source::Node && self.node != self.cluster).then(|| {
             format!(
                 "CONFIG SET changed {name} only on this node, because it needs a majority and release {release} on every \
@@ -75,7 +77,8 @@ impl Setting {
 
     /// Returns a warning if the cluster's memory limit replaces a different one that this member was given.
     pub(crate) fn warning(&self, member: &str) -> Option<String> {
-        let ((value, source), own) = (self.current(), &self.own);
+        let (value, source) = self.current();
+        let own = &self.own;
         let differs = || parse(MEMORY, value.as_bytes()) != parse(MEMORY, own.as_bytes());
         (self.name == MEMORY && source == Source::Cluster && self.is_configured && differs()).then(|| {
             format!(

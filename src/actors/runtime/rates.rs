@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn rates_add_up_over_threads_and_fall_to_zero_when_idle() {
-        let (node, mut threads) = (NodeRates::default(), [RateSampler::default(), RateSampler::default()]);
+        let node = NodeRates::default();
+        let mut threads = [RateSampler::default(), RateSampler::default()];
         for second in 0..40 {
             let busy = second.min(20);
             for thread in &mut threads {

@@ -32,7 +32,9 @@ impl Sample {
         self.commands_per_s += other.commands_per_s;
         self.hits += other.hits;
         self.misses += other.misses;
-        self.latency.iter_mut().zip(other.latency).for_each(|(mine, theirs)| *mine += theirs);
+        for (mine, theirs) in self.latency.iter_mut().zip(other.latency) {
+            *mine += theirs;
+        }
         self.memory_bytes += other.memory_bytes;
         self.resident_bytes += other.resident_bytes;
     }
@@ -44,13 +46,15 @@ impl Sample {
 
     /// The latency at a rank between 0 and 1. It is interpolated within its bucket, as in Prometheus.
     pub(crate) fn latency_ms(&self, rank: f64) -> Option<f64> {
-        let (mut left, mut low) = (rank * self.latency.iter().sum::<u64>() as f64, 0.0);
+        let mut left = rank * self.latency.iter().sum::<u64>() as f64;
+        let mut low = 0.0;
         for (bucket, count) in self.latency.into_iter().map(|count| count as f64).enumerate() {
             let high = Histogram::upper_us(bucket).map_or(low, |us| us as f64 / 1e3);
             if count > 0.0 && left <= count {
                 return Some(low + (high - low) * left / count);
             }
-            (left, low) = (left - count, high);
+            left -= count;
+            low = high;
         }
         None
     }
@@ -83,7 +87,9 @@ mod tests {
         let samples = Samples::default();
         let push = |n: u64| samples.push(Sample { at_ms: n * INTERVAL_MS, ..Sample::default() });
         let after = |n: u64| Vec::from_iter(samples.after(n * INTERVAL_MS).iter().map(|it| it.at_ms / INTERVAL_MS));
-        (1..=200).for_each(push);
+        for item in 1..=200 {
+            push(item);
+        }
         assert_eq!(after(0), Vec::from_iter(51..=200));
         assert_eq!(after(198), [199, 200]);
         push(53);
@@ -92,9 +98,11 @@ mod tests {
 
     #[test]
     fn a_sum_weighs_each_member_by_its_traffic() {
-        let (mut sum, mut slow) = (Sample { hits: 3, ..Sample::default() }, Sample { misses: 1, ..Sample::default() });
+        let mut sum = Sample { hits: 3, ..Sample::default() };
+        let mut slow = Sample { misses: 1, ..Sample::default() };
         assert_eq!((sum.latency_ms(0.5), Sample::default().hit_rate()), (None, None));
-        (sum.latency[0], slow.latency[9]) = (98, 2);
+        sum.latency[0] = 98;
+        slow.latency[9] = 2;
         sum.add(&slow);
         assert_eq!(sum.hit_rate(), Some(0.75));
         assert!(sum.latency_ms(0.5).unwrap() < 0.002);

@@ -217,7 +217,8 @@ impl RuntimeSettings {
 
     /// Returns true if the catalog has a new value. Ignores one that only a later release understands.
     pub(crate) fn follow_catalog(&self, setting: &mut Setting) -> bool {
-        let (name, catalog) = (setting.name, self.catalog.load());
+        let name = setting.name;
+        let catalog = self.catalog.load();
         // Only strong mode stores a memory limit there. A gateway keeps its own.
         let follows = is_cluster_wide(name, !self.is_gateway);
         let value = catalog.get(Section::Cluster, name).filter(|it| follows && parse(name, it).is_some());
@@ -231,8 +232,11 @@ impl RuntimeSettings {
         for setting in settings {
             let (old, old_source) = setting.current();
             let old = old.to_owned();
-            edited.extend(edit(setting).then_some(setting.name));
-            let (name, (value, source)) = (setting.name, setting.current());
+            if edit(setting) {
+                edited.push(setting.name);
+            }
+            let name = setting.name;
+            let (value, source) = setting.current();
             if (value, source) == (&old, old_source) {
                 continue;
             }

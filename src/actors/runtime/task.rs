@@ -70,7 +70,8 @@ pub(crate) fn join_all<'a, F: Future + 'a>(futures: impl IntoIterator<Item = F>)
 pub(crate) fn try_join_all<T, E, F: Future<Output = Result<T, E>>>(
     futures: impl IntoIterator<Item = F>,
 ) -> TryJoinAll<F, T> {
-    let (mut running, mut results) = (Vec::new(), Vec::new());
+    let mut running = Vec::new();
+    let mut results = Vec::new();
     for future in futures {
         running.push(Some(Box::pin(future)));
         results.push(None);
@@ -96,7 +97,10 @@ impl<T, E, F: Future<Output = Result<T, E>>> Future for TryJoinAll<F, T> {
         for index in 0..running.len() {
             let Some(future) = &mut running[index] else { continue };
             match future.as_mut().poll(context) {
-                Poll::Ready(result) => (results[index], running[index]) = (Some(result?), None),
+                Poll::Ready(result) => {
+                    results[index] = Some(result?);
+                    running[index] = None;
+                }
                 Poll::Pending => is_done = false,
             }
         }
@@ -127,7 +131,8 @@ mod tests {
         }
         assert_eq!(joined.now_or_never(), Some(Ok(vec![0, 1, 2])));
 
-        let ((_open, waiting), (_, failed)) = (oneshot::channel::<()>(), oneshot::channel());
+        let (_open, waiting) = oneshot::channel::<()>();
+        let (_, failed) = oneshot::channel();
         assert!(matches!(try_join_all([waiting, failed]).now_or_never(), Some(Err(_))));
     }
 }

@@ -67,7 +67,8 @@ struct Attempt {
 
 impl Attempt {
     async fn run(self) {
-        let (slots, clock) = (&self.shared.slots, self.shared.handles.clock);
+        let slots = &self.shared.slots;
+        let clock = self.shared.handles.clock;
         if let Some(job) = self.claim().await {
             slots.borrow_mut().end_claim(&self.key);
             let started = clock.monotonic();
@@ -155,7 +156,8 @@ impl Attempt {
 
     /// Stores the result. If that fails, the lease expires and the attempt is repeated.
     async fn finish(&self, job: &Job, response: Response, duration: Duration) {
-        let (writer, metrics) = (&self.shared.writer, &self.shared.handles.live.jobs);
+        let writer = &self.shared.writer;
+        let metrics = &self.shared.handles.live.jobs;
         let policy = if let Lookup::Found(route) = &self.route { route.policy } else { Default::default() };
         let (collection, id) = job::split_key(&self.key).unwrap_or_default();
         let Response { status, error, retry_after_ms } = response;

@@ -28,7 +28,8 @@ pub(super) async fn run(handles: Handles) {
 
 async fn run_shard(handles: &Handles, shard: usize) -> Result<(), MailboxError> {
     loop {
-        let (mut next, mut has_backlog) = (Some(Cursor::default()), false);
+        let mut next = Some(Cursor::default());
+        let mut has_backlog = false;
         while let Some(cursor) = next {
             let found = handles.local.expired_fields(shard, cursor).await?;
             if !found.keys.is_empty() {
@@ -42,7 +43,8 @@ async fn run_shard(handles: &Handles, shard: usize) -> Result<(), MailboxError> 
 
 /// Returns true if any removal succeeded.
 async fn purge(handles: &Handles, shard: usize, keys: &[Bytes]) -> Result<bool, MailboxError> {
-    let (requests, now) = (keys.iter().cloned().map(purge_op).map(Request::One).collect(), handles.clock.monotonic());
+    let requests = keys.iter().cloned().map(purge_op).map(Request::One).collect();
+    let now = handles.clock.monotonic();
     let batch = Batch::new(requests, Wire::Resp3, Level::Quorum, now);
     let replies = handles.routers[shard].send(batch).await?;
     Ok((0..keys.len()).any(|n| replies.error(n).is_none()))

@@ -70,7 +70,8 @@ pub(crate) struct Scheduler {
 impl Scheduler {
     /// `seed` must differ between nodes and between restarts.
     pub(crate) fn new(handles: Handles, transport: Box<dyn Transport>, seed: u64) -> Self {
-        let (writer, rng) = (Writer::start(handles.clone()), RefCell::new(SmallRng::seed_from_u64(seed)));
+        let writer = Writer::start(handles.clone());
+        let rng = RefCell::new(SmallRng::seed_from_u64(seed));
         let slots = RefCell::new(Slots::new(handles.live.deliveries_max));
         let shared =
             Shared { handles, transport, writer, slots, rng, refused: RefCell::default(), slot_freed: Notify::new() };
@@ -107,7 +108,8 @@ handlers!(
 
 /// Polls the stores until they stop.
 async fn poll(shared: Rc<Shared>) -> Result<(), Gone> {
-    let (handles, new_job) = (&shared.handles, Arc::new(Notify::new()));
+    let handles = &shared.handles;
+    let new_job = Arc::new(Notify::new());
     let mut roles_of = None;
     loop {
         let view = handles.view.load_full();
@@ -119,12 +121,17 @@ async fn poll(shared: Rc<Shared>) -> Result<(), Gone> {
         roles_of = (!is_standby).then_some(view);
 
         let slots = Arc::new(shared.slots.borrow().clone());
-        let (mut due, mut next) = (BTreeMap::<String, Vec<DueJob>>::new(), UnixMs::MAX);
+        let mut due = BTreeMap::<String, Vec<DueJob>>::new();
+        let mut next = UnixMs::MAX;
         for (routes, time) in handles.local.poll_jobs(slots, new_job.clone()).await? {
-            routes.into_iter().for_each(|(route, jobs)| due.entry(route).or_default().extend(jobs));
+            for (route, jobs) in routes {
+                due.entry(route).or_default().extend(jobs);
+            }
             next = next.min(time);
         }
-        due.into_iter().for_each(|(route, jobs)| start_attempts(&shared, route, jobs));
+        for (route, jobs) in due {
+            start_attempts(&shared, route, jobs);
+        }
 
         if tokio::time::timeout(PAUSE_MIN, shared.slot_freed.notified()).await.is_err() {
             let pause = Duration::from_millis(next.saturating_sub(handles.clock.unix_ms()));
@@ -137,7 +144,9 @@ fn start_attempts(shared: &Rc<Shared>, route: String, mut jobs: Vec<DueJob>) {
     let mut slots = shared.slots.borrow_mut();
     jobs.sort_unstable();
     jobs.truncate(slots.capacity(&route));
-    jobs.iter().for_each(|job| slots.reserve(&route, job.key.clone()));
+    for job in &jobs {
+        slots.reserve(&route, job.key.clone());
+    }
     if !jobs.is_empty() {
         spawn(attempt::start_all(shared.clone(), route, jobs));
     }

@@ -19,7 +19,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(handles: Handles) {
     let Some(groups) = handles.groups() else { return };
-    let (mut waiting, mut running, mut moves) = (BTreeSet::<GroupId>::new(), BTreeSet::new(), FuturesUnordered::new());
+    let mut waiting = BTreeSet::<GroupId>::new();
+    let mut running = BTreeSet::new();
+    let mut moves = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;

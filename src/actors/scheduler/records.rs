@@ -67,9 +67,11 @@ impl Handles {
 impl Records<'_> {
     /// Executes operations built by [`SystemOp::on`], in order per key, and returns a result for each.
     pub(crate) async fn execute_all(self, ops: &[Op]) -> Vec<RecordResult> {
-        let (handles, mut results) = (self.0, Vec::with_capacity(ops.len()));
+        let handles = self.0;
+        let mut results = Vec::with_capacity(ops.len());
         for ops in ops.chunks(BATCH_MAX) {
-            let (requests, now) = (ops.iter().cloned().map(Request::One).collect(), handles.clock.monotonic());
+            let requests = ops.iter().cloned().map(Request::One).collect();
+            let now = handles.clock.monotonic();
             let batch = Batch::new(requests, Wire::Resp3, Level::Quorum, now);
             let replies = handles.routers[handles.local.shard_of(Partition::of(&ops[0].key))].send(batch).await;
             results.extend((0..ops.len()).map(|n| read_reply(replies.as_ref().map_err(|_| STOPPING)?, n)));
@@ -154,7 +156,9 @@ impl Records<'_> {
         let limit = query.limit;
         query.limit += 1;
         let positions = self.positions(&query).await?;
-        let (mut page, mut seen, mut bytes) = (Page { records: Vec::new(), next: None }, BTreeSet::new(), 0);
+        let mut page = Page { records: Vec::new(), next: None };
+        let mut seen = BTreeSet::new();
+        let mut bytes = 0;
         for chunk in positions[..limit.min(positions.len())].chunks(READS_MAX) {
             let reads: Vec<Op> = chunk.iter().map(|position| SystemOp::Get.on(key(position))).collect();
             for (position, reply) in chunk.iter().zip(self.execute_all(&reads).await) {

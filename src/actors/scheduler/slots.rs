@@ -122,11 +122,14 @@ mod tests {
 
     #[test]
     fn each_route_gets_exactly_its_concurrency() {
-        let (mut rng, mut slots) = (SmallRng::seed_from_u64(1), Slots::new(JOBS_MAX));
+        let mut rng = SmallRng::seed_from_u64(1);
+        let mut slots = Slots::new(JOBS_MAX);
         let mut running: [Vec<Bytes>; 3] = Default::default();
         for step in 0..10_000 {
             let n = rng.random_range(0..running.len());
-            let (route, key, limit) = (n.to_string(), Bytes::from(step.to_string()), rng.random_range(1..8));
+            let route = n.to_string();
+            let key = Bytes::from(step.to_string());
+            let limit = rng.random_range(1..8);
             cache(&mut slots, &route, limit);
             assert_eq!(slots.capacity(&route), limit.saturating_sub(running[n].len()));
             if rng.random_bool(0.6) && slots.capacity(&route) > 0 {
@@ -149,7 +152,9 @@ mod tests {
         let mut slots = Slots::new(JOBS_MAX);
         for route in (0..60).map(|n| n.to_string()) {
             cache(&mut slots, &route, if route == "0" { JOBS_MAX } else { 32 });
-            (0..slots.capacity(&route)).for_each(|_| slots.reserve(&route, Bytes::new()));
+            for _ in 0..slots.capacity(&route) {
+                slots.reserve(&route, Bytes::new());
+            }
         }
         cache(&mut slots, "healthy", 64);
         assert_eq!(slots.capacity("healthy"), 64);

@@ -24,11 +24,17 @@ impl StoreActor {
         }
         if self.core.is_disk_full {
             if batch.holder().is_none() && batch.ops.iter().any(adds_data) {
-                return batch.ops.iter().for_each(|_| replies.reply(ReplyRef::Error(DISK_FULL.into())));
+                for _ in &batch.ops {
+                    replies.reply(ReplyRef::Error(DISK_FULL.into()));
+                }
+                return;
             }
         } else if !self.has_capacity_for(batch) {
             self.counters.inc(Counter::OutOfMemory);
-            return batch.ops.iter().for_each(|_| replies.reply(ReplyRef::Error(OUT_OF_MEMORY.into())));
+            for _ in &batch.ops {
+                replies.reply(ReplyRef::Error(OUT_OF_MEMORY.into()));
+            }
+            return;
         }
         if self.postpone_transaction(batch, now, replies) {
             return;

@@ -31,7 +31,9 @@ pub(crate) struct WakeWaits(pub(crate) PeerIx, pub(crate) Vec<Wait>);
 handlers!(
     fn handle(self: &mut StoreActor, UpdateWaits { node, event, waits, waker }: UpdateWaits) {
         let now = self.clock.unix_ms();
-        waits.into_iter().for_each(|wait| self.blocked.update(node, event, wait, now));
+        for wait in waits {
+            self.blocked.update(node, event, wait, now);
+        }
         self.blocked_waker = Some(waker);
         self.wake_blocked(now);
     }

@@ -223,7 +223,9 @@ impl StoreActor {
             match value {
                 Ok(Some(value)) => {
                     self.counters.inc(Counter::ColdReads);
-                    warm.extend(self.core.load_decoded(&key, version, &value).then_some((key, version)));
+                    if self.core.load_decoded(&key, version, &value) {
+                        warm.push((key, version));
+                    }
                 }
                 // The key was overwritten or dropped meanwhile. The message sees its current state.
                 _ if self.core.is_cold(&key) != Some(version) => {}
@@ -239,13 +241,17 @@ impl StoreActor {
         }
         if message.keys().cloned().chain(message.other_keys()).any(|key| self.core.is_cold(&key).is_some()) {
             // Other required values were offloaded meanwhile. Fetch all of them together to avoid a livelock.
-            warm.drain(..).for_each(|(key, version)| self.core.unload_value(&key, version, false));
+            for (key, version) in warm.drain(..) {
+                self.core.unload_value(&key, version, false);
+            }
         }
         self.has_fetched_values = true;
         message.dispatch(self, ctx).deliver(respond);
         self.has_fetched_values = false;
         let may_stay = self.cold_store().is_some_and(ColdStore::keeps_up);
-        warm.iter().for_each(|(key, version)| self.core.unload_value(key, *version, may_stay));
+        for (key, version) in &warm {
+            self.core.unload_value(key, *version, may_stay);
+        }
         self.offload();
     }
 

@@ -58,7 +58,8 @@ struct LogSynced {
 handlers!(
     fn handle(self: &mut StoreActor, Scanned(keys): Scanned, ctx: &mut Context<Self>) {
         let (Some(persistence), Ok(keys)) = (&mut self.persistence, keys) else { return self.abort_scan() };
-        let (gc, last) = (&mut self.cold_gc, keys.last().cloned());
+        let gc = &mut self.cold_gc;
+        let last = keys.last().cloned();
         for (key, version) in keys.into_iter().filter(|(key, version)| !self.core.needs_cold_value(key, *version)) {
             gc.garbage_bytes += size_of::<ColdKey>() + key.len();
             gc.garbage.push((key, version));
@@ -101,7 +102,8 @@ impl StoreActor {
             activity.keys < before.keys / 2 || written * 100 > cold.disk_bytes() * WRITTEN_PERCENT
         });
         if is_urgent || (gc.scanned != Some(activity) && now >= gc.pause_until) {
-            (self.cold_gc.started, self.cold_gc.scanned) = (Some(now), Some(activity));
+            self.cold_gc.started = Some(now);
+            self.cold_gc.scanned = Some(activity);
             self.request_page(None, ctx);
         }
     }

@@ -95,7 +95,10 @@ impl Defrag {
         match pass.step(store) {
             DefragStep::Pending => return Some(now + STEP_PAUSE_MS),
             // Writes during the pass may have left more to free.
-            DefragStep::Freed => (self.checked_bytes, self.baseline_bytes) = (0, 0),
+            DefragStep::Freed => {
+                self.checked_bytes = 0;
+                self.baseline_bytes = 0;
+            }
             DefragStep::NoGain => {
                 self.check_at = now + (now.saturating_sub(*started) * BACKOFF_FACTOR).max(BACKOFF_MS_MIN);
             }

@@ -69,7 +69,8 @@ impl StoreActor {
 
     /// Sends each live replica one message with its keys. A lost message is not repeated.
     fn share_reads(&mut self) {
-        let (keys, view) = (self.core.reads.take(), self.view.load());
+        let keys = self.core.reads.take();
+        let view = self.view.load();
         let mut by_peer: VecMap<PeerIx, Vec<Key<'_>>> = VecMap::new();
         for key in &keys {
             for peer in view.route(Partition::of(key)).replicas().filter(|peer| *peer != view.me) {
@@ -85,7 +86,9 @@ impl StoreActor {
 
     /// The reply to a quorum read of an absent key: a tombstone at the flush version or the horizon, if there is one.
     pub(super) fn absent(&self, key: &[u8]) -> Option<Entry> {
-        let (partition, horizon, view) = (Partition::of(key), self.core.horizon_for(key), self.view.load());
+        let partition = Partition::of(key);
+        let horizon = self.core.horizon_for(key);
+        let view = self.view.load();
         let floor = self.core.flush_version_for(key);
         let counts = horizon > floor && is_witness(&view, partition, view.me);
         let general = if self.core.policy.is_volatile_cache() { self.core.gc_horizon(partition) } else { horizon };

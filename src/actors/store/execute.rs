@@ -64,7 +64,9 @@ impl StoreActor {
         replies: &mut ReplyBuf,
         out: &mut Outbound,
     ) {
-        let (op, number, request) = (&batch.ops[n], n as u32, batch.requests.get(n).copied().flatten());
+        let op = &batch.ops[n];
+        let number = n as u32;
+        let request = batch.requests.get(n).copied().flatten();
         if let Some(done) = request.and_then(|request| self.earlier_result(batch, &request, now)) {
             if self.read_only {
                 return replies.reply(ReplyRef::Error(persistence::IN_DOUBT.into()));
@@ -88,7 +90,8 @@ impl StoreActor {
         };
         let mut counted =
             batch.grounds.as_ref().map(|quorum| quorum.counted(n, self.core.version_located(location, &op.key)));
-        let (reply_at, mut writes) = (replies.replies(), SmallVec::<[(Bytes, Entry); 1]>::new());
+        let reply_at = replies.replies();
+        let mut writes = SmallVec::<[(Bytes, Entry); 1]>::new();
         self.core.execute_at(location, op, now, replies, &mut |key, entry| {
             self.blocked.note_write(key);
             let key = share(&op.key, key, &mut self.arena);

@@ -20,12 +20,14 @@ impl StoreActor {
     /// Must run before a new listener is confirmed, so that the groups collect its events from their next batch on.
     pub(super) fn update_listeners(&mut self) {
         let Some(shared) = &self.watchers.listeners else { return };
-        let (classes, is_tracking) = (self.core.event_classes(), self.watchers.invalidations.log.is_active());
+        let classes = self.core.event_classes();
+        let is_tracking = self.watchers.invalidations.log.is_active();
         let old = shared.load();
         if std::mem::take(&mut self.core.watch_log().prefixes_changed)
             || (classes, is_tracking, self.core.hooks().revision) != (old.classes, old.is_tracking, old.hooks.revision)
         {
-            let (watched, hooks) = (self.core.watch_log().prefixes(), self.core.hooks().clone());
+            let watched = self.core.watch_log().prefixes();
+            let hooks = self.core.hooks().clone();
             shared.store(Arc::new(Listeners { classes, watched, is_tracking, hooks }));
         }
     }
@@ -39,12 +41,17 @@ handlers!(
     }
 
     fn handle(self: &mut StoreActor, GroupEvents(events): GroupEvents) {
-        let (watching, tracking) = (self.core.watch_log(), &mut self.watchers.invalidations.log);
-        events.changes.into_iter().for_each(|change| watching.push_change(change));
+        let watching = self.core.watch_log();
+        let tracking = &mut self.watchers.invalidations.log;
+        for change in events.changes {
+            watching.push_change(change);
+        }
         if let Some(gap) = events.gap {
             watching.record_gap(gap);
         }
-        events.invalidated.iter().for_each(|key| tracking.push_key(key));
+        for key in &events.invalidated {
+            tracking.push_key(key);
+        }
         if events.invalidates_all {
             tracking.record_flush();
         }

@@ -31,9 +31,13 @@ impl StoreActor {
     /// Moves the store's changes to the log, and stops collecting them once nobody reads it.
     pub(super) fn log_invalidations(&mut self) {
         self.follow_coordinated();
-        let (view, log, changes) = (self.view.load(), &mut self.watchers.invalidations.log, self.core.invalidated());
+        let view = self.view.load();
+        let log = &mut self.watchers.invalidations.log;
+        let changes = self.core.invalidated();
         let keys = changes.keys.drain(..).filter(|key| coordinates(&view, Partition::of(key)));
-        keys.for_each(|key| log.push_key(&key));
+        for key in keys {
+            log.push_key(&key);
+        }
         if changes.flushed.drain(..).any(|partition| coordinates(&view, partition)) {
             log.record_flush();
         }
@@ -42,7 +46,8 @@ impl StoreActor {
     }
 
     fn follow_coordinated(&mut self) {
-        let (view, state) = (self.view.load(), &mut self.watchers.invalidations);
+        let view = self.view.load();
+        let state = &mut self.watchers.invalidations;
         if state.view.as_ptr() != Arc::as_ptr(&view) {
             state.view = Arc::downgrade(&view);
             let coordinated = self.core.partitions().filter(|partition| coordinates(&view, *partition)).collect();
@@ -61,7 +66,9 @@ impl StoreActor {
         }
         self.follow_coordinated();
         if !is_system(&op.key) && !coordinates(&self.view.load(), Partition::of(&op.key)) {
-            generic::stored_keys(op).for_each(|key| self.watchers.invalidations.log.push_key(&key));
+            for key in generic::stored_keys(op) {
+                self.watchers.invalidations.log.push_key(&key);
+            }
         }
     }
 }

@@ -59,7 +59,9 @@ impl StoreActor {
     #[inline]
     pub(super) fn announce_chunks(&mut self) {
         for (hash, written_ms) in self.core.system.take_new_chunks() {
-            self.chunks.iter().for_each(|chunks| chunks.expect(hash, written_ms));
+            if let Some(chunks) = &self.chunks {
+                chunks.expect(hash, written_ms);
+            }
         }
     }
 
@@ -69,7 +71,8 @@ impl StoreActor {
     }
 
     fn report_expiries(&mut self, now: UnixMs) {
-        let (view, mut out) = (self.view.load(), Outbound::default());
+        let view = self.view.load();
+        let mut out = Outbound::default();
         self.core.watch_expiries(|key| view.route(Partition::of(key)).serving.first() == Some(&view.me));
         self.core.report_expiries(|p| role(&view, p), now, &mut |key, job| out.side_effect(0, key, job));
         self.replicate(out, Level::One, ReplyBuf::default());

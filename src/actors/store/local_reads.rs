@@ -50,7 +50,8 @@ handlers!(
 impl StoreActor {
     /// Removes the reads of absent keys that their coordinators may still have.
     fn take_evicted(&mut self, ops: &mut Vec<Op>) -> VecDeque<Option<Op>> {
-        let (mut declined, mut index) = (VecDeque::new(), 0);
+        let mut declined = VecDeque::new();
+        let mut index = 0;
         if self.core.policy.is_cache() || self.core.counters().count(Counter::Evicted) > 0 {
             ops.retain(|op| {
                 let may_be_evicted = self.core.has_evicted(Partition::of(&op.key)) && self.core.is_unknown(&op.key);

@@ -179,7 +179,8 @@ impl StoreActor {
         if to.is_closed() {
             return;
         }
-        let (view, now) = (self.view.load(), self.clock.unix_ms());
+        let view = self.view.load();
+        let now = self.clock.unix_ms();
         self.locks.table.grant(request.holder, claim);
         if claim.mode != LockMode::Read {
             view.lock_activity.set(&claim.slots, LockActivity::LOCKED);
@@ -214,7 +215,9 @@ impl StoreActor {
         if let Some((LockMode::Write | LockMode::Flush, slots)) = self.locks.table.release(holder) {
             self.view.load().lock_activity.set(&slots, self.clock.unix_us());
         }
-        self.locks.kept.remove(&holder).iter().flatten().for_each(|key| self.core.drop_kept(key));
+        for key in self.locks.kept.remove(&holder).iter().flatten() {
+            self.core.drop_kept(key);
+        }
     }
 
     /// Continues the waiters that no longer have to wait. Drops the requests of a `released` holder, and

@@ -135,7 +135,8 @@ handlers!(
         if !frame.owned.is_empty() || is_fetching || self.read_only || self.core.is_disk_full {
             return Handler::<Merge>::handle(self, frame.into_owned(), ctx);
         }
-        let (now, payload) = (self.clock.unix_ms(), &frame.payload[..]);
+        let now = self.clock.unix_ms();
+        let payload = &frame.payload[..];
         let mut merged = Merged::default();
         if self.persistence.is_some() {
             merged.numbers = frame.plain.iter().map(|record| record.number).collect();
@@ -144,7 +145,8 @@ handlers!(
         for records in frame.plain.chunks(PREFETCH_BATCH) {
             located.clear();
             located.extend(records.iter().map(|record| {
-                let (key, entry) = (record.key(payload), record.entry(payload));
+                let key = record.key(payload);
+                let entry = record.entry(payload);
                 Incoming { key, location: self.core.location(record.partition, key), entry, owner: None }
             }));
             self.leases.prefetch(located.iter().map(|incoming| incoming.key));

@@ -56,7 +56,8 @@ impl MergeFrame {
                     BodyRef::Tombstone => None,
                 };
                 let answered = answered.map(|cached| (cached.request, cached.kind, range(cached.reply)));
-                let (key, version) = (range(key), entry.version);
+                let key = range(key);
+                let version = entry.version;
                 self.plain.push(PlainRecord { number, partition, counted, key, version, live, answered });
             }
             _ => self.owned.push((number, to_owned(&self.payload, record))),
@@ -66,7 +67,9 @@ impl MergeFrame {
     pub(super) fn into_owned(self) -> Merge {
         let Self { payload, plain, mut owned } = self;
         let plain = plain.iter().map(|record| {
-            let (key, entry, answered) = (record.key(&payload), record.entry(&payload), record.answered(&payload));
+            let key = record.key(&payload);
+            let entry = record.entry(&payload);
+            let answered = record.answered(&payload);
             (record.number, to_owned(&payload, &RecordRef::Entry { key, entry, answered, counted: record.counted }))
         });
         owned.splice(..0, plain);

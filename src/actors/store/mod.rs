@@ -326,7 +326,9 @@ impl StoreActor {
         }
         if let Some(error) = self.refusal(batch, monotonic) {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
-            batch.ops.iter().for_each(|_| replies.reply(ReplyRef::Error(error.into())));
+            for _ in &batch.ops {
+                replies.reply(ReplyRef::Error(error.into()));
+            }
             return self.after_persist(Executed { replies, ..Executed::default() });
         }
         if batch.grounds.is_some() {
@@ -488,7 +490,9 @@ impl StoreActor {
         }
         if self.standalone && !view.is_standalone() && !view.is_first() {
             // The node wrongly assumed it was standalone. Keys that it lacks were written elsewhere, not deleted.
-            self.core.partitions().for_each(|partition| self.core.reset_watermark(partition));
+            for partition in self.core.partitions() {
+                self.core.reset_watermark(partition);
+            }
         }
         self.standalone = view.is_standalone();
     }

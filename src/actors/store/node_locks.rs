@@ -31,11 +31,9 @@ pub(crate) async fn lock_in_order<P, G>(
         if rest.len() > 1 || !waits {
             let tried = join_all(rest.iter().map(|part| lock(part, false))).await;
             let failed = tried.iter().position(Option::is_none).unwrap_or(rest.len());
-            rest.iter()
-                .zip(&tried)
-                .skip(failed)
-                .filter(|(_, grant)| grant.is_some())
-                .for_each(|(part, _)| release(part));
+            for (part, _) in rest.iter().zip(&tried).skip(failed).filter(|(_, grant)| grant.is_some()) {
+                release(part);
+            }
             granted.extend(tried.into_iter().map_while(|grant| grant));
         }
         if let Some(part) = parts.get(granted.len()) {
@@ -49,28 +47,33 @@ impl Local {
     /// The slots of each shard that has any.
     fn by_shard(&self, slots: &SlotSet) -> Vec<(usize, SlotSet)> {
         let mut shards = vec![Vec::new(); self.stores.len()];
-        slots.iter().for_each(|slot| shards[self.shard_of(slot.partition())].push(slot));
+        for slot in slots.iter() {
+            shards[self.shard_of(slot.partition())].push(slot);
+        }
         shards.into_iter().map(SlotSet::from).enumerate().filter(|(_, slots)| !slots.is_empty()).collect()
     }
 
     /// Locks slots. A driver that `is_local` also gets a copy of each key's value, if that is in memory.
     pub(crate) async fn lock(&self, request: &Acquire, is_local: bool) -> Option<(Grant, Vec<Option<ValueCopy>>)> {
         let shard_of = |key: &Bytes| self.shard_of(Partition::of(key));
-        let (shards, key_shards) = (self.by_shard(&request.slots), Vec::from_iter(request.keys.iter().map(shard_of)));
+        let shards = self.by_shard(&request.slots);
+        let key_shards = Vec::from_iter(request.keys.iter().map(shard_of));
         let indexes_in =
             |shard: usize| key_shards.iter().enumerate().filter(move |(_, of)| **of == shard).map(|(n, _)| n);
         // A dead driver's request must not start afresh on each shard that it waits for.
         let age = Cell::new(0);
         let lock = async |(shard, slots): &(usize, SlotSet), waits| {
             let keys = indexes_in(*shard).map(|n| request.keys[n].clone()).collect();
-            let (request, (to, locked)) =
-                (Acquire { slots: slots.clone(), keys, waits, ..*request }, oneshot::channel());
+            let request = Acquire { slots: slots.clone(), keys, waits, ..*request };
+            let (to, locked) = oneshot::channel();
             self.stores[*shard].do_send(Lock { request, is_local, age: age.get(), to });
             locked.await.ok().inspect(|locked| age.set(locked.age))
         };
         let release = |(shard, _): &(usize, SlotSet)| self.stores[*shard].do_send(Release(request.holder));
         let Some(granted) = lock_in_order(&shards, request.waits, lock, release).await else {
-            shards.iter().for_each(release);
+            for shard in &shards {
+                release(shard);
+            }
             return None;
         };
         let mut grant =
@@ -78,7 +81,9 @@ impl Local {
         let mut copies = Vec::from_iter(key_shards.iter().map(|_| None));
         for ((shard, _), locked) in shards.iter().zip(granted) {
             grant.capacities[*shard] = Some(locked.capacity);
-            indexes_in(*shard).zip(locked.keys).for_each(|(n, found)| (grant.keys[n], copies[n]) = found);
+            for (n, found) in indexes_in(*shard).zip(locked.keys) {
+                (grant.keys[n], copies[n]) = found;
+            }
         }
         Some((grant, copies))
     }
@@ -91,6 +96,8 @@ impl Local {
     }
 
     pub(crate) fn release_locks(&self, holder: RequestId, slots: &SlotSet) {
-        self.by_shard(slots).into_iter().for_each(|(shard, _)| self.stores[shard].do_send(Release(holder)));
+        for (shard, _) in self.by_shard(slots) {
+            self.stores[shard].do_send(Release(holder));
+        }
     }
 }

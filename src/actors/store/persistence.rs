@@ -134,7 +134,9 @@ impl Persistence {
             return self.disk.post_batch(changes, None);
         }
         self.submitted += 1;
-        let (batch, me, cold) = (self.submitted, self.me.clone(), self.cold.clone());
+        let batch = self.submitted;
+        let me = self.me.clone();
+        let cold = self.cold.clone();
         let then: PersistCallback = Box::new(move |result| {
             let notify = move || me.do_send(BatchPersisted(batch, result));
             match cold {
@@ -201,7 +203,9 @@ handlers!(
         let Some(persistence) = &mut self.persistence else { return };
         persistence.persisted = persistence.persisted.max(batch);
         let answers = persistence.waiting.borrow_mut().remove(&batch);
-        answers.into_iter().flatten().for_each(|(_, respond)| respond(result));
+        for (_, respond) in answers.into_iter().flatten() {
+            respond(result);
+        }
     }
 );
 
@@ -306,7 +310,8 @@ impl StoreActor {
     #[inline]
     pub(super) fn update_limits(&mut self) {
         if let Some(persistence) = &self.persistence {
-            (self.read_only, self.core.is_disk_full) = (persistence.is_failed(), persistence.room() >= Room::Full);
+            self.read_only = persistence.is_failed();
+            self.core.is_disk_full = persistence.room() >= Room::Full;
         }
         self.core.sync_memory();
     }

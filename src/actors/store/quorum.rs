@@ -193,9 +193,11 @@ handlers!(
         let is_remote = matches!(read_request.ballot, Ballot::Of(_));
         // The coordinator of a transaction's write lists the lock holder among the requests.
         let is_fenced = read_request.requests.iter().any(|holder| self.has_lock_expired(*holder));
-        let (view, count) = (self.view.load_full(), read_request.questions.len());
+        let view = self.view.load_full();
+        let count = read_request.questions.len();
         self.leases.round_trip = view.granted_round_trip;
-        let (mut held, mut known) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        let mut held = Vec::with_capacity(count);
+        let mut known = Vec::with_capacity(count);
         let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
         for questions in read_request.questions.chunks(PREFETCH_BATCH) {
             self.leases.prefetch(questions.iter().map(|question| &question.key[..]));

@@ -19,8 +19,9 @@ handlers!(
         let digest = |p: Partition| {
             let is_quiet = request.recent && !self.core.is_unsettled(p);
             let digest = if is_quiet { 0 } else { self.core.partition_digest(p).sum };
-            let (floor, settled, evicted) =
-                (self.core.flush_version(p), self.core.gc_watermark(p), self.core.evicted(p));
+            let floor = self.core.flush_version(p);
+            let settled = self.core.gc_watermark(p);
+            let evicted = self.core.evicted(p);
             (p, PartitionDigest { digest, floor, settled, evicted })
         };
         MessageResult(partitions.into_iter().map(digest).collect())
@@ -62,13 +63,17 @@ handlers!(
     }
 
     fn handle(self: &mut StoreActor, _: ResetWatermarks) {
-        self.core.partitions().for_each(|partition| self.core.reset_watermark(partition));
+        for partition in self.core.partitions() {
+            self.core.reset_watermark(partition);
+        }
     }
 
     fn handle(self: &mut StoreActor, MarkStale(partitions): MarkStale) {
         let now = self.clock.unix_ms();
         let stale_partitions = self.core.partitions().filter(|partition| partitions.contains(*partition));
-        stale_partitions.for_each(|partition| self.core.mark_stale(partition, now));
+        for partition in stale_partitions {
+            self.core.mark_stale(partition, now);
+        }
     }
 
     fn handle(self: &mut StoreActor, outlive: PurgeStale, ctx: &mut Context<Self>) -> DeferredReply<PurgeStale> {

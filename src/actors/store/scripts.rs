@@ -74,8 +74,11 @@ impl StoreActor {
     /// Asks for the whole transaction again, and returns true, if one of its scripts needs undeclared keys.
     pub(super) fn postpone_transaction(&mut self, batch: &Execute, now: UnixMs, replies: &mut ReplyBuf) -> bool {
         let Some((script, error)) = self.core.find_undeclared(&batch.ops, now) else { return false };
-        let (with_keys, unchanged) = (Err(error), Err(RERUN.into()));
-        (0..batch.ops.len()).for_each(|n| send(if n == script { &with_keys } else { &unchanged }, replies));
+        let with_keys = Err(error);
+        let unchanged = Err(RERUN.into());
+        for n in 0..batch.ops.len() {
+            send(if n == script { &with_keys } else { &unchanged }, replies);
+        }
         true
     }
 

@@ -74,7 +74,8 @@ impl StoreActor {
         if now < due {
             return has_work || due == UnixMs::MAX;
         }
-        let (keys, due) = (self.core.unread_keys(), self.index_fetch_due.clone());
+        let keys = self.core.unread_keys();
+        let due = self.index_fetch_due.clone();
         if keys.is_empty() {
             return has_work;
         }

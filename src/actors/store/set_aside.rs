@@ -43,7 +43,8 @@ impl StoreActor {
         let loses_catalog = matches!(cause, LwwSetAsideCause::LostBootstrap(_)) && catalog.has_user_entries();
         if loses_catalog || self.core.has_data() {
             persistence.post(&mut self.core);
-            let (data_dir, wall_ms) = (state.data_dir.clone(), self.clock.wall_ms());
+            let data_dir = state.data_dir.clone();
+            let wall_ms = self.clock.wall_ms();
             persistence.disk.set_aside(SetAside { cause, data_dir, catalog, wall_ms });
         }
     }

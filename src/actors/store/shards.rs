@@ -171,7 +171,8 @@ impl Local {
     /// All keys of these partitions that match. Other requests run between its steps.
     pub async fn keys(&self, partitions: PartitionSet, pattern: &Bytes) -> Result<Vec<Bytes>, Gone> {
         let lists = self.stores.iter().map(async |store| {
-            let (keys, mut all) = (store::Keys { partitions, pattern: pattern.clone() }, Vec::new());
+            let keys = store::Keys { partitions, pattern: pattern.clone() };
+            let mut all = Vec::new();
             let mut step = KeysFrom { keys, from: (Partition(0), 0), started: None };
             loop {
                 let (found, next) = store.send(step).await?;
@@ -254,7 +255,9 @@ impl Local {
 
     /// Whether the level was met everywhere, and the newest version that replicas have above the flush.
     async fn flush_once(&self, database: Option<u8>, flush: store::Flush) -> Result<(bool, Version), Gone> {
-        let (mut met, mut newest, mut has_quorum) = (true, Version::ZERO, false);
+        let mut met = true;
+        let mut newest = Version::ZERO;
+        let mut has_quorum = false;
         for executed in self.flush_in_steps(database, flush).await? {
             let Some(commit) = executed.commit else { continue };
             let Ok(Ok(outcome)) = tokio::time::timeout(REQUEST_TIMEOUT, commit).await else {

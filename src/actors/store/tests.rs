@@ -61,7 +61,8 @@ impl Fixture {
         let liveness_reports = BTreeMap::from([(id("b"), alive), (id("c"), alive)]);
         let view = Arc::new(ViewBuilder::new(id("a")).build(&membership, ring, &liveness_reports));
         let identity = Identity::for_tests(id("a"), 10);
-        let (clock, hints) = (Clock::starting_at(NOW), Hints::new(0, 1));
+        let clock = Clock::starting_at(NOW);
+        let hints = Hints::new(0, 1);
         let replication = Replication::new(identity, clock, view.clone(), OUTBOX_BYTES_MAX, hints).start();
         let core = StoreConfig { eviction: Eviction::Lru, ..StoreConfig::unlimited(1 << 26, 1) };
         let mut core = Store::new(core, Hlc::new(id("a").origin(10), 500));
@@ -125,7 +126,8 @@ fn reply(executed: &Executed) -> Vec<u8> {
 fn concurrently_prepared_duplicates_execute_once() {
     actix_rt::System::new().block_on(async {
         let fixture = Fixture::start();
-        let (first, second) = (fixture.quorum_read().await, fixture.quorum_read().await);
+        let first = fixture.quorum_read().await;
+        let second = fixture.quorum_read().await;
         assert!(first.answered.is_empty() && second.answered.is_empty());
         let done = fixture.increment(first.ballot, BTreeMap::new()).await;
         assert_eq!((done.late, &reply(&done)[..]), (false, &b":1\r\n"[..]));
@@ -157,7 +159,8 @@ fn quorum_read_reports_flush() {
 fn blind_write_below_gc_watermark_is_rejected() {
     actix_rt::System::new().block_on(async {
         let fixture = Fixture::start();
-        let (partition, version) = (Partition::of(KEY), Version { time: (NOW - 20_000) << 16, origin: 9 });
+        let partition = Partition::of(KEY);
+        let version = Version { time: (NOW - 20_000) << 16, origin: 9 };
         fixture
             .store
             .send(AdvanceWatermark {

@@ -118,7 +118,9 @@ impl StoreActor {
         let answers = join_all(view.others().map(|(peer, _)| self.ask_to_release(&view, peer, &request)));
         self.tokens.request = Some(request);
         ctx.spawn(answers.into_actor(self).map(move |answers, store, ctx| {
-            answers.into_iter().filter_map(Result::err).for_each(|peer| store.note_skipped(peer, partitions));
+            for peer in answers.into_iter().filter_map(Result::err) {
+                store.note_skipped(peer, partitions);
+            }
             store.take_tokens(partitions, ctx);
         }));
     }
@@ -138,7 +140,8 @@ impl StoreActor {
         // A late release is harmless, so the call may fail as soon as the link is silent.
         let call = Call::ask(&Ask::Release(&encode_payload(request))).begun_before(Some(Duration::ZERO));
         let answer = if view.may_answer(peer) { Ok(call_peer(&self.replication, peer, call)) } else { Err(peer) };
-        let (clock, deadline) = (self.clock, self.clock.monotonic() + self.clock.allow(RELEASE_MAX, 6));
+        let clock = self.clock;
+        let deadline = self.clock.monotonic() + self.clock.allow(RELEASE_MAX, 6);
         async move {
             match clock.timeout_at(deadline, answer?).await {
                 Ok(Ok(payload)) if frame::decode_answer(&payload) == Some(Answer::Done) => Ok(()),

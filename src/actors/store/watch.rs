@@ -34,7 +34,9 @@ impl Polls {
     #[inline]
     fn wake(&mut self, end: u64) {
         if std::mem::replace(&mut self.end, end) != end {
-            self.polls.drain(..).filter_map(|wake| wake.upgrade()).for_each(|wake| wake.notify_one());
+            for wake in self.polls.drain(..).filter_map(|wake| wake.upgrade()) {
+                wake.notify_one();
+            }
         }
     }
 }
@@ -71,7 +73,8 @@ impl StoreActor {
 
 handlers!(
     fn handle(self: &mut StoreActor, ReadLog { prefix, from, wake }: ReadLog) -> MessageResult<ReadLog> {
-        let (is_tracking, now) = (prefix == INVALIDATIONS, self.clock.unix_ms());
+        let is_tracking = prefix == INVALIDATIONS;
+        let now = self.clock.unix_ms();
         let page = if is_tracking {
             self.log_invalidations();
             self.watchers.invalidations.log.read(self.core.origin(), &Bytes::new(), from, now)
@@ -96,7 +99,8 @@ impl Local {
         let Some(from) = from else { return Ok(self.read_logs(prefix, &[]).await?.0) };
         let (mut pages, mut wake) = self.read_logs(prefix, &from.next).await?;
         if pages[0].origin != from.origin || pages.len() != from.next.len() {
-            (pages, wake) = (self.read_logs(prefix, &[]).await?.0, None);
+            pages = self.read_logs(prefix, &[]).await?.0;
+            wake = None;
             pages[0].gap = Some(Gap::MemberRestarted);
         }
         let wait = async {
@@ -118,7 +122,9 @@ impl Local {
     async fn read_logs(&self, prefix: &Bytes, next: &[u64]) -> Result<(Vec<Page>, Option<Arc<Notify>>), Gone> {
         let wake = Arc::new(Notify::new());
         let read = |shard: usize| {
-            let (prefix, from, wake) = (prefix.clone(), next.get(shard).copied(), Arc::downgrade(&wake));
+            let prefix = prefix.clone();
+            let from = next.get(shard).copied();
+            let wake = Arc::downgrade(&wake);
             self.stores[shard].send(ReadLog { prefix, from, wake })
         };
         let (pages, waits): (_, Vec<bool>) = try_join_all((0..self.stores.len()).map(read)).await?.into_iter().unzip();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use tokio::task::yield_now;
 
-use super::state::{Calls, Exit, Group, Groups, HeldEvents, Proposed, Queued, Respond};
+use super::state::{Calls, Exit, Group, Groups, Proposed, Queued, Respond};
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{ENTRY_BYTES_MAX, LINK_BYTES_PER_SEC_MIN};
 use crate::cluster::raft::Reset;
@@ -68,7 +68,9 @@ impl Group {
     }
 
     pub(super) fn execute_batch(&mut self) -> Result<(), Exit> {
-        let (clock, term, mut reply_bytes) = (self.groups.clock, self.replica.term(), 0);
+        let clock = self.groups.clock;
+        let term = self.replica.term();
+        let mut reply_bytes = 0;
         let now = clock.unix_ms();
         self.refresh_keyspaces();
         self.machine.store.wall = clock.wall_offset();
@@ -158,7 +160,8 @@ impl Group {
         let mut responses: Vec<_> =
             self.calls.executing.drain(..).map(|(Queued(_, respond), response)| (respond, response)).collect();
         if effects.is_some() || !responses.is_empty() {
-            let (events, barrier) = (self.hold_events(events), self.replica.propose(effects, is_confirmed)?);
+            let events = self.hold_events(events);
+            let barrier = self.replica.propose(effects, is_confirmed)?;
             for (_, response) in &mut responses {
                 if let GroupResponse::ReadIndex(at) = response {
                     at.index = self.replica.executed();
@@ -185,7 +188,9 @@ impl Group {
     /// Undoes the batch and queues its calls again.
     fn discard_batch(&mut self, now: UnixMs) -> Result<(), Exit> {
         if self.machine.discard_batch(now).is_some() {
-            self.calls.executing.drain(..).rev().for_each(|(queued, _)| self.calls.queue.push_front(queued));
+            for (queued, _) in self.calls.executing.drain(..).rev() {
+                self.calls.queue.push_front(queued);
+            }
             return Ok(());
         }
         tracing::warn!(group = ?self.id, "reloading a shard, because a batch with a flush must be undone");
@@ -203,8 +208,12 @@ impl Group {
         let is_decided = |batch: &mut Proposed| self.replica.has_passed(batch.barrier) != Some(false);
         while let Some(batch) = self.calls.proposed.pop_front_if(is_decided) {
             if self.replica.has_passed(batch.barrier).is_some() {
-                batch.events.into_iter().for_each(HeldEvents::release);
-                batch.responses.into_iter().for_each(|(respond, response)| drop(respond.send(response)));
+                if let Some(event) = batch.events {
+                    event.release();
+                }
+                for (respond, response) in batch.responses {
+                    let _ = respond.send(response);
+                }
             }
         }
     }

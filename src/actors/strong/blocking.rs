@@ -15,7 +15,9 @@ impl Groups {
     pub(crate) fn update_waits(&self, group: GroupId, UpdateWaits { node, event, waits, waker }: UpdateWaits) {
         let now = self.clock.unix_ms();
         let update = move |group: &mut Group| {
-            waits.into_iter().for_each(|wait| group.machine.blocked.update(node.0, event, wait, now));
+            for wait in waits {
+                group.machine.blocked.update(node.0, event, wait, now);
+            }
             group.blocked_waker = Some(waker);
         };
         self.post(group, Input::Visit(Box::new(update)));

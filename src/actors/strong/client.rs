@@ -102,7 +102,10 @@ impl Groups {
                 match self.ask(&node, group, &request).await {
                     GroupResponse::Status(status) if status.is_placed => return,
                     GroupResponse::Refused(_) => {}
-                    _ => (founder, request) = (None, Arc::new(GroupRequest::Status)),
+                    _ => {
+                        founder = None;
+                        request = Arc::new(GroupRequest::Status);
+                    }
                 }
             }
             sleep(TICK).await;
@@ -193,13 +196,16 @@ impl GroupClient {
         task: Task,
         deadline: Instant,
     ) -> Result<EncodedReplies, CallError> {
-        let ((id, _unfinished), writes, mut applied) = (self.begin_call(group), task.writes(), Applied::No);
+        let (id, _unfinished) = self.begin_call(group);
+        let writes = task.writes();
+        let mut applied = Applied::No;
         let finished_below =
             self.unfinished.borrow().range((group, 0)..).next().map_or(id.sequence, |(_, first)| *first);
         let kept = (writes && matches!(task, Task::Ops { .. })).then(Arc::<Mutex<EncodedReplies>>::default);
         let call = Call { finished_below, kept_replies: kept.clone(), ..Call::new(id, task) };
         let mut request = Arc::new(GroupRequest::Call(call));
-        let (mut next, mut untried) = (self.leaders.borrow().get(&group).cloned(), Vec::new());
+        let mut next = self.leaders.borrow().get(&group).cloned();
+        let mut untried = Vec::new();
         let mut omits_sources = true;
         let mut backoff = Backoff::until_deadline(|retries| RETRY_DELAY_MAX.min(RETRY_STEP * retries));
         for attempt in 0.. {
@@ -232,7 +238,10 @@ impl GroupClient {
                 }
                 Ok(GroupResponse::Failed(line)) => return Err(CallError::Failed(OwnedError::decode(line.into()))),
                 Ok(GroupResponse::Refused(leader)) => next = leader.filter(|leader| *leader != node),
-                Ok(GroupResponse::NeedsSources) => (next, omits_sources) = (Some(node), false),
+                Ok(GroupResponse::NeedsSources) => {
+                    next = Some(node);
+                    omits_sources = false;
+                }
                 _ if writes => {
                     applied = Applied::Unknown;
                     if let GroupRequest::Call(call) = Arc::make_mut(&mut request) {

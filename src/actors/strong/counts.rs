@@ -32,7 +32,9 @@ impl Groups {
         let local = self.collect(self.hosted().into_iter().filter(is_counted).collect(), Input::CountKeys).await;
         let ShardStatistics { databases, counters: [hits, misses, expired, evicted] } = main.unwrap_or_default();
         for databases in local.into_iter().map(|counts| counts.databases).chain([databases]) {
-            sizes.iter_mut().zip(databases).for_each(|(size, more)| *size = [*size, more].into_iter().sum());
+            for (size, more) in sizes.iter_mut().zip(databases) {
+                *size = [*size, more].into_iter().sum();
+            }
         }
         facts.keyspace_hits += hits;
         facts.keyspace_misses += misses;
@@ -94,8 +96,10 @@ impl Groups {
 
     /// Returns the leader and the followers whose logs have all writes so far.
     async fn await_members(&self, group: GroupId, wanted: usize, until: Instant) -> (Option<NodeId>, Vec<NodeId>) {
-        let (mut target, mut delay) = (None, Duration::from_millis(1));
-        let (mut leader, mut followers) = (None, Vec::new());
+        let mut target = None;
+        let mut delay = Duration::from_millis(1);
+        let mut leader = None;
+        let mut followers = Vec::new();
         loop {
             let mut are_all = false;
             if let Some(status) = self.newest_leader_status(group).await {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::batch::{BATCH_MS_TARGET, as_call};
-use super::state::{FollowerReads, Group, HeldEvents, Queued};
+use super::state::{FollowerReads, Group, Queued};
 use crate::base::feature::Feature;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse, ReadIndex};
@@ -22,7 +22,9 @@ impl FollowerReads {
 }
 
 fn refuse(reads: impl IntoIterator<Item = Queued>) {
-    reads.into_iter().for_each(|Queued(_, respond)| drop(respond.send(GroupResponse::Refused(None))));
+    for Queued(_, respond) in reads {
+        let _ = respond.send(GroupResponse::Refused(None));
+    }
 }
 
 impl Group {
@@ -41,7 +43,9 @@ impl Group {
     /// Call this before the replica advances.
     pub(super) fn commit_for_reads(&mut self) {
         let ends = [self.reads.confirmed.front(), self.reads.confirmed.back()];
-        ends.into_iter().flatten().for_each(|(at, _)| self.replica.commit_to(*at));
+        for (at, _) in ends.into_iter().flatten() {
+            self.replica.commit_to(*at);
+        }
     }
 
     pub(super) fn serve_reads(&mut self) {
@@ -53,7 +57,9 @@ impl Group {
             return self.refuse_reads();
         };
         if !self.reads.is_asking && !self.reads.waiting.is_empty() {
-            let (groups, id, reads) = (self.groups.clone(), self.id, std::mem::take(&mut self.reads.waiting));
+            let groups = self.groups.clone();
+            let id = self.id;
+            let reads = std::mem::take(&mut self.reads.waiting);
             let request = Arc::new(GroupRequest::ReadIndex(self.replica.id()));
             let ask = async move {
                 let deadline = groups.clock.monotonic() + REQUEST_TIMEOUT;
@@ -78,7 +84,8 @@ impl Group {
     }
 
     fn execute_reads(&mut self) {
-        let (clock, now) = (self.groups.clock, self.groups.clock.unix_ms());
+        let clock = self.groups.clock;
+        let now = self.groups.clock.unix_ms();
         self.apply_limits();
         self.prepare_reads();
         self.reads.stalled_ticks = 0;
@@ -115,7 +122,9 @@ impl Group {
 
     pub(super) fn release_read_events(&mut self) {
         let events = self.machine.take_read_events();
-        self.hold_events(events).into_iter().for_each(HeldEvents::release);
+        if let Some(event) = self.hold_events(events) {
+            event.release();
+        }
     }
 
     /// Call this once a tick.

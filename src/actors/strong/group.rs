@@ -81,12 +81,14 @@ impl Group {
         shared: &Rc<RefCell<Self>>,
         inbox: &mut UnboundedReceiver<Input>,
     ) -> Result<Infallible, Exit> {
-        let (groups, id) = (shared.borrow().groups.clone(), shared.borrow().id);
+        let groups = shared.borrow().groups.clone();
+        let id = shared.borrow().id;
         let listeners = groups.listeners(id).await.map_err(|_| Exit::Closed)?;
         shared.borrow_mut().listeners = listeners;
         shared.borrow_mut().handle(Input::ViewChanged)?;
         leased_reads::register(shared);
-        let (mut timer, mut inputs) = (pin!(sleep_until(groups.clock.monotonic())), Vec::new());
+        let mut timer = pin!(sleep_until(groups.clock.monotonic()));
+        let mut inputs = Vec::new();
         loop {
             shared.borrow_mut().step()?;
             let tick_at = shared.borrow().set_timer(timer.as_mut());
@@ -102,7 +104,9 @@ impl Group {
                 } else if let Poll::Ready(result) = group.poll_background(cx) {
                     Poll::Ready(result)
                 } else if let Poll::Ready(count) = inbox.poll_recv_many(cx, &mut inputs, INPUTS_PER_STEP) {
-                    inputs.extend((count == 0).then_some(Input::Close));
+                    if count == 0 {
+                        inputs.push(Input::Close);
+                    }
                     Poll::Ready(inputs.drain(..).try_for_each(|input| group.handle(input)))
                 } else if group.has_work() || group.has_runnable_read() {
                     turn.as_mut().poll(cx).map(Ok)
@@ -161,7 +165,9 @@ impl Group {
     fn handle(&mut self, input: Input) -> Result<(), Exit> {
         match input {
             Input::Message(envelope) => {
-                self.replica.receive(envelope)?.into_iter().for_each(|offer| self.download(offer))
+                if let Some(offer) = self.replica.receive(envelope)? {
+                    self.download(offer);
+                }
             }
             Input::Request(request, respond) => match *request {
                 GroupRequest::Call(_) => {
@@ -216,7 +222,8 @@ impl Group {
     fn tick(&mut self) -> Result<(), Exit> {
         let now;
         (self.ticked_at, now) = self.groups.clock.both();
-        let (view, clock) = (self.groups.view.load(), self.groups.clock);
+        let view = self.groups.view.load();
+        let clock = self.groups.clock;
         let uptime = clock.uptime_at(self.ticked_at);
         self.replica
             .tick(|node| view.find(node).is_some_and(|(peer, _)| clock.busy.blocked_at(peer, uptime).is_some()))?;

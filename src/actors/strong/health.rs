@@ -83,7 +83,8 @@ impl LocalGroup {
 impl Groups {
     /// Asks the group's members, or every durable node if none of those that the ring chooses leads.
     pub(crate) async fn survey(&self, group: GroupId) -> Survey {
-        let (view, mut survey) = (self.view.load_full(), Survey::default());
+        let view = self.view.load_full();
+        let mut survey = Survey::default();
         let likely: BTreeSet<_> = wanted_nodes(&view, group).into_iter().chain([self.node.clone()]).collect();
         self.extend_survey(&mut survey, group, likely.iter()).await;
         let others: BTreeSet<_> = match survey.leader() {
@@ -101,7 +102,8 @@ impl Groups {
     }
 
     async fn extend_survey(&self, survey: &mut Survey, group: GroupId, nodes: impl Iterator<Item = &NodeId>) {
-        let (view, request) = (self.view.load_full(), Arc::new(GroupRequest::Status));
+        let view = self.view.load_full();
+        let request = Arc::new(GroupRequest::Status);
         let ask = async |node| {
             view.find(node).filter(|(peer, _)| view.may_answer(*peer))?;
             timeout(self.clock.allow(STATUS_TIMEOUT, 2), self.ask(node, group, &request)).await.ok()
@@ -117,9 +119,11 @@ impl Groups {
     }
 
     pub(crate) async fn local_groups(&self) -> Vec<LocalGroup> {
-        let (view, hosted) = (self.view.load_full(), self.hosted());
+        let view = self.view.load_full();
+        let hosted = self.hosted();
         let surveys = view.keyspaces.groups().filter_map(|id| {
-            let (keyspace, wanted) = (view.keyspaces.get(id.keyspace)?.name.clone(), wanted_nodes(&view, id));
+            let keyspace = view.keyspaces.get(id.keyspace)?.name.clone();
+            let wanted = wanted_nodes(&view, id);
             (hosted.contains(&id) || wanted.contains(&self.node))
                 .then_some(async move { LocalGroup { keyspace, id, survey: self.survey(id).await, wanted } })
         });

@@ -57,7 +57,8 @@ pub(super) async fn run(
     was_active: bool,
     inbox: UnboundedReceiver<Input>,
 ) {
-    let (files, rng) = (ReplicaFiles::new(files, id), SmallRng::seed_from_u64(seed));
+    let files = ReplicaFiles::new(files, id);
+    let rng = SmallRng::seed_from_u64(seed);
     let mut lifecycle =
         Lifecycle { groups, id, files, is_first_load: true, was_active, rng, inbox, installed: None, disk_error: None };
     loop {
@@ -115,7 +116,8 @@ impl Lifecycle {
     }
 
     async fn run_once(&mut self) -> Result<(), Exit> {
-        let (groups, id) = (self.groups.clone(), self.id);
+        let groups = self.groups.clone();
+        let id = self.id;
         if groups.view.load().keyspaces.is_dropped(id.keyspace) {
             return self.remove_dropped().await;
         }
@@ -139,17 +141,20 @@ impl Lifecycle {
 
     /// Returns the log, whether the files have been repaired, the files and the data.
     async fn load(&mut self) -> Result<(Log, bool, ReplicaFiles, StateMachine), Exit> {
-        let (groups, id, mut files) = (self.groups.clone(), self.id, self.files.clone());
+        let groups = self.groups.clone();
+        let id = self.id;
+        let mut files = self.files.clone();
         let mut machine = StateMachine::new(id, groups.value_bytes_max, self.rng.random(), self.rng.random());
-        let (data_dir, shard) = (groups.data_dir.clone().unwrap_or_default(), groups.shard_name(id));
+        let data_dir = groups.data_dir.clone().unwrap_or_default();
+        let shard = groups.shard_name(id);
         // The simulator has no other thread, so it cannot wait for room.
         let (sender, mut batches) = mpsc::channel(if groups.arbiters.is_empty() { Semaphore::MAX_PERMITS } else { 1 });
         let read = groups.blocking(move || {
             files.set_aside_lone_logs(&data_dir, &format!("logs of {shard}, because their snapshot is missing"))?;
             Ok((loading::read(&mut files, &sender)?, files))
         });
-        let (limit, is_main_shard) =
-            (groups.settings.memory.limit(), groups.view.load().keyspaces.main_shard() == Some(id));
+        let limit = groups.settings.memory.limit();
+        let is_main_shard = groups.view.load().keyspaces.main_shard() == Some(id);
         let store = async move {
             while let Some(batch) = batches.recv().await {
                 let mut budget = SLICE_BYTES;
@@ -167,7 +172,8 @@ impl Lifecycle {
             Some(machine)
         };
         let (read, stored) = self.refuse_during(Box::pin(join(read, store))).await?;
-        let ((log, mut files), evicts) = (read?, groups.policy_of(id).eviction.evicts());
+        let (log, mut files) = read?;
+        let evicts = groups.policy_of(id).eviction.evicts();
         let mut machine = stored.ok_or_else(|| damaged(&format!("a file of Raft group {id}")))?;
         let Some(mut log) = log else { return Ok((Log::default(), false, files, machine)) };
         self.blocking(move || {
@@ -183,7 +189,8 @@ impl Lifecycle {
     /// Members with older disks may abort a keyspace that has become active since. No user has dropped its keys.
     async fn remove_dropped(&mut self) -> Result<(), Exit> {
         let is_kept = self.was_active && self.groups.view.load().rules.has_mark(Mark::Aborted, self.id.keyspace);
-        let (files, data_dir) = (self.files.clone(), if is_kept { self.groups.data_dir.clone() } else { None });
+        let files = self.files.clone();
+        let data_dir = if is_kept { self.groups.data_dir.clone() } else { None };
         let reason = format!("Raft group {}, because members with older disks have dropped its keyspace", self.id);
         let work =
             move || data_dir.map_or(Ok(()), |dir| files.set_aside(&dir, &reason)).and_then(|()| files.remove_all());
@@ -198,8 +205,10 @@ impl Lifecycle {
         };
         let set_aside = cause.map(|cause| group.describe_files(cause)).zip(self.groups.data_dir.clone());
         let Group { mut files, machine, snapshots, replica, .. } = group;
-        let (machine, is_final) = (machine.into_inner(), matches!(exit, Exit::Closed | Exit::Reset(Reset::Removed(_))));
-        let (replica, last_block) = (replica.id(), replica.closing_block());
+        let machine = machine.into_inner();
+        let is_final = matches!(exit, Exit::Closed | Exit::Reset(Reset::Removed(_)));
+        let last_block = replica.closing_block();
+        let replica = replica.id();
         let download;
         (self.installed, download) = snapshots.transfers.downloaded.unzip();
         // The closure also frees the data, which can take long.

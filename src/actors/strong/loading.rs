@@ -47,7 +47,8 @@ pub(super) fn read(files: &mut ReplicaFiles, to: &mpsc::Sender<Vec<Piece>>) -> i
         Err(TrySendError::Full(batch)) => to.blocking_send(batch).ok(),
         sent => sent.ok(),
     };
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     let mut add = |piece: Piece| {
         bytes += piece.bytes();
         batch.push(piece);

@@ -36,7 +36,8 @@ thread_local! {
 
 impl LogThread {
     fn spawn() -> Option<Self> {
-        let ((jobs, queue), (started, id)) = (mpsc::channel::<Job>(), mpsc::channel());
+        let (jobs, queue) = mpsc::channel::<Job>();
+        let (started, id) = mpsc::channel();
         let run = move || {
             let _ = started.send(gettid());
             loop {
@@ -53,7 +54,8 @@ impl LogThread {
     }
 
     fn move_to_this_processor(&self) -> nix::Result<()> {
-        let (processor, mut set) = (sched_getcpu()?, CpuSet::new());
+        let processor = sched_getcpu()?;
+        let mut set = CpuSet::new();
         if self.processor.replace(Some(processor)) != Some(processor) {
             set.set(processor)?;
             sched_setaffinity(self.id, &set)?;
@@ -78,7 +80,8 @@ pub(super) fn start(write: Write) -> Result<oneshot::Receiver<io::Result<Replica
         };
         // On another processor, the write is only slower.
         let _ = log.move_to_this_processor();
-        let ((respond, result), in_use) = (oneshot::channel(), log.in_use.clone());
+        let (respond, result) = oneshot::channel();
+        let in_use = log.in_use.clone();
         let _ = log.jobs.send(Box::new(move || {
             let files = write();
             drop(in_use);

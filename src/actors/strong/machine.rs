@@ -29,8 +29,10 @@ const SIMULATED_US_PER_READING: u64 = 100;
 
 impl Machine {
     pub(super) fn new(mut machine: StateMachine, groups: &Groups) -> Self {
-        let (clock, simulated_us) = (groups.clock, Arc::<AtomicU64>::default());
-        let (is_simulated, worked_us) = (groups.arbiters.is_empty(), simulated_us.clone());
+        let clock = groups.clock;
+        let simulated_us = Arc::<AtomicU64>::default();
+        let is_simulated = groups.arbiters.is_empty();
+        let worked_us = simulated_us.clone();
         let work_us = move || if is_simulated { worked_us.fetch_add(SIMULATED_US_PER_READING, Relaxed) } else { 0 };
         machine.store.scripts.clock = Some(Box::new(move || clock.unix_us() + work_us()));
         machine.store.search_setup = Some(groups.settings.search_setup());
@@ -54,7 +56,8 @@ impl Machine {
     /// While the machine is lent, these are the counts from before.
     pub(super) fn key_counts(&self) -> KeyCounts {
         self.loan.as_ref().map(|loan| loan.counts.clone()).unwrap_or_else(|| {
-            let (store, mut databases) = (&self.store, Vec::new());
+            let store = &self.store;
+            let mut databases = Vec::new();
             let mut left = store.len();
             while left > 0 && databases.len() < usize::from(DATABASES) {
                 let count = store.count_all(databases.len() as u8);
@@ -95,7 +98,8 @@ impl Group {
     ) {
         let counts = self.machine.key_counts();
         let machine = self.machine.present.take().expect("the state machine is not lent yet");
-        let (done, simulated_us) = (start(&self.groups, machine), self.machine.simulated_us.clone());
+        let done = start(&self.groups, machine);
+        let simulated_us = self.machine.simulated_us.clone();
         let work = async move {
             let result = done.await;
             if let us @ 1.. = simulated_us.swap(0, Relaxed) {
@@ -115,7 +119,9 @@ impl Group {
         let deferred = self.machine.loan.take().into_iter().flat_map(|loan| loan.deferred);
         then(self)?;
         self.refresh_keyspaces();
-        deferred.for_each(|visit| visit(self));
+        for visit in deferred {
+            visit(self);
+        }
         Ok(())
     }
 
@@ -131,7 +137,8 @@ impl Group {
         if self.machine.is_lent() {
             return Ok(());
         }
-        let (updates, applied) = (self.replica.take_updates(), self.replica.applied().index);
+        let updates = self.replica.take_updates();
+        let applied = self.replica.applied().index;
         if updates.iter().any(|update| matches!(update, Update::UndoAfter(_))) {
             self.snapshots.is_invalid = true;
         }
@@ -144,12 +151,17 @@ impl Group {
             >= self.groups.compaction_bytes / SLICED_ENTRIES_SHARE
             || updates.iter().any(|update| matches!(update, Update::Apply(entry) if StateMachine::may_swap(entry)));
         let finish = |group: &mut Self, result: Result<Digest, Reset>| {
-            result
-                .map(|digest| digest.into_iter().for_each(|(index, digest)| group.replica.report_digest(index, digest)))
+            result.map(|digest| {
+                if let Some((index, digest)) = digest {
+                    group.replica.report_digest(index, digest);
+                }
+            })
         };
         let work = move |machine: &mut StateMachine, updates: VecDeque<Update>| {
             let mut digest = None;
-            updates.into_iter().try_for_each(|update| apply(machine, update, &mut digest))?;
+            for update in updates {
+                apply(machine, update, &mut digest)?;
+            }
             machine.confirm(applied);
             Ok(digest)
         };
@@ -184,7 +196,8 @@ fn apply(machine: &mut StateMachine, update: Update, digest: &mut Digest) -> Res
 }
 
 async fn apply_in_slices(machine: &mut StateMachine, updates: VecDeque<Update>) -> Result<Digest, Reset> {
-    let (mut digest, mut budget) = (None, SLICE_BYTES);
+    let mut digest = None;
+    let mut budget = SLICE_BYTES;
     for update in updates {
         let Update::Apply(entry) = update else {
             apply(machine, update, &mut digest)?;

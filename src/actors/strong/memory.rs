@@ -44,7 +44,8 @@ impl Groups {
 impl Group {
     /// Updates the replica's limits, and reports its memory to the node.
     pub(super) fn apply_limits(&mut self) {
-        let (data, space) = (self.machine.store.memory_bytes(), self.groups.space.as_deref());
+        let data = self.machine.store.memory_bytes();
+        let space = self.groups.space.as_deref();
         self.machine.memory_bytes_max = self.memory.unevictable_max();
         self.machine.set_spare_bytes(self.memory.node.spare_bytes());
         if self.is_main_shard {
@@ -78,7 +79,8 @@ impl Group {
 
     /// A log takes what the other logs leave of their share, and at most half of the memory that data may still use.
     fn log_bytes_max(&self, data: usize) -> usize {
-        let (node, own) = (&self.memory.node, self.memory.own());
+        let node = &self.memory.node;
+        let own = self.memory.own();
         let Some((limit, data_max)) = node.limit().zip(self.machine.memory_bytes_max) else { return usize::MAX };
         let all = (limit / LOG_SHARE).min(data_max.saturating_sub(data) / 2);
         let equal_share = all / self.groups.running.mailboxes.load().len().max(1);

@@ -120,7 +120,8 @@ pub(crate) struct Supervisor {
 
 impl Supervisor {
     fn start_missing(&mut self) {
-        let (groups, view) = (&self.groups, self.groups.view.load());
+        let groups = &self.groups;
+        let view = self.groups.view.load();
         let (Some(files), false) = (&groups.files, groups.running.is_stopping.load(Ordering::Relaxed)) else { return };
         let mut mailboxes = VecMap::clone(&groups.running.mailboxes.load());
         mailboxes.retain(|_, mailbox| !mailbox.is_closed());
@@ -132,7 +133,9 @@ impl Supervisor {
             let (mailbox, inbox) = mpsc::unbounded_channel();
             mailboxes.insert(id, mailbox);
             self.seed = remix(self.seed);
-            let (shared, files, seed) = (groups.clone(), files.clone(), self.seed);
+            let shared = groups.clone();
+            let files = files.clone();
+            let seed = self.seed;
             let was_active = view.rules.stage(id.keyspace) == Some(Stage::Active);
             let start = move || drop(spawn(lifecycle::run(shared, id, files, seed, was_active, inbox)));
             match groups.arbiters.get(id.spread(groups.arbiters.len())) {
@@ -159,6 +162,8 @@ handlers!(
     fn handle(self: &mut Supervisor, _: ViewChanged) {
         self.groups.settings.set_cluster_mode(self.groups.view.load().keyspaces.mode());
         self.start_missing();
-        self.groups.hosted().into_iter().for_each(|group| _ = self.groups.post(group, Input::ViewChanged));
+        for group in self.groups.hosted() {
+            self.groups.post(group, Input::ViewChanged);
+        }
     }
 );

@@ -81,7 +81,8 @@ impl Groups {
 
 impl Group {
     pub(super) fn local_report(&self) -> LocalReport {
-        let (now, (snapshot, logs)) = (self.groups.clock.monotonic(), self.files.sizes());
+        let now = self.groups.clock.monotonic();
+        let (snapshot, logs) = self.files.sizes();
         let lag = self.writing.unsynced_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         let problems = [self.doubt_problem(), self.refusal_problem(), self.difference_problem(), self.space_problem()];
         let with_name = |problem| format!("{}: {problem}", self.groups.shard_name(self.id));

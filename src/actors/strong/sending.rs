@@ -61,7 +61,8 @@ impl Group {
         // A reply checks the link, but doubles the frames. Reads cause many heartbeats, so only one per tick asks.
         let checks_link =
             if confirms_reads(envelope) { self.sending.checked_links.insert(peer) } else { !is_append(envelope) };
-        let (call, links) = (envelope.to_call(self.id), &self.groups.local.replications);
+        let call = envelope.to_call(self.id);
+        let links = &self.groups.local.replications;
         links[self.id.spread(links.len())].do_send(SendToPeer { peer, call, checks_link });
     }
 }

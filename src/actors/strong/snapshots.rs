@@ -22,7 +22,8 @@ impl Group {
             && let SnapshotStage::Written { file, .. } = &self.snapshots.stage
         {
             self.discard_snapshot(file.clone());
-            (self.snapshots.stage, self.snapshots.written) = (SnapshotStage::None, None);
+            self.snapshots.stage = SnapshotStage::None;
+            self.snapshots.written = None;
         }
         let has_shrunk = self.has_shrunk();
         let is_due = matches!(self.snapshots.stage, SnapshotStage::None)
@@ -32,12 +33,15 @@ impl Group {
         }
         self.snapshots.postponed_at = None;
         if is_due {
-            (self.snapshots.stage, self.snapshots.is_invalid) = (SnapshotStage::Writing, false);
+            self.snapshots.stage = SnapshotStage::Writing;
+            self.snapshots.is_invalid = false;
             self.snapshots.peak_bytes = Some(0);
             self.snapshots.begun_at = Some(self.groups.clock.monotonic());
             self.snapshots.written = self.groups.space.as_ref().map(|space| space.begin_snapshot());
-            let ((at, lineage), (head, cursor)) = (self.replica.begin_snapshot(), self.machine.begin_snapshot());
-            let (files, position) = (self.files.clone(), encode_payload(&at));
+            let (at, lineage) = self.replica.begin_snapshot();
+            let (head, cursor) = self.machine.begin_snapshot();
+            let files = self.files.clone();
+            let position = encode_payload(&at);
             let create = move || {
                 let file = files.create_snapshot()?;
                 file.append(&position).and_then(|()| file.append(&head)).map(|()| Arc::new(file))
@@ -51,7 +55,8 @@ impl Group {
 
     /// Returns true if more than half of the data has been deleted since the last snapshot, and that is worth freeing.
     fn has_shrunk(&mut self) -> bool {
-        let ((snapshot, logs), live) = (self.files.sizes(), self.machine.store.live_bytes() as u64);
+        let (snapshot, logs) = self.files.sizes();
+        let live = self.machine.store.live_bytes() as u64;
         let peak = self.snapshots.peak_bytes.get_or_insert(snapshot + logs);
         *peak = live.max(*peak);
         (*peak).min(snapshot + logs) > 2 * live + self.groups.compaction_bytes / 2
@@ -60,7 +65,8 @@ impl Group {
     /// Writes wait while the old log is synced and its unapplied entries are copied to the new one. Returns true, and
     /// syncs in the background, if that would take long now.
     fn postpone(&mut self) -> bool {
-        let (unsynced, now) = (self.files.unsynced_bytes(), self.groups.clock.monotonic());
+        let unsynced = self.files.unsynced_bytes();
+        let now = self.groups.clock.monotonic();
         let is_urgent =
             self.replica.wants_snapshot() || self.groups.space.as_ref().is_some_and(|it| it.room() >= Room::NoUploads);
         let is_postponed = !is_urgent
@@ -77,7 +83,8 @@ impl Group {
         let threshold = self.groups.compaction_bytes + self.replica.id() % self.groups.compaction_bytes / 2;
         let is_due = has_shrunk || self.files.needs_compaction(threshold);
         let Some(space) = &self.groups.space else { return is_due };
-        let ((snapshot, logs), live) = (self.files.sizes(), self.machine.store.live_bytes() as u64);
+        let (snapshot, logs) = self.files.sizes();
+        let live = self.machine.store.live_bytes() as u64;
         let has_paused = || self.snapshots.begun_at.is_none_or(|at| self.groups.clock.monotonic() >= at + PAUSE_MIN);
         (is_due || space.needs_compaction(snapshot, logs, live) && has_paused())
             && space.fits(live.min(snapshot + logs))
@@ -88,8 +95,11 @@ impl Group {
         if !self.snapshots.is_invalid {
             self.machine.store.continue_snapshot(&mut cursor, &mut page);
         }
-        let (is_last, executed) = (page.is_empty(), self.replica.executed());
-        self.snapshots.written.iter_mut().for_each(|written| written.add(page.len() as u64));
+        let is_last = page.is_empty();
+        let executed = self.replica.executed();
+        if let Some(written) = &mut self.snapshots.written {
+            written.add(page.len() as u64);
+        }
         let space = self.groups.space.clone();
         let trailer = if is_last {
             Some(encode_payload(&Trailer { lineage: lineage.clone(), complete_at: executed }))
@@ -97,7 +107,9 @@ impl Group {
             None
         };
         let write = move || {
-            space.iter().for_each(|space| space.prepare_write(page.len() as u64));
+            if let Some(space) = &space {
+                space.prepare_write(page.len() as u64);
+            }
             file.append(&page)?;
             if let Some(trailer) = trailer {
                 file.append(&trailer)?;
@@ -134,7 +146,8 @@ impl Group {
             self.snapshots.stage = SnapshotStage::Writing;
             let files = self.files.clone();
             self.spawn(self.groups.blocking(move || files.remove_obsolete()), |group, result| {
-                (group.snapshots.stage, group.snapshots.written) = (SnapshotStage::None, None);
+                group.snapshots.stage = SnapshotStage::None;
+                group.snapshots.written = None;
                 Ok(result?)
             });
         }

@@ -54,7 +54,8 @@ impl Group {
             let (sender, requests) = mpsc::channel(WINDOW_BLOCKS_MAX);
             self.snapshots.transfers.uploads.retain(|_, sender| !sender.is_closed());
             self.snapshots.transfers.uploads.insert(reader, sender);
-            let (groups, last_index) = (self.groups.clone(), self.replica.status().last_index);
+            let groups = self.groups.clone();
+            let last_index = self.replica.status().last_index;
             let task = spawn_with_result(send_blocks(groups, self.files.clone(), index, last_index, requests));
             self.spawn(task, |group, result| {
                 if let Ok(Err(error)) = result {
@@ -70,9 +71,10 @@ impl Group {
     }
 
     pub(super) fn download(&mut self, offer: SnapshotOffer) {
-        let (transfers, space) = (&mut self.snapshots.transfers, self.groups.space.as_deref());
-        let (free, keeps_old_files) =
-            (space.map_or(u64::MAX, Space::free_bytes), self.replica.set_aside_cause().is_some());
+        let transfers = &mut self.snapshots.transfers;
+        let space = self.groups.space.as_deref();
+        let free = space.map_or(u64::MAX, Space::free_bytes);
+        let keeps_old_files = self.replica.set_aside_cause().is_some();
         if transfers.is_downloading {
             return;
         } else if space.is_some_and(|space| space.room() == Room::Critical) {
@@ -81,7 +83,8 @@ impl Group {
         } else if keeps_old_files && transfers.lacked_room_at.is_some_and(|lacked| free <= lacked + MORE_ROOM_BYTES) {
             return;
         }
-        (transfers.is_downloading, transfers.lacked_room_at) = (true, None);
+        transfers.is_downloading = true;
+        transfers.lacked_room_at = None;
         let state = HardState { term: offer.term(), ..self.replica.hard_state() };
         let download =
             Download { groups: self.groups.clone(), id: self.id, offer: offer.clone(), state, keeps_old_files };
@@ -153,9 +156,11 @@ impl Download {
             let request = Arc::new(GroupRequest::ReadSnapshot { reader: state.replica, index: offer.index, block });
             groups.ask_through(&groups.bulk_links, &offer.node, *id, &request).await
         };
-        let (mut numbers, mut responses, mut window) = (0.., FuturesOrdered::new(), 1_usize);
-        let (mut pieces, window_bytes) =
-            (Vec::new(), groups.settings.memory.share(WINDOW_SHARE, 4 * PIECE_BYTES, WINDOW_BYTES_MAX));
+        let mut numbers = 0..;
+        let mut responses = FuturesOrdered::new();
+        let mut window = 1_usize;
+        let mut pieces = Vec::new();
+        let window_bytes = groups.settings.memory.share(WINDOW_SHARE, 4 * PIECE_BYTES, WINDOW_BYTES_MAX);
         while !copy.is_complete() {
             responses.extend(numbers.by_ref().take(window.saturating_sub(responses.len())).map(&request));
             let response = groups.clock.timeout_at(groups.clock.monotonic() + REQUEST_TIMEOUT, responses.next()).await;

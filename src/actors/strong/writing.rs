@@ -26,9 +26,10 @@ impl Group {
         }
         let snapshot = self.snapshot_to_install();
         let Some(write) = self.replica.take_write() else { return };
-        let (mut files, sync) = (self.files.clone(), write.must_sync || self.groups.fsync == Fsync::Always);
-        let (space, bytes) =
-            (self.groups.space.clone(), write.block.entries.iter().map(|entry| entry.data.len() as u64).sum());
+        let mut files = self.files.clone();
+        let sync = write.must_sync || self.groups.fsync == Fsync::Always;
+        let space = self.groups.space.clone();
+        let bytes = write.block.entries.iter().map(|entry| entry.data.len() as u64).sum();
         let now = *self.writing.write_began.insert(self.groups.clock.monotonic());
         self.writing.write_bytes = bytes;
         let awaits_sync = self.sync_lag(now) > SYNC_LAG_MAX;
@@ -40,7 +41,9 @@ impl Group {
             if awaits_sync {
                 files.await_sync()?;
             }
-            space.iter().for_each(|space| space.prepare_write(bytes));
+            if let Some(space) = &space {
+                space.prepare_write(bytes);
+            }
             if write.starts_file { files.start_log(&write.block) } else { files.append(&write.block, sync) }?;
             snapshot.map_or(Ok(()), |snapshot| files.install_snapshot(&snapshot))?;
             Ok(files)

@@ -16,7 +16,8 @@ use crate::admin::error::ApiError;
 use crate::admin::refuse;
 
 pub(super) async fn serve(handles: web::Data<Handles>, request: HttpRequest) -> Result<HttpResponse, ApiError> {
-    let (blobs, hash) = (handles.blobs(), super::hash_in_path(&request)?);
+    let blobs = handles.blobs();
+    let hash = super::hash_in_path(&request)?;
     let size = blobs.stat(hash).await?.ok_or(BlobError::NotFound)?;
     let etag = EntityTag::new_strong(hash.to_string());
     let mut response = HttpResponse::Ok();

@@ -37,7 +37,8 @@ pub(super) async fn status(handles: web::Data<Handles>, request: HttpRequest) ->
 }
 
 pub(super) async fn append(handles: web::Data<Handles>, request: HttpRequest, body: web::Payload) -> Response {
-    let (id, query) = (upload_id(&request)?, Query::parse(request.query_string(), &["offset"])?);
+    let id = upload_id(&request)?;
+    let query = Query::parse(request.query_string(), &["offset"])?;
     let offset = query.read("offset", "a whole number", |text| text.parse().ok())?;
     let offset = offset.ok_or_else(|| ApiError::malformed("`offset` is required"))?;
     check_size(&request, offset)?;

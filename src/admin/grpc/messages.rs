@@ -107,7 +107,8 @@ fn variant_name(variant: impl Serialize) -> String {
 }
 
 pub(super) fn decode_route(route: proto::Route) -> RouteSpec {
-    let (retry, retention) = (route.retry.unwrap_or_default(), route.retention.unwrap_or_default());
+    let retry = route.retry.unwrap_or_default();
+    let retention = route.retention.unwrap_or_default();
     RouteSpec {
         kind: given(route.r#type).into(),
         url: route.url.into(),

@@ -137,9 +137,11 @@ impl Server {
             must_close: CancellationToken::new(),
         });
         let service = service_fn(|request| {
-            let (server, client) = (self.clone(), client.clone());
+            let server = self.clone();
+            let client = client.clone();
             async move {
-                let (handles, call) = (&server.handles, pin!(server.call(&client, request)));
+                let handles = &server.handles;
+                let call = pin!(server.call(&client, request));
                 let response = client.freeze.run(&handles.clock, &handles.view, call).await.unwrap_or_else(|| {
                     client.must_close.cancel();
                     Err(Error::from(FROZEN.with_outcome(Applied::Unknown)).into())
@@ -167,7 +169,8 @@ impl Server {
     }
 
     async fn call(&self, client: &Client, request: Request<Incoming>) -> Result<Response<tonic::body::Body>, Status> {
-        let (handles, (head, body)) = (&self.handles, request.into_parts());
+        let handles = &self.handles;
+        let (head, body) = request.into_parts();
         let _in_flight = handles.services().drain.track_http_request();
         let chunks = body.into_data_stream().map_err(|error| PayloadError::Io(io::Error::other(error)));
         if let Some(method) = head.uri.path().strip_prefix(health::PATH) {

@@ -102,7 +102,8 @@ impl Service {
         Call { method, endpoint, body_bytes, action }: Call,
         work: impl AsyncFnOnce(Records<'_>) -> Result<T, Error> + 'static,
     ) -> Reply<T> {
-        let (handles, user) = (self.handles.clone(), self.user.clone());
+        let handles = self.handles.clone();
+        let user = self.user.clone();
         let changes_route = method != "GET" && matches!(endpoint, Endpoint::Route(_));
         // A separate task finishes the change even if the client cancels the call.
         let task = spawn_with_result(async move {
@@ -193,7 +194,8 @@ impl Service {
     }
 
     async fn put_job(&self, request: proto::PutJobRequest) -> Reply<proto::PutJobResponse> {
-        let (bytes, proto::PutJobRequest { collection, job }) = (request.encoded_len(), request);
+        let bytes = request.encoded_len();
+        let proto::PutJobRequest { collection, job } = request;
         let call = Call::new("POST", Endpoint::Jobs(collection.clone()), bytes)?;
         let spec = decode_job(job.unwrap_or_default())?;
         let put = self.run(call, async move |records| create::put(records, Collection::new(&collection)?, spec).await);
@@ -201,7 +203,8 @@ impl Service {
     }
 
     async fn put_jobs(&self, request: proto::PutJobsRequest) -> Reply<proto::PutJobsResponse> {
-        let (bytes, proto::PutJobsRequest { collection, jobs }) = (request.encoded_len(), request);
+        let bytes = request.encoded_len();
+        let proto::PutJobsRequest { collection, jobs } = request;
         let call = Call::new("POST", Endpoint::Jobs(collection.clone()), bytes)?;
         // One job too many is enough for the request to be refused.
         let specs = jobs.into_iter().take(JOBS_MAX + 1).map(decode_job).collect::<Result<Vec<_>, _>>()?;
@@ -234,7 +237,9 @@ impl Service {
 
     async fn list_jobs(&self, request: proto::ListJobsRequest) -> Reply<proto::ListJobsResponse> {
         let proto::ListJobsRequest { collection, state, from_ms, to_ms, cursor, limit } = request;
-        let (from, to, count) = (text(from_ms), text(to_ms), text(limit));
+        let from = text(from_ms);
+        let to = text(to_ms);
+        let count = text(limit);
         let parameters = [("state", &*state), ("from", &from), ("to", &to), ("cursor", &cursor), ("limit", &count)];
         let call = Call::list(Endpoint::Jobs(collection.clone()), &parameters)?;
         let query = parameters.into_iter().try_fold(Query::first_page(), Query::with);

@@ -73,8 +73,14 @@ impl Selector {
             _ if is("resetkeys") => self.keys.clear(),
             _ if is("allchannels") || is("&*") => self.channels = vec![b"*".to_vec()],
             _ if is("resetchannels") => self.channels.clear(),
-            _ if is("allcommands") || is("+@all") => (self.allows_other_commands, self.commands) = (true, Vec::new()),
-            _ if is("nocommands") || is("-@all") => (self.allows_other_commands, self.commands) = (false, Vec::new()),
+            _ if is("allcommands") || is("+@all") => {
+                self.allows_other_commands = true;
+                self.commands = Vec::new();
+            }
+            _ if is("nocommands") || is("-@all") => {
+                self.allows_other_commands = false;
+                self.commands = Vec::new();
+            }
             _ if is("alldbs") => {}
             _ if is("resetdbs") => return Err(NO_DATABASE_RULES.into()),
             [b'd' | b'D', b'b' | b'B', b'=', ..] => return Err(NO_DATABASE_RULES.into()),
@@ -196,7 +202,9 @@ impl Selector {
             };
             put_rule(keys, mark, pattern);
         }
-        self.channels.iter().for_each(|pattern| put_rule(channels, "&", pattern));
+        for pattern in &self.channels {
+            put_rule(channels, "&", pattern);
+        }
         texts
     }
 
@@ -205,7 +213,9 @@ impl Selector {
         if !self.has_all_channels() {
             put_rule(&mut text, "resetchannels", b"");
         }
-        [channels, commands].iter().filter(|part| !part.is_empty()).for_each(|part| put_rule(&mut text, "", part));
+        for part in [channels, commands].iter().filter(|part| !part.is_empty()) {
+            put_rule(&mut text, "", part);
+        }
         text
     }
 }

@@ -111,7 +111,8 @@ proptest! {
         pattern in r"[ab*?\[\\]{0,3}\*?", key in r"[ab*?\[\\]{0,4}", at in 0..5_usize,
     ) {
         let rules = rules(&format!("~{pattern}"));
-        let (selector, key) = (&rules.selectors()[0], key.as_bytes());
+        let selector = &rules.selectors()[0];
+        let key = key.as_bytes();
         if selector.allows_prefix(&key[..key.len().min(at)], KeyAccess::READ) {
             prop_assert!(selector.allows_key(key, KeyAccess::READ));
         }

@@ -45,10 +45,14 @@ mod tests {
     proptest! {
         #[test]
         fn threads_together_keep_the_rate(rate in 1u64..5000, threads in 1u64..9) {
-            let (end, mut due) = (1_000_000_000, Vec::new());
+            let end = 1_000_000_000;
+            let mut due = Vec::new();
             for n in 0..threads {
                 let mut arrivals = Arrivals::new(rate, Share { n, of: threads });
-                prop_assert_eq!(arrivals.left(end), (0..rate).skip(n as usize).step_by(threads as usize).count() as u64);
+                prop_assert_eq!(
+                    arrivals.left(end),
+                    (0..rate).skip(n as usize).step_by(threads as usize).count() as u64
+                );
                 while arrivals.due() < end {
                     due.push(arrivals.due());
                     arrivals.advance();

@@ -52,7 +52,9 @@ fn fetch_topology(node: SocketAddr, login: &[u8]) -> io::Result<Value> {
     stream.set_read_timeout(Some(CONNECT_MAX))?;
     stream.write_all(&[login, b"*2\r\n$7\r\nCLUSTER\r\n$5\r\nSLOTS\r\n"].concat())?;
     let mut awaits_login = !login.is_empty();
-    let (mut reader, mut buffer, mut chunk) = (ReplyReader::new(TOPOLOGY_BYTES_MAX), BytesMut::new(), [0; 4096]);
+    let mut reader = ReplyReader::new(TOPOLOGY_BYTES_MAX);
+    let mut buffer = BytesMut::new();
+    let mut chunk = [0; 4096];
     loop {
         if let Some(value) = reader.next(&mut buffer).map_err(io::Error::other)? {
             if std::mem::take(&mut awaits_login) {

@@ -114,7 +114,9 @@ pub(crate) struct Mix {
 impl Mix {
     /// Resolves command names for a protocol. Fails on an unknown or repeated name.
     pub(crate) fn new(text: &MixText, protocol: Protocol) -> Result<Self, String> {
-        let (mut commands, mut ends, mut sum) = (Vec::new(), Vec::new(), 0);
+        let mut commands = Vec::new();
+        let mut ends = Vec::new();
+        let mut sum = 0;
         for (name, weight) in &text.0 {
             let known = protocol.commands();
             let Some((_, command)) = known.iter().find(|(known, _)| known == name) else {
@@ -161,7 +163,8 @@ mod tests {
     #[test]
     fn command_frequencies_match_weights() {
         let mix = Mix::new(&"get:90,set:9,incr".parse().unwrap(), Protocol::Resp).unwrap();
-        let (mut rng, mut seen) = (SmallRng::seed_from_u64(1), [0u32; 3]);
+        let mut rng = SmallRng::seed_from_u64(1);
+        let mut seen = [0u32; 3];
         for _ in 0..100_000 {
             seen[mix.sample(&mut rng)] += 1;
         }

@@ -132,7 +132,8 @@ impl Encoder {
     }
 
     fn value(&self, out: &mut Vec<u8>, command: Command, key: u64, bytes: usize) {
-        let (start, end) = (out.len(), out.len() + bytes);
+        let start = out.len();
+        let end = out.len() + bytes;
         self.key(out, command, key);
         match out.len() {
             filled if filled < end => out.extend_from_slice(&self.filler[filled - start..bytes]),
@@ -142,7 +143,8 @@ impl Encoder {
 
     /// Returns true if `chunk` matches the key's expected value at offset `at`.
     pub(crate) fn is_value(&self, key: u64, at: usize, chunk: &[u8]) -> bool {
-        let (prefix, digits) = (&self.prefixes[0], digits(key));
+        let prefix = &self.prefixes[0];
+        let digits = digits(key);
         let own = prefix.iter().chain(&digits).skip(at);
         let in_key = (prefix.len() + DIGITS).saturating_sub(at).min(chunk.len());
         own.zip(chunk).all(|(own, actual)| own == actual) && chunk[in_key..].iter().all(|byte| *byte == b'x')
@@ -225,7 +227,8 @@ mod tests {
 
         #[test]
         fn verifies_values_in_chunks(key in 0u64..1_000_000, bytes in 0usize..64, at in 0usize..64, broken in 0usize..64) {
-            let (encoder, mut value) = (Encoder::new(Protocol::Resp, "k:", 64, None), Vec::new());
+            let encoder = Encoder::new(Protocol::Resp, "k:", 64, None);
+            let mut value = Vec::new();
             encoder.value(&mut value, Command::Set, key, bytes);
             prop_assert_eq!(value.len(), bytes);
             let at = at.min(bytes);

@@ -105,7 +105,8 @@ mod tests {
         fn single_pass_visits_each_key_once(space in 1u64..300, of in 1u64..40) {
             let mut visited = Vec::new();
             for n in 0..of {
-                let (mut keys, mut rng) = (Keys::walk(space, Share { n, of }, Rounds::One), rng());
+                let mut keys = Keys::walk(space, Share { n, of }, Rounds::One);
+                let mut rng = rng();
                 visited.extend(std::iter::from_fn(|| keys.next(&mut rng)));
             }
             visited.sort_unstable();
@@ -115,7 +116,8 @@ mod tests {
         #[test]
         fn keys_are_in_range(space in 1u64..300, n in 0u64..40, more in 1u64..40) {
             for distribution in [Distribution::Uniform, Distribution::Zipfian, Distribution::Sequential] {
-                let (mut keys, mut rng) = (Keys::new(distribution, space, 0.99, Share { n, of: n + more }), rng());
+                let mut keys = Keys::new(distribution, space, 0.99, Share { n, of: n + more });
+                let mut rng = rng();
                 for _ in 0..500 {
                     prop_assert!(keys.next(&mut rng).is_some_and(|key| key < space));
                 }
@@ -132,8 +134,10 @@ mod tests {
 
     #[test]
     fn frequencies_follow_zipfs_law() {
-        let (space, draws) = (1000, 200_000);
-        let (mut keys, mut rng) = (Keys::new(Distribution::Zipfian, space, 0.99, Share { n: 0, of: 1 }), rng());
+        let space = 1000;
+        let draws = 200_000;
+        let mut keys = Keys::new(Distribution::Zipfian, space, 0.99, Share { n: 0, of: 1 });
+        let mut rng = rng();
         let mut seen = vec![0u32; space as usize];
         for _ in 0..draws {
             seen[keys.next(&mut rng).unwrap() as usize] += 1;
@@ -148,7 +152,8 @@ mod tests {
 
     #[test]
     fn uniform_draws_reach_every_key_about_as_often() {
-        let (mut keys, mut rng) = (Keys::new(Distribution::Uniform, 100, 1.0, Share { n: 0, of: 1 }), rng());
+        let mut keys = Keys::new(Distribution::Uniform, 100, 1.0, Share { n: 0, of: 1 });
+        let mut rng = rng();
         let mut seen = [0u32; 100];
         for _ in 0..100_000 {
             seen[keys.next(&mut rng).unwrap() as usize] += 1;

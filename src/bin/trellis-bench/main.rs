@@ -88,7 +88,8 @@ fn run_benchmark(arguments: &Arguments) -> Result<u64, Failure> {
         for server in &servers {
             for phase in Phase::loads(arguments.protocol, &mix) {
                 let loaded = run_with_progress(arguments, server, phase, "loading")?;
-                let (stored, errors) = (loaded.tally.successes(), &loaded.tally.errors);
+                let stored = loaded.tally.successes();
+                let errors = &loaded.tally.errors;
                 if stored != arguments.keys {
                     let message =
                         format!("{}: {stored} of {} keys were stored; {errors:?}", server.name, arguments.keys);
@@ -136,7 +137,8 @@ fn servers(arguments: &Arguments) -> Result<Vec<Server>, Failure> {
 
 /// Runs a phase, showing progress on a terminal.
 fn run_with_progress(arguments: &Arguments, server: &Server, phase: Phase, label: &str) -> Result<Run, Failure> {
-    let (mut last, is_terminal) = (0, io::stderr().is_terminal());
+    let mut last = 0;
+    let is_terminal = io::stderr().is_terminal();
     let done = run(arguments, server, phase, &mut |replies, errors| {
         if is_terminal {
             // Overwrite the previous progress line. Write errors are harmless.

@@ -148,7 +148,8 @@ impl Pipeline {
             if !is_login_ok(&bytes[..end]) {
                 return Err(ProtocolError);
             }
-            (bytes, self.awaits_login) = (&bytes[end + 1..], false);
+            bytes = &bytes[end + 1..];
+            self.awaits_login = false;
         }
         let mut replies = 0;
         while !bytes.is_empty() {
@@ -204,7 +205,8 @@ mod tests {
 
     /// Simulates a memcached server on which every read is a hit.
     fn replies(requests: &[u8]) -> Vec<u8> {
-        let (text, mut out) = (String::from_utf8(requests.to_vec()).unwrap(), String::new());
+        let text = String::from_utf8(requests.to_vec()).unwrap();
+        let mut out = String::new();
         let mut lines = text.split("\r\n").filter(|line| !line.is_empty());
         while let Some(line) = lines.next() {
             let words: Vec<&str> = line.split(' ').collect();
@@ -227,12 +229,14 @@ mod tests {
             let workload = workload(Protocol::Memcached, "get,mg:2,ms:3");
             let mut rng = SmallRng::seed_from_u64(seed);
             let keys = Keys::new(Distribution::Uniform, 1000, 1.0, Share { n: 0, of: 1 });
-            let (mut pipe, mut tally) = (Pipeline::new(&workload, keys, None, count), Tally::new(3, 0));
+            let mut pipe = Pipeline::new(&workload, keys, None, count);
+            let mut tally = Tally::new(3, 0);
             for _ in 0..count {
                 prop_assert!(pipe.queue_request(&workload, &mut rng, 5));
             }
             let replies = replies(pipe.unsent());
-            let (mut buffer, mut whole) = (vec![0; 4096], 0);
+            let mut buffer = vec![0; 4096];
+            let mut whole = 0;
             for chunk in replies.chunks(cut) {
                 let leftover = pipe.restore(&mut buffer);
                 buffer[leftover..leftover + chunk.len()].copy_from_slice(chunk);
@@ -248,7 +252,8 @@ mod tests {
     fn resets_after_a_broken_connection() {
         let workload = workload(Protocol::Resp, "get");
         let keys = Keys::walk(10, Share { n: 0, of: 1 }, Rounds::Endless);
-        let (mut pipe, mut tally) = (Pipeline::new(&workload, keys, None, 2), Tally::new(1, 0));
+        let mut pipe = Pipeline::new(&workload, keys, None, 2);
+        let mut tally = Tally::new(1, 0);
         let mut rng = SmallRng::seed_from_u64(1);
         for _ in 0..2 {
             assert!(pipe.queue_request(&workload, &mut rng, 1));

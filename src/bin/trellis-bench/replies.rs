@@ -225,8 +225,11 @@ mod tests {
 
     /// Parses replies that arrive in the given chunks.
     fn parse_all(protocol: Protocol, commands: &[Command], pieces: &[&[u8]]) -> Result<Vec<Outcome>, ProtocolError> {
-        let (encoder, mut counter, mut rest) = (encoder(), ReplyParser::new(protocol, true), Vec::new());
-        let (mut outcomes, mut commands) = (Vec::new(), commands.iter().peekable());
+        let encoder = encoder();
+        let mut counter = ReplyParser::new(protocol, true);
+        let mut rest = Vec::new();
+        let mut outcomes = Vec::new();
+        let mut commands = commands.iter().peekable();
         for piece in pieces {
             rest.extend_from_slice(piece);
             while let Some(command) = commands.peek().filter(|_| !rest.is_empty()) {

@@ -53,7 +53,8 @@ fn latencies(latencies: &Histogram<u64>) -> Json {
 pub(crate) fn json_of(run: &Run, server: &Server, arguments: &Arguments, mix: &Mix) -> Json {
     let tally = &run.tally;
     let commands = mix.commands().iter().zip(&tally.commands).map(|(command, command_stats)| {
-        let (successes, misses) = (command_stats.latencies.len(), command_stats.misses);
+        let successes = command_stats.latencies.len();
+        let misses = command_stats.misses;
         let formatted =
             json!({ "successes": successes, "misses": misses, "latency_us": latencies(&command_stats.latencies) });
         (arguments.protocol.name(*command).to_owned(), formatted)
@@ -123,7 +124,8 @@ pub(crate) fn run_table(run: &Run, arguments: &Arguments, mix: &Mix) -> String {
         let misses = run.tally.commands.iter().map(|command_stats| command_stats.misses).sum();
         row("all", run.tally.successes(), misses, &run.tally.latencies());
     }
-    let (server, own) = (number(run.server_micros(), 2), number(run.own_micros(), 2));
+    let server = number(run.server_micros(), 2);
+    let own = number(run.own_micros(), 2);
     let mut formatted = format!("{table}\nprocessor us a request: server {server}, generator {own}\n");
     for (error, count) in &run.tally.errors {
         formatted.push_str(&format!("failed: {count} {error}\n"));
@@ -177,7 +179,8 @@ pub(crate) fn comparison(rounds: &[(Server, Vec<Run>)]) -> String {
         "own us",
         "failed",
     ];
-    let (mut table, first) = (table(&header), Rounds(&rounds[0].1));
+    let mut table = table(&header);
+    let first = Rounds(&rounds[0].1);
     for (server, runs) in rounds {
         let results = Rounds(runs);
         let rates = results.rates();
@@ -215,11 +218,13 @@ pub(crate) fn json_compared(rounds: &[(Server, Vec<Run>)]) -> Json {
         let percentiles: serde_json::Map<String, Json> = PERCENTILES
             .iter()
             .map(|(name, quantile)| {
-                let (own, theirs) = (results.percentile(*quantile), first.percentile(*quantile));
+                let own = results.percentile(*quantile);
+                let theirs = first.percentile(*quantile);
                 ((*name).to_owned(), json!({ "us": of(&own), "ratio": formatted(ratio(&own, &theirs)) }))
             })
             .collect();
-        let (cpu, first_cpu) = (results.figures(Run::server_micros), first.figures(Run::server_micros));
+        let cpu = results.figures(Run::server_micros);
+        let first_cpu = first.figures(Run::server_micros);
         json!({
             "server": server.name,
             "rate": of(&results.rates()),

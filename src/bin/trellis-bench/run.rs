@@ -85,7 +85,9 @@ impl Server {
 
     fn endpoints(&self, cluster: bool, login: &[u8]) -> Result<Endpoints, Failure> {
         if !login.is_empty() {
-            self.addresses.iter().try_for_each(|address| try_login(*address, login))?;
+            for address in &self.addresses {
+                try_login(*address, login)?;
+            }
         }
         if cluster {
             let owners = cluster::owners(self.addresses[0], login).map_err(Failure::Unreachable)?;
@@ -149,11 +151,15 @@ pub(crate) fn run(
     thread::scope(|scope| {
         let mut before = (from == 0).then(|| (cpu_time(&pids), cpu::own()));
         for (n, connections) in groups.into_iter().enumerate() {
-            let (workload, progress, sender) = (&workload, &progress[n], sender.clone());
+            let workload = &workload;
+            let progress = &progress[n];
+            let sender = sender.clone();
             scope.spawn(move || work(workload, task(n), clock, progress, connections, &sender));
         }
         drop(sender);
-        let (mut tally, mut left, mut report_at) = (Tally::new(workload.mix.commands().len(), from), threads, 0);
+        let mut tally = Tally::new(workload.mix.commands().len(), from);
+        let mut left = threads;
+        let mut report_at = 0;
         while left > 0 {
             let wake_at = if before.is_none() { from } else { report_at };
             match receiver.recv_timeout(clock.until(wake_at).min(PROGRESS_INTERVAL)) {
@@ -177,7 +183,8 @@ pub(crate) fn run(
         }
         let (server_before, own_before) = before.unwrap_or_default();
         let used = |now: Option<Duration>, before: Option<Duration>| now?.checked_sub(before?);
-        let (server, own) = (used(cpu_time(&pids), server_before), used(cpu::own(), own_before));
+        let server = used(cpu_time(&pids), server_before);
+        let own = used(cpu::own(), own_before);
         Ok(Run { tally, server, own })
     })
 }

@@ -51,7 +51,8 @@ impl FromStr for Sizes {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if let Some((from, to)) = text.split_once('-') {
-            let (from, to) = (size(from)?, size(to)?);
+            let from = size(from)?;
+            let to = size(to)?;
             return if from <= to { Ok(Self::Range(from, to)) } else { Err("the minimum exceeds the maximum".into()) };
         }
         if !text.contains(':') {
@@ -100,7 +101,8 @@ mod tests {
 
     #[test]
     fn size_frequencies_match_weights() {
-        let (sizes, mut rng): (Sizes, _) = ("64:90,4kb:10".parse().unwrap(), SmallRng::seed_from_u64(1));
+        let sizes: Sizes = "64:90,4kb:10".parse().unwrap();
+        let mut rng = SmallRng::seed_from_u64(1);
         let large = (0..100_000).filter(|_| sizes.sample(&mut rng) == 4096).count();
         assert!(large.abs_diff(10_000) < 500, "{large}");
     }

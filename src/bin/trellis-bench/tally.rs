@@ -135,7 +135,8 @@ mod tests {
                 }
                 tally
             };
-            let (whole, (first, second)) = (count(&latencies), latencies.split_at(split.min(latencies.len())));
+            let whole = count(&latencies);
+            let (first, second) = latencies.split_at(split.min(latencies.len()));
             let mut merged = count(first);
             merged.merge(&count(second));
             prop_assert_eq!(merged.successes() + merged.failures(), latencies.len() as u64);

@@ -130,7 +130,8 @@ impl<'a> Worker<'a> {
     /// Runs until the task completes or times out. Only poll and timer errors are returned; connection errors are
     /// counted.
     pub(crate) fn run(mut self) -> io::Result<Tally> {
-        let (mut events, mut buffer) = (Events::with_capacity(EVENTS), vec![0; READ_BYTES]);
+        let mut events = Events::with_capacity(EVENTS);
+        let mut buffer = vec![0; READ_BYTES];
         for n in 0..self.connections.len() {
             self.refill(n);
         }
@@ -207,7 +208,8 @@ impl<'a> Worker<'a> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 Err(_) => return self.disconnect(n),
             };
-            let (now, before) = (self.clock.now(), self.tally.failures());
+            let now = self.clock.now();
+            let before = self.tally.failures();
             let arrived = connection.pipe.on_input(&buffer[..leftover + read], now, self.workload, &mut self.tally);
             let Ok(replies) = arrived else { return self.disconnect(n) };
             if replies > 0 {
@@ -280,7 +282,8 @@ impl<'a> Worker<'a> {
 
     /// The next connection with room for a request.
     fn next_free(&mut self) -> Option<usize> {
-        let (count, depth) = (self.connections.len(), self.task.depth);
+        let count = self.connections.len();
+        let depth = self.task.depth;
         let free =
             |connection: &Connection| connection.is_up && !connection.is_done && connection.pipe.pending() < depth;
         let n = (self.on_ready..self.on_ready + count).map(|n| n % count).find(|n| free(&self.connections[*n]))?;
@@ -304,9 +307,11 @@ impl<'a> Worker<'a> {
 
     /// Closes a connection, fails its pending requests and schedules a reconnection.
     fn disconnect(&mut self, n: usize) {
-        let (connection, before) = (&mut self.connections[n], self.tally.failures());
+        let connection = &mut self.connections[n];
+        let before = self.tally.failures();
         connection.pipe.fail_pending(BROKEN, self.workload, &mut self.tally);
-        (connection.stream, connection.is_up) = (None, false);
+        connection.stream = None;
+        connection.is_up = false;
         connection.retry_at = self.clock.now().saturating_add(RECONNECT_EVERY);
         self.progress.errors.fetch_add(self.tally.failures() - before, Ordering::Relaxed);
     }

@@ -290,7 +290,9 @@ impl Writer {
     pub(crate) fn add_blob(self, hash: BlobHash, chunks: &[PathBuf]) -> io::Result<Self> {
         let name = blob_name(hash);
         let copied = self.folder.create(&name).and_then(|mut file| {
-            chunks.iter().try_for_each(|chunk| io::copy(&mut File::open(chunk)?, &mut file).map(drop))?;
+            for chunk in chunks.iter() {
+                io::copy(&mut File::open(chunk)?, &mut file).map(drop)?;
+            }
             file.finish()
         });
         copied.map_err(|error| self.folder.error(&name, &error))?;
@@ -378,7 +380,8 @@ impl Reader {
         let mut reader = Self::open_entries(folder, summary)?;
         let mut found = 0;
         while let Some(block) = reader.next_block()? {
-            let (at, entries) = (reader.at, reader.read(&block)?);
+            let at = reader.at;
+            let entries = reader.read(&block)?;
             found += entries.len() as u64;
             match entries.first().and_then(|entry| Section::of(&entry.key)) {
                 Some(section) => reader.record_blocks.push((section, at)),
@@ -396,11 +399,13 @@ impl Reader {
 
     /// Returns the blobs, after checking each file against its hash.
     pub(crate) fn verify_blobs(&mut self) -> io::Result<Vec<BlobHash>> {
-        let (mut hashes, mut buffer) = (Vec::new(), vec![0; HASH_BUFFER_BYTES]);
+        let mut hashes = Vec::new();
+        let mut buffer = vec![0; HASH_BUFFER_BYTES];
         for offset in self.blocks_of(Section::Blobs) {
             for (_, value) in self.read_records(offset)? {
                 let hash: BlobHash = String::from_utf8_lossy(&value).parse().map_err(|_| self.damaged())?;
-                let (name, mut digest) = (blob_name(hash), Context::new(&SHA256));
+                let name = blob_name(hash);
+                let mut digest = Context::new(&SHA256);
                 let named = |error: io::Error| self.folder.error(&name, &error);
                 let (mut file, _) = self.folder.open(&name).map_err(named)?;
                 while let read @ 1.. = file.read(&mut buffer).map_err(named)? {
@@ -528,11 +533,13 @@ fn read_header(folder: &dyn Folder, name: &str, kind: Kind) -> io::Result<(FileH
 
 /// Decodes a block's entries without copying keys or values.
 pub(crate) fn entries(content: &Bytes) -> Option<Vec<Entry>> {
-    let (mut rest, mut entries) = (&content[..], Vec::new());
+    let mut rest = &content[..];
+    let mut entries = Vec::new();
     while !rest.is_empty() {
         let Change::Entry { key, entry } = Change::take(&mut rest)? else { return None };
         let BodyRef::Live { value, deadline, marks } = entry.body else { return None };
-        let (key, value) = (content.slice_ref(key), content.slice_ref(value));
+        let key = content.slice_ref(key);
+        let value = content.slice_ref(value);
         entries.push(Entry { key, value, deadline, marks });
     }
     Some(entries)
@@ -572,7 +579,8 @@ mod tests {
     }
 
     fn read(dir: &Path) -> io::Result<Vec<Entry>> {
-        let (mut reader, mut entries) = (Reader::open(folder(dir))?, Vec::new());
+        let mut reader = Reader::open(folder(dir))?;
+        let mut entries = Vec::new();
         while let Some(block) = reader.next_block()? {
             entries.extend(reader.read(&block)?);
         }

@@ -93,7 +93,8 @@ pub(crate) async fn save(cluster: &Cluster, dir: &Path, options: &SeriesOptions)
         return print_summary(cluster, &summary, &json);
     };
     let in_dir = |error| file_error(dir, error);
-    let (name, path) = (show::text(&cluster.admin_ok(b"v1/status").await?["cluster"]), dir.to_owned());
+    let name = show::text(&cluster.admin_ok(b"v1/status").await?["cluster"]);
+    let path = dir.to_owned();
     let series = blocking(move || Series::begin(&path, &name, keep.into(), Clock::os().unix_ms()));
     let series = series.await.map_err(usage_error)?;
     let (writer, summary, mut json) = tokio::select! {
@@ -140,7 +141,8 @@ async fn copy(
         .client
         .scan_databases(b"*", level)
         .try_filter(|key| std::future::ready(!keyspaces::is_saved(&saved, key)));
-    let (keys, causal) = (MainShard::other_keys(shard.as_ref(), keys), CausalKeys::load(cluster).await?);
+    let keys = MainShard::other_keys(shard.as_ref(), keys);
+    let causal = CausalKeys::load(cluster).await?;
     let mut groups = std::pin::pin!(items::of_keys(cluster, keys, dump::WHOLE_BYTES_MAX));
     while let Some(group) = groups.next().await {
         let mut group = group.map_err(|error| cluster.failure(&error))?;
@@ -257,7 +259,9 @@ async fn restore_all(
     let stored = blocks
         .map_ok(async |(entries, _taken)| Ok::<_, io::Error>(store(&cluster, &causal, entries, now, replaces).await));
     let mut stored = std::pin::pin!(stored.try_buffer_unordered(GROUPS_AT_ONCE));
-    let (mut existing, mut expired, mut ended) = (0, 0, Ok(()));
+    let mut existing = 0;
+    let mut expired = 0;
+    let mut ended = Ok(());
     while ended.is_ok()
         && let Some(block) = stored.next().await
     {
@@ -293,7 +297,8 @@ async fn restore_all(
         ended = catalog::restore(&cluster, &mut reader, replaces, with_users, &mut counts).await;
     }
     let (summary, mut json) = progress.finish();
-    (json["kept"], json["expired"]) = (existing.into(), expired.into());
+    json["kept"] = existing.into();
+    json["expired"] = expired.into();
     let mut summary = format!("{summary}, {existing} already existed, {expired} had expired");
     counts.describe(&mut summary, &mut json);
     print_summary(&cluster, &summary, &json)?;
@@ -308,7 +313,8 @@ async fn store(
     replaces: bool,
 ) -> BlockResult {
     entries.retain(|entry| Section::of(&entry.key).is_none() && !is_catalog(&entry.key));
-    let (all, is_key_complete) = (entries.len(), is_last_part(&entries) != Some(false));
+    let all = entries.len();
+    let is_key_complete = is_last_part(&entries) != Some(false);
     let is_live = |entry: &Entry| entry.deadline.is_none_or(|deadline| deadline > now);
     // The flag records whether an earlier attempt may have stored the entry.
     let mut left: Vec<(Entry, bool)> = entries.into_iter().filter(is_live).map(|entry| (entry, false)).collect();
@@ -323,7 +329,8 @@ async fn store(
         };
         for value in payloads {
             let part = Box::pin(store(cluster, causal, vec![Entry { value, ..entry.clone() }], now, replaces)).await;
-            (summary.stored, summary.existing) = (summary.stored + part.stored, summary.existing + part.existing);
+            summary.stored = summary.stored + part.stored;
+            summary.existing = summary.existing + part.existing;
             if !part.failed.is_empty() {
                 summary.failed.extend(part.failed);
                 break;

@@ -182,7 +182,8 @@ impl Checksum {
     async fn of_file(path: &Path) -> Result<Self, Failure> {
         let mut file = File::open(path).map_err(|error| file_error(path, error))?;
         let hashed = tokio::task::spawn_blocking(move || {
-            let (mut checksum, mut buffer) = (Self::new(), vec![0; HASH_BUFFER_BYTES]);
+            let mut checksum = Self::new();
+            let mut buffer = vec![0; HASH_BUFFER_BYTES];
             while let read @ 1.. = file.read(&mut buffer)? {
                 checksum.update(&buffer[..read]);
             }

@@ -61,7 +61,8 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 async fn scan(arguments: &Arguments) -> Result<(), Failure> {
-    let (mut connection, options) = (redis::connect(arguments).await?, &arguments.bulk);
+    let mut connection = redis::connect(arguments).await?;
+    let options = &arguments.bulk;
     let mut cursor = "0".to_owned();
     loop {
         let request = args!["SCAN", cursor, "MATCH", options.pattern.as_bytes(), "COUNT", options.count.to_string()];
@@ -71,7 +72,9 @@ async fn scan(arguments: &Arguments) -> Result<(), Failure> {
             redis::check(&reply)?;
             return Err(connection.lost("invalid reply to SCAN"));
         };
-        keys.iter().try_for_each(|key| redis::print(arguments, key))?;
+        for key in keys.iter() {
+            redis::print(arguments, key)?;
+        }
         cursor = resp::text(next);
         if cursor == "0" {
             return Ok(());
@@ -82,11 +85,14 @@ async fn scan(arguments: &Arguments) -> Result<(), Failure> {
 /// The reply to an `ECHO` after the input shows that all other replies have arrived.
 async fn pipe(arguments: &Arguments) -> Result<(), Failure> {
     let say = |text: &str| if arguments.json { Ok(()) } else { line(text) };
-    let (mut connection, seconds_max) = (redis::connect(arguments).await?, arguments.bulk.pipe_timeout);
+    let mut connection = redis::connect(arguments).await?;
+    let seconds_max = arguments.bulk.pipe_timeout;
     let (mut incoming, outgoing) = connection.split();
     let token = Bytes::from(hex::encode(rand::random::<[u8; 10]>()));
-    let (mut sending, mut is_sent) = (pin!(send_input(outgoing, &token)), false);
-    let (mut replies, mut errors) = (0u64, 0u64);
+    let mut sending = pin!(send_input(outgoing, &token));
+    let mut is_sent = false;
+    let mut replies = 0u64;
+    let mut errors = 0u64;
     let result = loop {
         tokio::select! {
             biased;
@@ -128,7 +134,8 @@ async fn pipe(arguments: &Arguments) -> Result<(), Failure> {
 async fn send_input(mut out: impl AsyncWrite + Unpin, token: &[u8]) -> Result<bool, Failure> {
     let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || {
-        let (mut buf, mut start) = (vec![0; CHUNK_BYTES], Vec::new());
+        let mut buf = vec![0; CHUNK_BYTES];
+        let mut start = Vec::new();
         // The next read reports an error again.
         let _ = io::stdin().take(BOM.len() as u64).read_to_end(&mut start);
         let mut input = if start == BOM.as_bytes() { &[][..] } else { &start }.chain(io::stdin());

@@ -20,7 +20,9 @@ impl Cluster {
             line(&json!({ "context": reply.context, "siblings": siblings }).to_string())?;
         } else {
             line(&reply.context)?;
-            reply.siblings.iter().try_for_each(|sibling| line(&escape(&sibling.value)))?;
+            for sibling in reply.siblings.iter() {
+                line(&escape(&sibling.value))?;
+            }
         }
         if reply.siblings.is_empty() { Err(Failure::Request("key not found".into())) } else { Ok(()) }
     }
@@ -44,6 +46,7 @@ impl Cluster {
 }
 
 fn describe(sibling: &Sibling) -> Json {
-    let (value, version) = (base64::encode(&sibling.value), sibling.version.to_text());
+    let value = base64::encode(&sibling.value);
+    let version = sibling.version.to_text();
     json!({ "value_base64": value, "version": version, "expires_ms": sibling.expires_ms })
 }

@@ -174,7 +174,8 @@ pub(crate) struct Pair(KeyPair, String);
 impl Pair {
     /// Writes both files or neither, and returns their paths. Never replaces a file.
     pub(crate) fn write(&self, dir: &Path, name: &str) -> Result<String, Failure> {
-        let (key_path, cert_path) = (dir.join(format!("{name}-key.pem")), dir.join(format!("{name}.pem")));
+        let key_path = dir.join(format!("{name}-key.pem"));
+        let cert_path = dir.join(format!("{name}.pem"));
         let named = |path: &Path, error| Failure::Request(format!("{}: {error}", path.display()));
         write_new(&key_path, self.0.serialize_pem(), 0o600).map_err(|error| named(&key_path, error))?;
         if let Err(error) = write_new(&cert_path, &self.1, 0o644) {

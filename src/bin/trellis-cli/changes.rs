@@ -31,7 +31,9 @@ async fn follow(cluster: &Cluster, prefix: &str, cursor: &mut Option<String>) ->
         }
         let events = show::list(&batch["events"]);
         if !cluster.json {
-            events.iter().try_for_each(|event| line(&describe(event)))?;
+            for event in events.iter() {
+                line(&describe(event))?;
+            }
         } else if !events.is_empty() {
             line(&batch.to_string())?;
         }

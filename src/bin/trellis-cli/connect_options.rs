@@ -82,7 +82,8 @@ impl ConnectOptions {
                 Address::parse(&url).map_err(|reason| format!("{URL_VARIABLE}: {reason}"))
             }
             _ => {
-                let (host, port) = (self.host.as_deref().unwrap_or(DEFAULT_HOST), self.port.unwrap_or(DEFAULT_PORT));
+                let host = self.host.as_deref().unwrap_or(DEFAULT_HOST);
+                let port = self.port.unwrap_or(DEFAULT_PORT);
                 match host.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
                     Ok(ip) => Address::parse(&format!("[{ip}]:{port}")),
                     Err(_) if host.contains([':', '/']) => Err("-h takes only a host; give the port with -p".into()),
@@ -103,12 +104,13 @@ impl ConnectOptions {
     /// returns the database.
     pub(crate) fn resolve(&self) -> Result<(Endpoint, u8), Failure> {
         let mut address = self.address().map_err(Failure::Usage)?;
-        let (mut password_file, mut tls_ca) = (self.password_file.clone(), self.tls_ca.clone());
+        let mut password_file = self.password_file.clone();
+        let mut tls_ca = self.tls_ca.clone();
         if let Some(node) = self.installed() {
             let has_login = self.user.is_some() || self.pass.is_some() || variable(PASSWORD_VARIABLE).is_some();
             address.server = node.address.to_string();
-            (password_file, tls_ca) =
-                (password_file.or(node.password_file.filter(|_| !has_login)), tls_ca.or(node.tls_ca));
+            password_file = password_file.or(node.password_file.filter(|_| !has_login));
+            tls_ca = tls_ca.or(node.tls_ca);
         }
         let password = password_file.as_deref().map(read_password).transpose()?.or(self.pass.clone());
         let login = address.login(Credentials { user: self.user.clone(), password }, variable(PASSWORD_VARIABLE));

@@ -59,13 +59,17 @@ fn print(label: &str, text: &str) -> Result<(), Failure> {
 }
 
 fn print_all(label: &str, lines: &[String]) -> Result<(), Failure> {
-    lines.iter().try_for_each(|text| print(label, text))
+    for text in lines.iter() {
+        print(label, text)?;
+    }
+    Ok(())
 }
 
 fn check(dir: &Path) -> Result<(), Failure> {
     let failed = |error| failure(dir, error);
     let mut data = StoredData::read(dir, &std::env::temp_dir(), false).map_err(failed)?;
-    let (summary, damage) = (data.summary().map_err(failed)?, data.damage());
+    let summary = data.summary().map_err(failed)?;
+    let damage = data.damage();
     let printed = summary
         .iter()
         .try_for_each(|(label, text)| print(label, text))
@@ -98,7 +102,8 @@ fn repair(dir: &Path, is_confirmed: bool) -> Result<(), Failure> {
 
 /// Returns true if `out`, which need not exist, is in `dir`.
 fn is_inside(out: &Path, dir: &Path) -> io::Result<bool> {
-    let (out, dir) = (std::path::absolute(out)?, dir.canonicalize()?);
+    let out = std::path::absolute(out)?;
+    let dir = dir.canonicalize()?;
     Ok(out.ancestors().find_map(|path| path.canonicalize().ok()).is_some_and(|path| path.starts_with(dir)))
 }
 
@@ -116,7 +121,8 @@ fn back_up(dir: &Path, out: &Path) -> Result<(), Failure> {
         let advice = "copy the directory, run `trellis-cli disk repair` on the copy, and back that up";
         return Err(failure(dir, format!("{}; {advice}", data.damage().join("; "))));
     }
-    let (summary, mut warnings) = (data.summary().map_err(failed)?, data.omissions());
+    let summary = data.summary().map_err(failed)?;
+    let mut warnings = data.omissions();
     let mut add = |part| {
         let to = writer.take().expect("no part follows an error");
         writer = Some(match part {
@@ -132,7 +138,9 @@ fn back_up(dir: &Path, out: &Path) -> Result<(), Failure> {
     };
     data.back_up(&mut add).map_err(failed)?;
     writer.expect("there was no error").finish()?;
-    warnings.iter().for_each(|warning| report(format_args!("warning: the backup is incomplete: {warning}")));
+    for warning in warnings.iter() {
+        report(format_args!("warning: the backup is incomplete: {warning}"));
+    }
     let field = |name| summary.iter().find(|(label, _)| *label == name).map_or("", |(_, text)| text);
     Ok(writeln!(io::stderr(), "saved {} keys; newest write: {}", field("keys"), field("newest write"))?)
 }

@@ -77,7 +77,8 @@ async fn write_text(
     }
     let keys = cluster.client.scan_databases(pattern, Level::One);
     let mut groups = main_shard::groups(cluster, pattern, keys, usize::MAX).await?;
-    let (mut written, mut selected) = (Ok(()), 0);
+    let mut written = Ok(());
+    let mut selected = 0;
     while let Some(group) = groups.next().await {
         match group {
             Ok(group) => {
@@ -115,7 +116,8 @@ fn encode(format: FileFormat, key: &Bytes, item: &Item, is_collection: bool, sel
         FileFormat::Json if is_collection => (lines::of_collection(key, item) + "\n").into_bytes(),
         FileFormat::Json => (lines::of_item(key, item) + "\n").into_bytes(),
         FileFormat::Resp => {
-            let ((database, name), mut command) = (split(key), Vec::new());
+            let (database, name) = split(key);
+            let mut command = Vec::new();
             if std::mem::replace(selected, database) != database {
                 Value::Array(vec![Value::bulk("SELECT"), Value::Bulk(database.to_string().into())])
                     .encode(Wire::Resp2, &mut command);
@@ -130,7 +132,8 @@ fn encode(format: FileFormat, key: &Bytes, item: &Item, is_collection: bool, sel
 
 /// The commands that store an item. They work on any Redis server, except that of a stream, but cannot carry flags.
 fn commands(key: Bytes, item: &Item, is_collection: bool) -> Vec<Vec<Bytes>> {
-    let (value, ttl_ms) = (item.value.clone(), item.ttl.map(|ttl| Bytes::from(ttl.as_millis().max(1).to_string())));
+    let value = item.value.clone();
+    let ttl_ms = item.ttl.map(|ttl| Bytes::from(ttl.as_millis().max(1).to_string()));
     if !is_collection {
         let expiry = ttl_ms.into_iter().flat_map(|ms| ["PX".into(), ms]);
         return vec![["SET".into(), key, value].into_iter().chain(expiry).collect()];

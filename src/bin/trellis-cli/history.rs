@@ -146,7 +146,9 @@ impl Cluster {
                 self.ask_history(options.db, key, Request::List { after: 0, limit: 0, values: false }).await?;
             write.head = options.if_head.unwrap_or(chain.head.hash);
             // Sign what the user named, whatever the node has answered.
-            (chain.db, chain.key, chain.head.hash) = (options.db, Data(key.to_vec().into()), write.head);
+            chain.db = options.db;
+            chain.key = Data(key.to_vec().into());
+            chain.head.hash = write.head;
             write.signed = Some((signer.public_key(), signer.sign(&chain.statement(&write.draft(&chain)))));
         }
         let Position { height, hash } = self.ask_history(options.db, key, Request::Write(Box::new(write))).await?;
@@ -177,7 +179,8 @@ impl Trust {
                 line(&result.to_string())
             }
             Ok(()) => {
-                let (key, keyspace) = (terminal::escape(&key.0), terminal::escape(keyspace.as_bytes()));
+                let key = terminal::escape(&key.0);
+                let keyspace = terminal::escape(keyspace.as_bytes());
                 let heights = format!("heights {} to {}", checkpoint.height.saturating_add(1), head.height);
                 line(&format!("verified {key} in {keyspace}: {heights}, {signed} signed, head {}", head.hash))
             }

@@ -120,7 +120,8 @@ fn open(path: &Path) -> io::Result<Input> {
         // A terminal reports the end of input only once.
         input = Box::new(io::empty());
     }
-    let (is_rdb, mut input) = (has_signature(&head), Cursor::new(head).chain(input));
+    let is_rdb = has_signature(&head);
+    let mut input = Cursor::new(head).chain(input);
     match file.filter(|_| size.is_some()) {
         _ if !is_rdb => Ok(Input::Text(Text::new(input)?, size)),
         Some(file) => Ok(Input::Rdb(file)),
@@ -144,7 +145,8 @@ struct Chunk {
 fn read_ahead(mut source: Source<impl BufRead>, chunks: &mpsc::Sender<Chunk>) {
     let mut session = Session::default();
     loop {
-        let (mut chunk, start) = (Chunk::default(), source.offset);
+        let mut chunk = Chunk::default();
+        let start = source.offset;
         while chunk.end.is_none() && chunk.bytes < CHUNK_BYTES {
             chunk.end = match source.read() {
                 Ok(Some(found)) => session.take(found, &mut chunk.commands).err().map(Err),
@@ -169,7 +171,8 @@ mod tests {
 
     /// Parses `file` in chunks of `chunk` bytes. Returns the commands and the final result.
     fn found(format: FileFormat, file: &[u8], chunk: usize) -> (Vec<Parsed>, Result<(), String>) {
-        let (mut source, mut found) = (Source::new(io::BufReader::with_capacity(chunk, file), format), Vec::new());
+        let mut source = Source::new(io::BufReader::with_capacity(chunk, file), format);
+        let mut found = Vec::new();
         loop {
             match source.read() {
                 Ok(Some(next)) => found.push(next),
@@ -245,7 +248,10 @@ mod tests {
             let (found, end) = found(FileFormat::Resp, &file, chunk);
             prop_assert_eq!(end, Ok(()));
             let found: Vec<Vec<Bytes>> = found.into_iter().map(|found| found.command.unwrap()).collect();
-            prop_assert_eq!(found, commands.into_iter().map(|c| c.into_iter().map(Bytes::from).collect()).collect::<Vec<Vec<_>>>());
+            prop_assert_eq!(
+                found,
+                commands.into_iter().map(|c| c.into_iter().map(Bytes::from).collect()).collect::<Vec<Vec<_>>>()
+            );
         }
     }
 }

@@ -107,7 +107,8 @@ impl Init {
                 return Err(Failure::Usage(format!("init: two hosts would have the node ID `{}`", host.id)));
             }
         }
-        let (dir, is_new) = (self.dir.display(), !self.dir.join(SHARED_SETTINGS).exists());
+        let dir = self.dir.display();
+        let is_new = !self.dir.join(SHARED_SETTINGS).exists();
         if !self.dir.exists() && self.hosts[0].resembles(&dir.to_string()) {
             let advice = format!("the first argument is the folder to write; use ./{dir} if that is meant");
             return Err(Failure::Usage(format!("init: `{dir}` looks like a host, but {advice}")));
@@ -117,7 +118,8 @@ impl Init {
         let imported =
             if self.from.is_empty() { Imported::default() } else { Imported::from(&self.from, self.insecure)? };
         let shared = if is_new { self.create_cluster(&imported)? } else { read(&self.dir.join(SHARED_SETTINGS))? };
-        let (settings, mut changes) = (self.check(&shared)?, Changes::default());
+        let settings = self.check(&shared)?;
+        let mut changes = Changes::default();
         for host in &self.hosts {
             let is_new = !self.dir.join(&host.name).join(HOST_SETTINGS).exists();
             if self.write_host(host, &shared, &settings)? {
@@ -130,7 +132,9 @@ impl Init {
             return Err(Failure::Request(format!("{dir} has all these files; nothing was changed")));
         }
         let gap = imported.report.first().map(|_| String::new());
-        imported.report.iter().chain(&gap).try_for_each(|text| line(&escape(text.as_bytes())))?;
+        for text in imported.report.iter().chain(&gap) {
+            line(&escape(text.as_bytes()))?;
+        }
         line(&self.next_steps(&changes, &settings, &imported))?;
         let is_stale = !self.update && changes.added.is_empty() && changes.renewed.is_empty();
         if imported.is_serious || is_stale { Err(Failure::Reported) } else { Ok(()) }
@@ -306,7 +310,10 @@ fn create_dir(path: &Path) -> Result<(), Failure> {
     let missing = absolute.ancestors().take_while(|dir| !dir.exists()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|error| file_error(path, error))?;
     // The entry of an existing directory may be just as new.
-    absolute.ancestors().skip(1).take(missing.max(1)).try_for_each(sync_dir)
+    for ancestor in absolute.ancestors().skip(1).take(missing.max(1)) {
+        sync_dir(ancestor)?;
+    }
+    Ok(())
 }
 
 /// Makes the directory's entries durable. Each file's content is synced when it is written.

@@ -51,7 +51,9 @@ fn option<'a>(root: &'a clap::Command, word: &str) -> Option<&'a Arg> {
 
 fn rewrite(mut args: Vec<OsString>) -> Result<Vec<OsString>, clap::Error> {
     let root = Arguments::command();
-    let (mut at, mut has_address, mut is_literal) = (1, false, false);
+    let mut at = 1;
+    let mut has_address = false;
+    let mut is_literal = false;
     let name = loop {
         let Some(word) = args.get(at).map(|word| word.to_string_lossy().into_owned()) else { return Ok(args) };
         let has_value = args.get(at + 1).is_some_and(|next| !next.to_string_lossy().starts_with('-'));

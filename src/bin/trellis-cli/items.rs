@@ -94,7 +94,8 @@ pub(crate) fn of_keys(
     let read = move |(mut keys, bytes): (Vec<Bytes>, usize)| {
         let budget = budget.clone();
         async move {
-            let (too_large, _permit) = (keys.pop_if(|_| bytes > bytes_max), Some(budget.take(bytes).await));
+            let too_large = keys.pop_if(|_| bytes > bytes_max);
+            let _permit = Some(budget.take(bytes).await);
             let mut group = Group { too_large, _permit, ..Group::exact_at(0) };
             group.read(cluster, keys).await.map(|()| group)
         }

@@ -139,7 +139,8 @@ impl Cluster {
 
     /// Starts a conversion, and repeats the request while it times out. A repeated request waits for the first.
     pub(crate) async fn convert(&self, name: &str, body: &Json, on_timeout: fn()) -> Result<Response, Failure> {
-        let (target, body) = (target(&["keyspaces", name], &Json::Null), body.to_string());
+        let target = target(&["keyspaces", name], &Json::Null);
+        let body = body.to_string();
         loop {
             match self.client.json_request(Some(&self.server), "PUT", &target, &body).await {
                 Err(error) if error.is_client_timeout() => on_timeout(),

@@ -232,7 +232,8 @@ mod tests {
                     let line = of_item(key, &Item { flags, ..item(value, ttl_ms) });
                     assert!(!line.contains('\n'), "{line}");
                     let ttl = ttl_ms.map(Duration::from_millis);
-                    let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+                    let key = Bytes::copy_from_slice(key);
+                    let value = Bytes::copy_from_slice(value);
                     assert_eq!(
                         read(line.as_bytes()),
                         Ok(Entry { key, value, ttl, flags, is_collection: false }),

@@ -138,8 +138,8 @@ impl MainShard {
     }
 
     async fn next_group(&mut self, cluster: &Cluster, pattern: &[u8]) -> Result<Option<Group>, Failure> {
-        let (mut group, selects) =
-            (Group::exact_at(self.started_at), |key: &[u8]| glob::matches(pattern, split(key).1));
+        let mut group = Group::exact_at(self.started_at);
+        let selects = |key: &[u8]| glob::matches(pattern, split(key).1);
         let keys = match self.next(cluster).await? {
             Some(Piece::Keys(keys)) => keys,
             Some(Piece::Part(part)) => {
@@ -152,11 +152,15 @@ impl MainShard {
             let entry = entry.map_err(|error| Failure::Request(format!("{}: {error}", key.escape_ascii())))?;
             let Body::Live { value, deadline, marks } = entry.body else { continue };
             let ttl = deadline.map(|at| Duration::from_millis(at.saturating_sub(self.started_at)));
-            let (flags, is_stale, is_promised) = (marks.flags, marks.is_stale, marks.is_promised);
+            let flags = marks.flags;
+            let is_stale = marks.is_stale;
+            let is_promised = marks.is_promised;
             let item = Item { value, version: entry.version, ttl, flags, is_stale, is_promised };
             // Only collections have a CAS unique here.
             let list = if marks.cas.is_some() { &mut group.collections } else { &mut group.items };
-            list.extend((ttl != Some(Duration::ZERO)).then_some((key, item)));
+            if ttl != Some(Duration::ZERO) {
+                list.push((key, item));
+            }
         }
         Ok(Some(group))
     }

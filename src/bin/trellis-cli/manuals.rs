@@ -15,7 +15,8 @@ use super::offline::Offline;
 
 /// The online and offline commands together.
 fn client() -> Command {
-    let (online, offline) = (Arguments::command(), Offline::command());
+    let online = Arguments::command();
+    let offline = Offline::command();
     let others = offline.get_subcommands().filter(|command| online.find_subcommand(command.get_name()).is_none());
     online.clone().subcommands(others.cloned())
 }
@@ -26,7 +27,8 @@ fn server() -> Command {
 }
 
 pub(crate) fn completions(shell: Shell, for_server: bool) -> Result<(), Failure> {
-    let (mut command, mut script) = (if for_server { server() } else { client() }, Vec::new());
+    let mut command = if for_server { server() } else { client() };
+    let mut script = Vec::new();
     let name = command.get_name().to_owned();
     clap_complete::generate(shell, &mut command, name, &mut script);
     Ok(io::stdout().write_all(&script)?)

@@ -58,8 +58,11 @@ pub(crate) async fn leave(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), 
     let held = held_by(&members, &id);
     cluster.admin_ok(format!("POST v1/members/{id}/leave").as_bytes()).await?;
     let progress = Progress::of("moved", Some(held), false);
-    let (mut polls, mut is_known, mut moved) = (0, false, 0);
-    let (mut waited, mut reported) = (0, None);
+    let mut polls = 0;
+    let mut is_known = false;
+    let mut moved = 0;
+    let mut waited = 0;
+    let mut reported = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let members = poll_members(cluster, &mut addresses).await?;

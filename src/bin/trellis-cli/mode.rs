@@ -49,12 +49,16 @@ impl Cluster {
         let rule = target(&["keyspaces", NAME], &Json::Null);
         let dry_run = json!({ "mode": "strong", "convert": true, "dry_run": true }).to_string();
         let plan: Json = parse(&self.request("PUT", &rule, &dry_run).await?)?;
-        changes(&plan).iter().for_each(report);
+        for change in changes(&plan).iter() {
+            report(change);
+        }
         if !is_confirmed {
             confirm("type `strong` to continue", "strong")?;
         }
-        let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-        let (progress, body) = (Progress::of("copied", None, false), json!({ "mode": "strong", "convert": true }));
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
+        let progress = Progress::of("copied", None, false);
+        let body = json!({ "mode": "strong", "convert": true });
         let is_cancelled = Cell::new(false);
         let cancel = async {
             select(pin!(interrupt.recv()), pin!(terminate.recv())).await;

@@ -108,22 +108,30 @@ impl Progress {
     /// Adds the counts of another part of the same operation.
     pub(crate) fn merged(mut self, other: Self) -> Self {
         other.bar.finish_and_clear();
-        (self.done, self.failed) = (self.done + other.done, self.failed + other.failed);
-        (self.expired, self.took) = (self.expired + other.expired, self.took.max(other.took));
-        other.reasons.into_iter().for_each(|(reason, count)| *self.reasons.entry(reason).or_default() += count);
+        self.done = self.done + other.done;
+        self.failed = self.failed + other.failed;
+        self.expired = self.expired + other.expired;
+        self.took = self.took.max(other.took);
+        for (reason, count) in other.reasons {
+            *self.reasons.entry(reason).or_default() += count;
+        }
         self
     }
 
     /// Prints the summary. Returns `result`, or a failure if any item has failed.
     pub(crate) fn conclude(mut self, as_json: bool, result: Result<(), Failure>) -> Result<(), Failure> {
-        let (failed, expired, reasons) = (self.failed, self.expired, std::mem::take(&mut self.reasons));
+        let failed = self.failed;
+        let expired = self.expired;
+        let reasons = std::mem::take(&mut self.reasons);
         let (summary, mut json) = self.finish();
         if as_json {
             (json["expired"], json["reasons"]) = (expired.into(), json!(reasons));
             line(&json.to_string())?;
         } else {
             report(if expired > 0 { format!("{summary}, {expired} expired keys skipped") } else { summary });
-            reasons.iter().for_each(|(reason, count)| report(format_args!("  {count} failed: {reason}")));
+            for (reason, count) in reasons.iter() {
+                report(format_args!("  {count} failed: {reason}"));
+            }
         }
         result.and(if failed > 0 { Err(Failure::Reported) } else { Ok(()) })
     }

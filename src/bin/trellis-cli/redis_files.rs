@@ -64,7 +64,8 @@ pub(crate) fn syntax_error(place: &str, reason: &str, line: &[u8]) -> Failure {
 
 /// Returns the place and content of each line that is not blank or a comment. As in Redis, any bytes are allowed.
 fn lines(path: &Path) -> Result<Vec<(String, Vec<u8>)>, Failure> {
-    let (mut bytes, unreadable) = (Vec::new(), |reason: &str| Failure::Usage(format!("{}: {reason}", path.display())));
+    let mut bytes = Vec::new();
+    let unreadable = |reason: &str| Failure::Usage(format!("{}: {reason}", path.display()));
     let input = File::open(path).and_then(Text::new);
     let read = input.and_then(|input| input.into_reader().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     if read.map_err(|error| unreadable(&error.to_string()))? as u64 > FILE_BYTES_MAX {
@@ -149,7 +150,9 @@ impl RedisConfig {
             }
             self.add_file(file)?;
         }
-        self.directives.extend(files.is_empty().then_some(directive));
+        if files.is_empty() {
+            self.directives.push(directive);
+        }
         Ok(())
     }
 
@@ -167,10 +170,12 @@ impl RedisConfig {
         if let Some(found) = self.working_dir.as_deref().map(under).transpose()?.filter(|found| !found.is_empty()) {
             return Ok(found);
         }
-        let (beside, current) = (under(&self.base)?, under(Path::new(""))?);
+        let beside = under(&self.base)?;
+        let current = under(Path::new(""))?;
         let identities = |files: &[PathBuf]| files.iter().map(|file| identity(file)).collect::<Vec<_>>();
         if !beside.is_empty() && !current.is_empty() && identities(&beside) != identities(&current) {
-            let (path, base) = (path.display(), self.base.display());
+            let path = path.display();
+            let base = self.base.display();
             return Err(directive.invalid(&format!("{path} is in {base} and in this directory; write its full path")));
         }
         match (beside.is_empty() && current.is_empty(), path.file_name()) {
@@ -207,7 +212,9 @@ fn expand(dir: &Path, path: &Path, is_pattern: bool) -> io::Result<Vec<PathBuf>>
     let mut found = vec![dir.to_owned()];
     for part in path {
         if !is_pattern || !has_wildcard(part.as_bytes()) {
-            found.iter_mut().for_each(|path| path.push(part));
+            for path in found.iter_mut() {
+                path.push(part);
+            }
             continue;
         }
         let pattern = part.to_string_lossy().replace("[!", "[^");

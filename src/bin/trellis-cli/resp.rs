@@ -85,7 +85,8 @@ impl Endpoint {
             timeout(CONNECT_MAX, tls.secure(stream)).await?
         };
         let unreachable = |error| Failure::Unreachable(format!("{} cannot be reached: {error}", self.server));
-        let (stream, replies) = (open.await.map_err(unreachable)?, ReplyReader::new(COMMAND_BYTES_MAX));
+        let stream = open.await.map_err(unreachable)?;
+        let replies = ReplyReader::new(COMMAND_BYTES_MAX);
         let mut connection = Connection { server: self.server.clone(), stream, buf: BytesMut::new(), replies };
         if let Some((user, password)) = &self.login {
             // A server without a password accepts any for the user `default`, but only in this form.
@@ -149,7 +150,8 @@ impl Connection {
     /// Allows reading and writing at the same time.
     pub(crate) fn split(&mut self) -> (Connection<ReadHalf<&mut Stream>>, WriteHalf<&mut Stream>) {
         let (stream, outgoing) = tokio::io::split(&mut self.stream);
-        let (buf, replies) = (self.buf.split(), ReplyReader::new(COMMAND_BYTES_MAX));
+        let buf = self.buf.split();
+        let replies = ReplyReader::new(COMMAND_BYTES_MAX);
         (Connection { server: self.server.clone(), stream, buf, replies }, outgoing)
     }
 

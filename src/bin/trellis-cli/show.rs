@@ -28,8 +28,12 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
     fact("mode", format!("{}{leader}", text(&page["mode"])));
     let reason = page["not_ready"].as_str().map_or_else(String::new, |reason| format!(", {reason}"));
     fact("state", format!("{}{reason}", text(&page["state"])));
-    list(&page["problems"]).iter().for_each(|problem| fact("problem", text(problem)));
-    list(&page["warnings"]).iter().for_each(|warning| fact("warning", text(warning)));
+    for problem in list(&page["problems"]).iter() {
+        fact("problem", text(problem));
+    }
+    for warning in list(&page["warnings"]).iter() {
+        fact("warning", text(warning));
+    }
     fact("up", page["uptime_ms"].as_u64().map_or("-".into(), uptime));
     if !is_strong {
         fact("ring epoch", text(&page["ring_epoch"]));
@@ -184,7 +188,8 @@ pub(crate) fn replicas(page: &Json) -> String {
 
 /// Formats `/v1/plan`.
 pub(crate) fn plan(page: &Json) -> String {
-    let (before, after) = (&page["copies_before"], &page["copies_after"]);
+    let before = &page["copies_before"];
+    let after = &page["copies_after"];
     let copies = if before == after { text(after) } else { format!("{} now, then {}", text(before), text(after)) };
     let moves = &page["moves"];
     let all =
@@ -192,7 +197,8 @@ pub(crate) fn plan(page: &Json) -> String {
     let head = ["MEMBER", "PARTITIONS", "THEN", "GETS", "KEYS", "BYTES", "GIVES", "KEYS", "BYTES"];
     let mut table = table(&head, 1);
     for member in list(&page["members"]) {
-        let (gets, gives) = (&member["gets"], &member["gives"]);
+        let gets = &member["gets"];
+        let gives = &member["gives"];
         table.add_row([
             text(&member["id"]),
             text(&member["partitions_before"]),
@@ -257,7 +263,9 @@ fn percent(part: u64, whole: u64) -> String {
 
 fn uptime(ms: u64) -> String {
     let seconds = ms / 1000;
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
+    let days = seconds / 86_400;
+    let hours = seconds / 3600 % 24;
+    let minutes = seconds / 60 % 60;
     match (days, hours) {
         (0, 0) => format!("{minutes}m {}s", seconds % 60),
         (0, _) => format!("{hours}h {minutes}m"),

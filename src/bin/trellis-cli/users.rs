@@ -98,10 +98,12 @@ pub(crate) struct Users {
 
 impl Users {
     pub(crate) fn parse(directives: Vec<Directive>) -> Result<Self, Failure> {
-        let (mut users, mut names) = (Self::default(), BTreeSet::new());
+        let mut users = Self::default();
+        let mut names = BTreeSet::new();
         for directive in directives {
             let (name, words) = directive.args.split_first().ok_or_else(|| directive.invalid("expected a name"))?;
-            let (rules, name) = (canonical_rules(name, words), String::from_utf8_lossy(name).into_owned());
+            let rules = canonical_rules(name, words);
+            let name = String::from_utf8_lossy(name).into_owned();
             if !names.insert(name.clone()) {
                 return Err(directive.invalid(&format!("`{name}` is defined twice")));
             }

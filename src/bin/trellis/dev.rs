@@ -91,7 +91,9 @@ async fn run(dev: &DevCommand) -> io::Result<()> {
     };
     if result.is_ok() {
         // Otherwise each node would warn that the others are down.
-        nodes.iter().for_each(|node| node.log.abort());
+        for node in &nodes {
+            node.log.abort();
+        }
     }
     join_all(nodes.into_iter().map(stop)).await;
     temporary.close().and(result)
@@ -181,7 +183,8 @@ async fn wait_until_ready(node: &Node) {
 fn describe(flags: &DevFlags, dir: &Path, nodes: &[Node]) {
     let mut text = String::from("The cluster is ready.\n\n");
     for node in nodes {
-        let (main, pid) = (node.address("main").unwrap_or_default(), node.process.id().unwrap_or_default());
+        let main = node.address("main").unwrap_or_default();
+        let pid = node.process.id().unwrap_or_default();
         let optional = ["memcached", "sentinel"]
             .map(|listener| node.address(listener).map(|at| format!("  {listener} {at}")).unwrap_or_default())
             .concat();

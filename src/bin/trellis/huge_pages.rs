@@ -40,7 +40,8 @@ pub(crate) fn configure() {
 }
 
 fn run() {
-    let (clock, mut lowest) = (Clock::os(), resident_pages());
+    let clock = Clock::os();
+    let mut lowest = resident_pages();
     loop {
         thread::park_timeout(CHECK_EVERY);
         let resident = resident_pages();

@@ -83,7 +83,9 @@ fn main() -> ExitCode {
         let _ = writeln!(io::stderr(), "trellis: {error}");
         return ExitCode::from(BAD_SETTINGS);
     }
-    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    for warning in &warnings {
+        tracing::warn!("{warning}");
+    }
     let unknown = options::unknown_variables();
     if !unknown.is_empty() {
         tracing::warn!(names = unknown.join(" "), "unknown environment variables, see --help");
@@ -211,7 +213,8 @@ async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
     };
     reload::start(hangup, config, services, node.handles.identity.clone());
     let mut code = wait(fault, &node).await;
-    let (must_restart, refusal) = (node.must_restart() && code.is_none(), node.refusal());
+    let must_restart = node.must_restart() && code.is_none();
+    let refusal = node.refusal();
     let stopped = node.stop().await;
     // Stop the admin endpoint last, so that it completes requests and reports "not ready" during shutdown.
     if let Some(admin) = admin

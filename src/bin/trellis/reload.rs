@@ -46,7 +46,10 @@ impl Watched {
     fn poll(&mut self, what: &str, load: &mut dyn FnMut() -> Reloaded) {
         let contents = Vec::from_iter(self.paths.iter().map(|path| fs::read(path).ok()));
         if contents != self.contents {
-            (self.contents, self.stable_polls, self.is_loaded, self.has_failed) = (contents, 0, false, false);
+            self.contents = contents;
+            self.stable_polls = 0;
+            self.is_loaded = false;
+            self.has_failed = false;
         } else if !self.is_loaded {
             self.stable_polls += 1;
             if self.stable_polls % RETRY_POLLS == STABLE_POLLS {
@@ -94,7 +97,9 @@ impl Reloader {
         let mut certificate = Watched::new(guard.tls_files.clone().into_iter().flatten().collect());
         for poll in 0.. {
             if poll % EXPIRY_WARNING_POLLS == 0 {
-                self.identity.tls.iter().flat_map(|tls| tls.expiry_warning()).for_each(|it| tracing::warn!("{it}"));
+                for it in self.identity.tls.iter().flat_map(|tls| tls.expiry_warning()) {
+                    tracing::warn!("{it}");
+                }
             }
             match signals.recv_timeout(POLL_INTERVAL) {
                 // They are independent, so that an invalid certificate does not block changes to users.
@@ -113,7 +118,9 @@ impl Reloader {
 
     fn reload_all_secrets(&mut self) -> Reloaded {
         self.apply(secrets::read(&self.config)?)?;
-        secrets::warnings(&self.config.guard.secrets).iter().for_each(|warning| tracing::warn!("{warning}"));
+        for warning in &secrets::warnings(&self.config.guard.secrets) {
+            tracing::warn!("{warning}");
+        }
         Ok(self.identity.guard.is_some())
     }
 
@@ -127,7 +134,8 @@ impl Reloader {
         let is_new = secrets != self.config.guard.secrets || previous != self.services.previous_password;
         let Some(guard) = self.identity.guard.as_ref().filter(|_| is_new) else { return Ok(false) };
         guard.change_with_previous(&secrets, previous.as_ref())?;
-        (self.config.guard.secrets, self.services.previous_password) = (secrets, previous);
+        self.config.guard.secrets = secrets;
+        self.services.previous_password = previous;
         Ok(true)
     }
 

@@ -125,7 +125,8 @@ impl Client {
         if request.len() > REQUEST_BYTES_MAX {
             return Err(invalid(format_args!("the request exceeds the limit of {REQUEST_BYTES_MAX} bytes")));
         }
-        let (node, deadline) = (node.map(Address::from), self.deadline(RequestOverrides::default()));
+        let node = node.map(Address::from);
+        let deadline = self.deadline(RequestOverrides::default());
         let _permit = self.inner.reserve(1, request.len(), deadline).await?;
         let ask = Ask::Admin(request.trim_end().as_bytes());
         let mut resends = 0;

@@ -111,7 +111,8 @@ pub(super) struct EffectBuffer {
 
 impl EffectBuffer {
     pub(super) fn new(stamp: Stamp) -> Self {
-        let (effects, alarms) = (VecDeque::new(), Vec::new());
+        let effects = VecDeque::new();
+        let alarms = Vec::new();
         Self { stamp, kind: Kind::Packet, effects, alarms, connected: false, returned: false }
     }
 

@@ -132,14 +132,16 @@ mod tests {
             assert!(next.win_addr_conflict(&last));
             last = next;
         }
-        let (former, mut behind) = (identity_at(1_700_003_600_000, 0), identity_at(1_700_000_000_000, 0));
+        let former = identity_at(1_700_003_600_000, 0);
+        let mut behind = identity_at(1_700_000_000_000, 0);
         let returns = std::iter::repeat_with(|| behind = behind.next()).take(22).count();
         assert!(behind.win_addr_conflict(&former), "an hour is overtaken in {returns} returns");
     }
 
     #[test]
     fn encoding_matches_golden_bytes() {
-        let (src, dst) = (identity_at(300, 1), Identity { left: true, ..identity_at(7, 0) });
+        let src = identity_at(300, 1);
+        let dst = Identity { left: true, ..identity_at(7, 0) };
         let header = Header { src: src.clone(), src_incarnation: 2, dst, message: Message::Announce };
         let mut bytes = Vec::new();
         Wire.encode_header(&header, &mut bytes).unwrap();

@@ -114,7 +114,9 @@ impl Gossip {
         if self.rng.random_range(0..taken.len()) < CHALLENGERS {
             let others = lost.iter().map(|known| known.identity.address).filter(|address| *address != latest);
             let other = others.choose(&mut self.rng);
-            other.into_iter().chain([latest]).for_each(|address| self.announce_to(address));
+            for address in other.into_iter().chain([latest]) {
+                self.announce_to(address);
+            }
         }
         self.probe_lost_soon();
     }

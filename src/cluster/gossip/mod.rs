@@ -242,7 +242,9 @@ impl Gossip {
     /// Announces this node at addresses where members may be.
     pub(crate) fn announce_at(&mut self, mut addresses: Vec<SocketAddr>) {
         addresses.retain(|address| !self.has_left && *address != self.address() && identity::can_write_to(*address));
-        addresses.into_iter().for_each(|address| self.announce_to(address));
+        for address in addresses {
+            self.announce_to(address);
+        }
     }
 
     /// Announces this node's departure. All later input is ignored.

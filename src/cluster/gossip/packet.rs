@@ -129,7 +129,9 @@ impl Gossip {
             Err(_) => return Err(Refusal::Garbage),
         }
         self.heard(&header.src, stamp);
-        doubted.iter().for_each(|update| self.probe(&update.id().node, State::Down));
+        for update in &doubted {
+            self.probe(&update.id().node, State::Down);
+        }
         Ok(Sender::Heard)
     }
 
@@ -145,7 +147,8 @@ impl Gossip {
     fn challenged(&mut self, payload: &[u8], stamp: Stamp) -> Result<Sender, Refusal> {
         let mut rest = payload;
         let mut next = || Wire.decode_member(&mut rest).map_err(|_| Refusal::Garbage);
-        let (sender, subject) = (next()?, next()?);
+        let sender = next()?;
+        let subject = next()?;
         if !rest.is_empty() {
             return Err(Refusal::Garbage);
         }
@@ -175,7 +178,8 @@ impl Gossip {
             return Some(Sender::Heard);
         }
         if due(&mut self.logged.twin, self.clock.now_ms) {
-            let (address, incarnation) = (sender.address, sender.incarnation);
+            let address = sender.address;
+            let incarnation = sender.incarnation;
             self.buffer.effects.push_back(Effect::Twin { address, incarnation });
             self.announce_to(address);
         }
@@ -192,7 +196,8 @@ impl Gossip {
     /// Records a message from a member and reports a differing membership digest.
     fn heard(&mut self, sender: &Identity, stamp: Stamp) {
         self.view.heard_from(&sender.node, self.clock.awake_ms());
-        let (own, now_ms) = (self.buffer.stamp, self.clock.now_ms);
+        let own = self.buffer.stamp;
+        let now_ms = self.clock.now_ms;
         if (stamp.digest, stamp.epoch) == (own.digest, own.epoch) {
             return;
         }

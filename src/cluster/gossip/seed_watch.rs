@@ -165,7 +165,9 @@ mod tests {
         assert_eq!(watch.line(), None);
         let many: Vec<NamedSeed> = (10..110).map(seed).collect();
         watch.look(0, &many, at(9), false);
-        watch.to_ask().iter().for_each(|address| watch.learned(*address, &"x".repeat(10_000)));
+        for address in &watch.to_ask() {
+            watch.learned(*address, &"x".repeat(10_000));
+        }
         let line = watch.line().unwrap();
         assert!(line.len() < 1_000 && line.ends_with(" and 96 more"), "{line}");
     }

@@ -37,7 +37,8 @@ impl Gossip {
     /// Probes a live member and tells it its `reported` state, unless a probe is in flight.
     pub(super) fn probe(&mut self, node: &NodeId, reported: State) {
         let Some(known) = self.view.known.get(node).filter(|k| k.state == MemberState::Alive) else { return };
-        let (target, heard) = (known.identity.clone(), known.heard);
+        let target = known.identity.clone();
+        let heard = known.heard;
         let pending = |alarm: &Alarm| matches!(alarm, Alarm::Probe(probe) if probe.target == target);
         if self.alarms.values().any(pending) {
             return;

@@ -133,14 +133,17 @@ impl Gossip {
         let now_ms = self.clock.now_ms;
         let awake_ms = self.clock.awake_ms();
         let down_at = awake_ms + self.timing.backstop_ms;
-        let (mut changed, mut suspected) = (false, false);
+        let mut changed = false;
+        let mut suspected = false;
         let own = &self.foca.identity().node;
         for member in self.foca.iter_membership_state().filter(|m| m.id().node != *own) {
-            let (id, state) = (member.id(), believed(member));
+            let id = member.id();
+            let state = believed(member);
             let known = match self.view.known.entry(id.node.clone()) {
                 Entry::Occupied(entry) => {
                     let known = entry.into_mut();
-                    let (was, old) = (known.state, &known.identity);
+                    let was = known.state;
+                    let old = &known.identity;
                     let same = was == state && old.address == id.address && old.incarnation == id.incarnation;
                     known.refuted = member.incarnation();
                     if *old != *id {

@@ -117,7 +117,8 @@ fn every_change_raises_the_epoch_and_changes_the_digest() {
 #[test]
 fn claims_change_digest_but_not_epoch() {
     let mut all = of(&["a"]);
-    let (epoch, digest) = (all.epoch(), all.digest());
+    let epoch = all.epoch();
+    let digest = all.digest();
     assert!(all.set_held(&id("a"), 10, PartitionSet::FULL, 5, &PartitionSet::FULL).unwrap());
     assert!(!all.set_held(&id("a"), 10, PartitionSet::FULL, 5, &PartitionSet::FULL).unwrap());
     assert!(
@@ -158,7 +159,8 @@ fn forget_outranks_concurrent_restarts() {
 #[test]
 fn more_final_state_wins() {
     let start = of(&["a"]);
-    let (mut heavier, mut forgotten) = (start.clone(), start);
+    let mut heavier = start.clone();
+    let mut forgotten = start;
     heavier.join(Member { weight: 9, ..member("a") }).unwrap();
     forgotten.forget(&id("a")).unwrap();
     assert_eq!(merged(&heavier, &forgotten).member(&id("a")).unwrap().state, MemberState::Forgotten);

@@ -27,7 +27,9 @@ fn follow(member: SocketAddr, steps: &[(Change, Option<Path>)]) -> PathState {
 
 #[test]
 fn a_broken_link_is_relayed_until_it_heals() {
-    let (first, second, direct) = (address(2), address(3), Some(Path::Direct));
+    let first = address(2);
+    let second = address(3);
+    let direct = Some(Path::Direct);
     let steps = [
         (Change::Connected, direct),
         (Change::Disconnected, direct),

@@ -85,13 +85,15 @@ impl AdvertisedSubscriptions {
     /// Records the names whose subscribers have changed, and the current event classes. Returns the resulting version.
     pub fn changed<S>(&mut self, names: &[Name], subscriptions: &SubscriptionTable<S>, classes: Classes) -> u64 {
         let classes = subscriptions.heard(classes);
-        let (count, bytes) = (subscriptions.names_len(), subscriptions.bytes());
+        let count = subscriptions.names_len();
+        let bytes = subscriptions.bytes();
         let too_many = |share: usize| count > INTEREST_NAMES_MAX / share || bytes > INTEREST_BYTES_MAX / share;
         // Hysteresis: keep asking for everything until usage falls to half the limit.
         let omits_names = too_many(if self.omits_names { 2 } else { 1 });
         let everything = self.wants_broadcast || omits_names;
         let turned = (everything, omits_names) != (self.everything, self.omits_names);
-        (self.everything, self.omits_names) = (everything, omits_names);
+        self.everything = everything;
+        self.omits_names = omits_names;
         if !turned && classes == self.classes && names.is_empty() {
             return self.version;
         }
@@ -130,7 +132,8 @@ impl AdvertisedSubscriptions {
         if !state.alive || state.in_flight.is_some() || (state.known == self.version && !state.needs_full_sync) {
             return None;
         }
-        let (mut added, mut removed) = (Vec::new(), Vec::new());
+        let mut added = Vec::new();
+        let mut removed = Vec::new();
         let changed = state.take_changed();
         if self.omits_names {
         } else if state.needs_full_sync {
@@ -145,7 +148,9 @@ impl AdvertisedSubscriptions {
         let base = if state.needs_full_sync { 0 } else { state.known };
         state.needs_full_sync = false;
         state.in_flight = Some(self.version);
-        let (version, everything, classes) = (self.version, self.everything, self.classes);
+        let version = self.version;
+        let everything = self.everything;
+        let classes = self.classes;
         Some((state.incarnation, Change { base, version, everything, classes, added, removed }))
     }
 
@@ -156,7 +161,8 @@ impl AdvertisedSubscriptions {
         if taken {
             state.known = version;
         } else {
-            (state.known, state.needs_full_sync) = (0, true);
+            state.known = 0;
+            state.needs_full_sync = true;
             state.take_changed();
         }
     }

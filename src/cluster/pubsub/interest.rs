@@ -37,7 +37,9 @@ impl Interest {
         } else if change.base != self.version {
             return Err(VersionMismatch);
         }
-        (self.version, self.everything, self.classes) = (change.version, change.everything, change.classes);
+        self.version = change.version;
+        self.everything = change.everything;
+        self.classes = change.classes;
         for (kind, name) in change.removed {
             self.names[kind as usize].remove(&name);
         }

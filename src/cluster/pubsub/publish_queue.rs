@@ -55,7 +55,8 @@ impl PublishQueue {
         if self.in_flight.is_some() || self.waiting.is_empty() {
             return None;
         }
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while let Some(message) = self.waiting.front()
             && (batch.is_empty() || bytes + message.bytes() <= bytes_target)
         {

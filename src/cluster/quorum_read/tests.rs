@@ -56,11 +56,15 @@ fn verdict(subject: &KeyRead, begun_ms: Option<UnixMs>) -> Option<Verdict> {
 
 #[test]
 fn cached_request_is_done_if_newest_or_on_majority() {
-    let (old, mid, new) = (at(BEGUN), at(BEGUN + 1), at(BEGUN + 2));
+    let old = at(BEGUN);
+    let mid = at(BEGUN + 1);
+    let new = at(BEGUN + 2);
     let held = [Some(new), Some(old), None];
     let told = |remembered: &[(u32, Version)]| {
         let mut subject = subject(held);
-        remembered.iter().for_each(|(peer, version)| subject.remembers(PeerIx(*peer), REQUEST, outcome(*version)));
+        for (peer, version) in remembered {
+            subject.remembers(PeerIx(*peer), REQUEST, outcome(*version));
+        }
         verdict(&subject, Some(BEGUN))
     };
     assert_eq!(told(&[(0, new)]), Some(Verdict::Done(outcome(new))));
@@ -73,10 +77,13 @@ fn cached_request_is_done_if_newest_or_on_majority() {
 
 #[test]
 fn uncached_request_is_retried_only_if_not_applied() {
-    let (before, since) = (at(BEGUN - AHEAD_MS - 1), at(BEGUN - AHEAD_MS));
+    let before = at(BEGUN - AHEAD_MS - 1);
+    let since = at(BEGUN - AHEAD_MS);
     let told = |newest: Version, known: Option<(Version, Version)>| {
         let mut subject = subject([Some(newest), None, Some(at(1))]);
-        known.into_iter().for_each(|(version, since)| subject.knows_since(version, since));
+        if let Some((version, since)) = known {
+            subject.knows_since(version, since);
+        }
         verdict(&subject, Some(BEGUN))
     };
     assert_eq!(told(before, None), None, "what is there is older than the request");
@@ -98,7 +105,8 @@ fn local_expiry_is_propagated() {
         version: at(1),
         body: Body::Live { value: Bytes::from_static(b"v"), deadline: Some(deadline), marks: ItemMetadata::default() },
     };
-    let (dead, mut subject) = (Entry { version: at(1), body: Body::Tombstone }, subject([None; 3]));
+    let dead = Entry { version: at(1), body: Body::Tombstone };
+    let mut subject = subject([None; 3]);
     subject.holds(PeerIx(1), Some(until(BEGUN - 100)));
     assert_eq!(subject.newest(), Some(&dead));
     assert!(subject.lacks(PeerIx(1)));
@@ -114,7 +122,8 @@ fn local_expiry_is_propagated() {
 
 #[test]
 fn replica_without_latest_request_is_stale() {
-    let (old, new) = (at(1), at(2));
+    let old = at(1);
+    let new = at(2);
     let mut subject = subject([Some(old), Some(new), Some(new)]);
     let lacking = |subject: &KeyRead| subject.heard().filter(|peer| subject.lacks(*peer)).collect::<Vec<_>>();
     assert_eq!(subject.newer().map(|entry| entry.version), Some(new));
@@ -180,8 +189,8 @@ fn a_volatile_horizon_deletes_only_values_with_a_ttl() {
         (None, at(6), true),
     ] {
         let body = Body::Live { value: Bytes::new(), deadline, marks: ItemMetadata::default() };
-        let (value, absent) =
-            (Entry { version: at(5), body }, crate::protocol::retention::encode_horizon(at(9), floor));
+        let value = Entry { version: at(5), body };
+        let absent = crate::protocol::retention::encode_horizon(at(9), floor);
         for (ours, theirs) in [(&value, &absent), (&absent, &value)] {
             let mut read = KeyRead::new(quorum(), ME, Some(ours.clone()), BEGUN);
             read.holds(PeerIx(1), Some(theirs.clone()));

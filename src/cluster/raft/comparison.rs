@@ -54,9 +54,14 @@ impl Replica {
             && self.members().nodes.len() > 1
             && self.placement.unchecked.is_empty();
         if can_compare && (is_late || self.comparisons.is_due) {
-            let (term, index, own) = (self.term(), self.executed(), (self.id(), digest()));
+            let term = self.term();
+            let index = self.executed();
+            let own = (self.id(), digest());
             let Comparisons { seconds, is_due, open, digested, .. } = &mut self.comparisons;
-            (*seconds, *is_due, *open, *digested) = (0, false, Some((term, index, vec![own])), index);
+            *seconds = 0;
+            *is_due = false;
+            *open = Some((term, index, vec![own]));
+            *digested = index;
             self.broadcast(&Body::Compare { term, index });
         }
     }

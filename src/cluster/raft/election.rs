@@ -66,7 +66,9 @@ impl Replica {
             raft.term += skipped;
             let term = raft.term;
             let requests = raft.msgs.iter_mut().filter(|message| message.msg_type == MessageType::MsgRequestVote);
-            requests.for_each(|request| request.term = term);
+            for request in requests {
+                request.term = term;
+            }
         }
     }
 
@@ -122,7 +124,9 @@ impl Replica {
 
     pub(super) fn count_early_votes(&mut self) {
         if !self.writes.awaits_sync() {
-            std::mem::take(&mut self.election.early_votes).into_iter().for_each(|vote| _ = self.node.step(vote));
+            for vote in std::mem::take(&mut self.election.early_votes) {
+                let _ = self.node.step(vote);
+            }
         }
     }
 }

@@ -57,7 +57,9 @@ mod tests {
                 Some(*term)
             }));
             let mut lineage = Lineage::default();
-            (1..).zip(&terms).for_each(|(index, term)| lineage.add(index, *term));
+            for (index, term) in (1..).zip(&terms) {
+                lineage.add(index, *term);
+            }
             prop_assert!(lineage.terms.len() <= TERMS_MAX);
             for (index, term) in (1..).zip(terms) {
                 prop_assert!(!lineage.contradicts(index, term));

@@ -36,7 +36,8 @@ fn size(entry: &LogEntry) -> usize {
 
 impl Log {
     pub(crate) fn new(snapshot: Checkpoint) -> Self {
-        let (base, lineage) = ((snapshot.index, snapshot.term), Lineage::starting_at(&snapshot));
+        let base = (snapshot.index, snapshot.term);
+        let lineage = Lineage::starting_at(&snapshot);
         Self { base, lineage, applied: snapshot.clone(), snapshot, ..Self::default() }
     }
 
@@ -64,7 +65,8 @@ impl Log {
 
     /// Advances the applied position. Returns the entry's membership changes, if it is of that type.
     pub(super) fn mark_applied(&mut self, entry: &LogEntry) -> Option<Vec<MemberChange>> {
-        (self.applied.index, self.applied.term) = (entry.index, entry.term);
+        self.applied.index = entry.index;
+        self.applied.term = entry.term;
         self.lineage.add(entry.index, entry.term);
         let changes: Vec<MemberChange> = entry.changes_members.then(|| decode_payload(&entry.data).ok())??;
         self.lineage.count_voter_changes(&self.applied.members, &changes);
@@ -81,7 +83,9 @@ impl Log {
     }
 
     pub(super) fn append(&mut self, entry: LogEntry) {
-        self.entries.drain((entry.index - self.base.0 - 1) as usize..).for_each(|old| self.bytes -= size(&old));
+        for old in self.entries.drain((entry.index - self.base.0 - 1) as usize..) {
+            self.bytes -= size(&old);
+        }
         self.bytes += size(&entry);
         self.entries.push_back(entry);
     }
@@ -115,7 +119,8 @@ impl Storage for Log {
         if low <= self.base.0 {
             return Err(StorageError::Compacted.into());
         }
-        let (bytes_max, mut bytes) = (bytes_max.into().unwrap_or(u64::MAX), 0);
+        let bytes_max = bytes_max.into().unwrap_or(u64::MAX);
+        let mut bytes = 0;
         let fitting = self.after(low - 1).take_while(|entry| {
             bytes += size(entry) as u64;
             entry.index < high && (entry.index == low || bytes <= bytes_max)

@@ -91,7 +91,8 @@ impl Replica {
     }
 
     fn next_changes(&self) -> Option<Vec<MemberChange>> {
-        let (members, nodes) = (self.members(), &self.placement.wanted);
+        let members = self.members();
+        let nodes = &self.placement.wanted;
         if !members.outgoing.is_empty() {
             return Some(Vec::new());
         }
@@ -149,7 +150,8 @@ impl Replica {
 
     /// The roles, given that this replica leads.
     pub(crate) fn roles(&self) -> Roles {
-        let ((term, revision), members) = (self.roles_version(), self.members());
+        let (term, revision) = self.roles_version();
+        let members = self.members();
         let voters = members.voters.iter().filter_map(|id| members.nodes.get(id).cloned()).collect();
         Roles { epoch: self.epoch, term, revision, leader: self.me.clone(), voters }
     }

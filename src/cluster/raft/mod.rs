@@ -261,7 +261,8 @@ impl Replica {
             self.contacts.retain(|node, _| placement.alive.contains_key(node));
             self.latest_epoch = self.latest_epoch.max(placement.epoch);
             self.placement = placement;
-            (self.is_idle, self.active_at) = (false, self.ticks);
+            self.is_idle = false;
+            self.active_at = self.ticks;
             // A member that has returned may not know this replica.
             self.broadcast(&Body::Hello);
         }
@@ -360,7 +361,9 @@ impl Replica {
     }
 
     pub(crate) fn status(&self) -> ReplicaStatus {
-        let (log, members, wanted) = (&self.node.raft.raft_log, self.members(), &self.placement.wanted);
+        let log = &self.node.raft.raft_log;
+        let members = self.members();
+        let wanted = &self.placement.wanted;
         let member = |(id, node): (&ReplicaId, &NodeId)| {
             let progress = self.node.raft.prs().get(*id).filter(|_| self.is_leader());
             let lag = progress.map(|progress| log.last_index().saturating_sub(progress.matched));

@@ -108,7 +108,8 @@ impl View {
 
     /// What a member does for the main shard. `None` unless that has had a leader.
     pub(crate) fn role_of(&self, member: &Member) -> Option<&'static str> {
-        let (roles, group) = (self.roles()?, self.keyspaces.main_shard()?);
+        let roles = self.roles()?;
+        let group = self.keyspaces.main_shard()?;
         Some(if roles.leader == member.id {
             "leader"
         } else if roles.voters.contains(&member.id) {

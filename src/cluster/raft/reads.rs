@@ -37,7 +37,8 @@ impl Replica {
         if !self.is_serving() || !self.members().outgoing.is_empty() {
             return false;
         }
-        let (term, asked) = (self.term(), self.leases.asked);
+        let term = self.term();
+        let asked = self.leases.asked;
         if asked.term != term || now_us >= asked.asked_us + RENEW_AFTER_US {
             self.leases.asked = LeaseId { term, asked_us: now_us };
             self.broadcast(&Body::LeaseRequest(self.leases.asked));
@@ -72,8 +73,8 @@ impl Replica {
     pub(super) fn grant_lease(&mut self, node: NodeId, from: ReplicaId, id: LeaseId) {
         let raft = &self.node.raft;
         if (raft.state, raft.term, raft.leader_id) == (StateRole::Follower, id.term, from) && !self.must_copy() {
-            (self.leases.granted, self.leases.promised_until) =
-                (self.leases.granted.max(id), self.ticks + PROMISE_TICKS);
+            self.leases.granted = self.leases.granted.max(id);
+            self.leases.promised_until = self.ticks + PROMISE_TICKS;
             self.send(node, Body::LeaseGrant(id));
         }
     }

@@ -42,7 +42,8 @@ impl Replica {
         match body {
             Body::Identify => self.send(node, Body::Hello),
             Body::Hello => {
-                (self.is_idle, self.active_at) = (false, self.ticks);
+                self.is_idle = false;
+                self.active_at = self.ticks;
                 self.compare_soon();
                 self.release(node, from);
             }
@@ -110,7 +111,9 @@ impl Replica {
             }
             // This replica has lost entries. Rejecting an append tells the leader.
             MsgHeartbeat if message.commit > log.last_index() => {
-                (message.msg_type, message.index, message.log_term) = (MsgAppend, message.commit, message.term);
+                message.msg_type = MsgAppend;
+                message.index = message.commit;
+                message.log_term = message.term;
             }
             MsgAppendResponse if message.reject => {
                 if let Some(progress) = self.node.raft.mut_prs().get_mut(message.from)
@@ -118,7 +121,8 @@ impl Replica {
                     && progress.state != ProgressState::Snapshot
                 {
                     progress.become_probe();
-                    (progress.matched, progress.next_idx) = (0, message.reject_hint + 1);
+                    progress.matched = 0;
+                    progress.next_idx = message.reject_hint + 1;
                 }
             }
             _ => {}

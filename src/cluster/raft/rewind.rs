@@ -5,7 +5,8 @@ use super::{ELECTION_TICKS, Replica, Update};
 impl Replica {
     /// Undoes the entries that another leader has replaced.
     pub(super) fn undo_replaced_entries(&mut self) {
-        let ((index, term), applied) = (self.executed, self.applied().index);
+        let (index, term) = self.executed;
+        let applied = self.applied().index;
         let is_kept = |index: &u64| self.node.raft.raft_log.match_term(*index, term);
         if index > applied && !is_kept(&index) {
             self.undo_after((applied + 1..index).rev().find(is_kept).unwrap_or(applied));
@@ -15,7 +16,8 @@ impl Replica {
     /// A snapshot is valid only once the entries in its data have committed. If they can commit only after a follower
     /// has received a snapshot, they are undone. They stay in the log, and are applied when they commit.
     pub(super) fn rewind_for_snapshot(&mut self) {
-        let (committed, applied) = (self.node.raft.raft_log.committed, self.applied().index);
+        let committed = self.node.raft.raft_log.committed;
+        let applied = self.applied().index;
         if committed != self.commit_at_tick || self.executed.0 <= committed {
             self.committed_at = self.ticks;
         } else if self.ticks >= self.committed_at + ELECTION_TICKS

@@ -99,7 +99,8 @@ mod tests {
     fn survey(replicas: &[(ReplicaId, u64, u64)], outgoing: &[ReplicaId]) -> Survey {
         let mut survey = Survey::default();
         for &(replica, last_term, last_index) in replicas {
-            let (voters, outgoing) = (vec![1, 2, 3], outgoing.to_vec());
+            let voters = vec![1, 2, 3];
+            let outgoing = outgoing.to_vec();
             let status = ReplicaStatus { replica, last_term, last_index, voters, outgoing, ..ReplicaStatus::default() };
             survey.replicas.insert(format!("n{replica}").parse().unwrap(), status);
         }
@@ -118,7 +119,8 @@ mod tests {
             let (node, leader) = survey.replicas.iter_mut().next().unwrap();
             let member = |(replica, lag)| MemberStatus { replica, node: node.clone(), is_voter: true, lag: Some(lag) };
             leader.members = [(1, 0), (2, lag_of_second), (3, 1)].map(member).into();
-            (leader.leader, leader.commit_index) = (Some(node.clone()), 9);
+            leader.leader = Some(node.clone());
+            leader.commit_index = 9;
             survey.can_commit()
         };
         assert!(can_commit(1) && !can_commit(8));
@@ -128,7 +130,9 @@ mod tests {
     fn only_voters_that_answer_and_may_vote_tolerate_a_failure() {
         let mut all = survey(&[(1, 1, 5), (2, 1, 5), (3, 1, 5), (9, 1, 5)], &[]);
         assert_eq!(all.failures_tolerated(), 1);
-        all.replicas.values_mut().for_each(|status| status.is_fenced = status.replica == 2);
+        for status in all.replicas.values_mut() {
+            status.is_fenced = status.replica == 2;
+        }
         assert_eq!(all.failures_tolerated(), 0);
         assert_eq!(survey(&[(1, 1, 5), (2, 1, 5), (3, 1, 5)], &[1, 2, 4]).failures_tolerated(), 0);
     }

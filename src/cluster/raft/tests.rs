@@ -22,9 +22,12 @@ fn start(voters: &[ReplicaId], outgoing: &[ReplicaId], restart_draw: Option<u64>
 /// Runs for 20 seconds, and returns the first tick at which a replica serves. Each replica's syncs take its
 /// `sync_ticks`. Replicas that are removed leave `replicas`.
 fn run(replicas: &mut Vec<Replica>, sync_ticks: [u64; 3]) -> Option<u64> {
-    let (mut finished_at, mut served_at) = ([None; 3], None);
+    let mut finished_at = [None; 3];
+    let mut served_at = None;
     for tick in 0..400 {
-        replicas.iter_mut().for_each(|replica| replica.tick(|_| false).unwrap());
+        for replica in replicas.iter_mut() {
+            replica.tick(|_| false).unwrap();
+        }
         let mut is_active = true;
         while std::mem::replace(&mut is_active, false) | deliver(replicas) {
             for replica in replicas.iter_mut() {
@@ -92,7 +95,9 @@ fn the_same_disks_do_not_repeat_a_term_after_a_restart() {
 fn a_distant_replica_becomes_a_voter_under_constant_writes() {
     let mut replicas = start(&[1, 2], &[], None);
     let placement = Placement { wanted: (1..=3).map(node).collect(), ..replicas[0].placement.clone() };
-    replicas.iter_mut().for_each(|replica| replica.set_placement(placement.clone()));
+    for replica in &mut replicas {
+        replica.set_placement(placement.clone());
+    }
     let mut in_transit = VecDeque::from([Vec::new(), Vec::new(), Vec::new()]);
     for _ in 0..100 {
         // The messages of the third replica take three ticks.
@@ -106,11 +111,15 @@ fn a_distant_replica_becomes_a_voter_under_constant_writes() {
         if replicas[0].is_serving() {
             replicas[0].propose(Some(vec![1]), false).unwrap();
         }
-        replicas.iter_mut().for_each(|replica| replica.tick(|_| false).unwrap());
+        for replica in &mut replicas {
+            replica.tick(|_| false).unwrap();
+        }
         for _ in 0..8 {
             for replica in &mut replicas {
                 replica.advance().unwrap();
-                replica.take_write().inspect(|_| replica.finish_write());
+                if replica.take_write().is_some() {
+                    replica.finish_write();
+                }
             }
             replicas[2].advance().unwrap();
             in_transit[2].append(&mut replicas[2].outbox);
@@ -135,7 +144,9 @@ fn leased() -> Vec<Replica> {
 fn settle(replicas: &mut Vec<Replica>) {
     for _ in 0..10 {
         deliver(replicas);
-        replicas.iter_mut().filter_map(|it| it.take_write().map(|_| it)).for_each(Replica::finish_write);
+        for replica in replicas.iter_mut().filter_map(|it| it.take_write().map(|_| it)) {
+            replica.finish_write();
+        }
     }
 }
 
@@ -177,6 +188,8 @@ fn a_replica_that_has_just_started_does_not_vote() {
         replicas[0].node.campaign().unwrap();
         settle(&mut replicas);
         assert_eq!(replicas[0].is_leader(), ticks == 7, "after {ticks} ticks");
-        replicas[1..].iter_mut().for_each(|replica| replica.tick(|_| false).unwrap());
+        for replica in &mut replicas[1..] {
+            replica.tick(|_| false).unwrap();
+        }
     }
 }

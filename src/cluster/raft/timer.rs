@@ -101,7 +101,8 @@ impl Replica {
     }
 
     fn has_nothing_to_do(&self) -> bool {
-        let (last, placement) = (self.node.raft.raft_log.last_index(), &self.placement);
+        let last = self.node.raft.raft_log.last_index();
+        let placement = &self.placement;
         self.is_serving()
             && self.is_wanted()
             && !self.is_stopping

@@ -117,15 +117,19 @@ impl Replica {
 
     /// The history of the whole log, including its uncommitted entries.
     fn lineage(&self) -> Lineage {
-        let (mut lineage, log) = (self.node.store().lineage.clone(), &self.node.raft.raft_log);
+        let mut lineage = self.node.store().lineage.clone();
+        let log = &self.node.raft.raft_log;
         for index in self.applied().index + 1..=log.last_index() {
-            log.term(index).into_iter().for_each(|term| lineage.add(index, term));
+            if let Ok(term) = log.term(index) {
+                lineage.add(index, term);
+            }
         }
         lineage
     }
 
     fn supporters(&self) -> Vec<ReplicaId> {
-        let (progress, votes) = (self.node.raft.prs(), self.election.votes_in(self.term()));
+        let progress = self.node.raft.prs();
+        let votes = self.election.votes_in(self.term());
         let supports = |id: &&ReplicaId| {
             **id == self.id() || votes.contains(id) || progress.get(**id).is_some_and(|progress| progress.matched > 0)
         };
@@ -133,7 +137,9 @@ impl Replica {
     }
 
     fn report(&self, wants_reply: bool) -> Body {
-        let (applied, lineage, supporters) = (self.applied().clone(), self.lineage(), self.supporters());
+        let applied = self.applied().clone();
+        let lineage = self.lineage();
+        let supporters = self.supporters();
         Body::Report(Box::new(ReplicaReport { term: self.term(), applied, lineage, supporters, wants_reply }))
     }
 
@@ -222,7 +228,8 @@ impl Replica {
     }
 
     fn may_give_way(&self, leader: ReplicaId, report: &ReplicaReport) -> bool {
-        let (ours, theirs) = (self.members(), &report.applied.members);
+        let ours = self.members();
+        let theirs = &report.applied.members;
         let has_own_vote = (self.term(), self.node.raft.vote) == (report.term, leader);
         have_same_voters(ours, theirs)
             || report.lineage.rank(theirs) > self.node.store().lineage.rank(ours)
@@ -242,7 +249,8 @@ impl Replica {
 
     /// Finds the contradictions that a report cannot show, because it is missing or does not reach back far enough.
     fn has_contradicting_entry(&self, message: &Message) -> bool {
-        let (log, snapshot) = (&self.node.raft.raft_log, message.get_snapshot().get_metadata());
+        let log = &self.node.raft.raft_log;
+        let snapshot = message.get_snapshot().get_metadata();
         let entries = message.entries.iter().map(|entry| (entry.index, entry.term));
         let positions = [(message.index, message.log_term), (snapshot.index, snapshot.term)].into_iter().chain(entries);
         // Term 0 stands for an entry that the leader has compacted.
@@ -257,7 +265,8 @@ impl Replica {
 
     /// Answers as a replica without entries would, which makes the leader offer a snapshot. The log stays as it is.
     pub(super) fn follow_without_log(&mut self, message: &Message) {
-        let (raft, &Message { from, to, term, index, .. }) = (&mut self.node.raft, message);
+        let raft = &mut self.node.raft;
+        let &Message { from, to, term, index, .. } = message;
         if (raft.state, raft.term, raft.leader_id) != (StateRole::Follower, term, from) {
             raft.become_follower(term, from);
         }

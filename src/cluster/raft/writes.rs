@@ -119,7 +119,8 @@ impl Replica {
 
     pub(super) fn queue_write(&mut self, ready: &mut Ready) {
         let is_log_stored = self.writes.is_empty() && ready.entries().is_empty();
-        let (new, log) = (self.hard_state(), self.node.mut_store());
+        let new = self.hard_state();
+        let log = self.node.mut_store();
         let old = std::mem::replace(&mut log.state, new);
         // With truncations synced, a power failure can only shorten the log.
         let truncates = ready.entries().first().is_some_and(|entry| entry.index <= log.last());
@@ -156,7 +157,8 @@ impl Replica {
     /// Returns the next write, unless one is in flight. Report its completion to [`Self::finish_write`].
     pub(crate) fn take_write(&mut self) -> Option<LogWrite> {
         let mut write = self.writes.next.take_if(|_| self.writes.in_flight.is_none())?;
-        (write.block.state, write.must_sync) = (self.node.store().state, self.writes.waiting.must_sync);
+        write.block.state = self.node.store().state;
+        write.must_sync = self.writes.waiting.must_sync;
         self.writes.stored_commit = write.block.state.commit;
         self.writes.in_flight = Some(Waiting { started_at: self.ticks, ..std::mem::take(&mut self.writes.waiting) });
         Some(write)
@@ -179,7 +181,9 @@ impl Replica {
 
     fn resume(&mut self, waiting: Waiting) {
         self.node.on_persist_ready(waiting.ready);
-        waiting.messages.into_iter().for_each(|message| self.send_raft(message));
+        for message in waiting.messages {
+            self.send_raft(message);
+        }
     }
 
     /// Returns true if a follower waits for a snapshot that is newer than the one on disk.
@@ -197,8 +201,10 @@ impl Replica {
 
     /// Returns the position of a new snapshot, and starts a log file with the entries after it.
     pub(crate) fn begin_snapshot(&mut self) -> (Checkpoint, Lineage) {
-        let (log, write) = (self.node.store(), self.writes.next.get_or_insert_default());
-        (write.block, write.starts_file) = (log.unapplied(), true);
+        let log = self.node.store();
+        let write = self.writes.next.get_or_insert_default();
+        write.block = log.unapplied();
+        write.starts_file = true;
         (log.applied.clone(), log.lineage.clone())
     }
 

@@ -99,7 +99,8 @@ fn ten_equal_members_own_at_most_a_tenth_over_the_mean() {
 #[test]
 fn an_eleventh_member_moves_little_more_than_its_share_and_so_does_its_leaving() {
     for seed in 100..140 {
-        let (ten, eleven) = (equal(seed, 10, 3), equal(seed, 11, 3));
+        let ten = equal(seed, 10, 3);
+        let eleven = equal(seed, 11, 3);
         let fair = 3072.0 / 11.0;
         let moved = ten.copies_moved_to(&eleven);
         assert!(moved as f64 <= 1.25 * fair, "seed {seed}: {moved}");
@@ -210,13 +211,22 @@ proptest! {
 
     #[test]
     fn memberships_merged_in_any_order_give_one_ring((seed, members, copies) in any_cluster(), cut in 0usize..24) {
-        let alone: Vec<Membership> = members.iter().enumerate().map(|(number, &(weight, zone))| {
-            let mut one = Membership::default();
-            one.join(member(&id(seed, number), weight, zone, copies)).unwrap();
-            one
-        }).collect();
+        let alone: Vec<Membership> = members
+            .iter()
+            .enumerate()
+            .map(|(number, &(weight, zone))| {
+                let mut one = Membership::default();
+                one.join(member(&id(seed, number), weight, zone, copies)).unwrap();
+                one
+            })
+            .collect();
         let cut = cut % alone.len();
-        let merged = |order: &mut dyn Iterator<Item = &Membership>| order.fold(Membership::default(), |mut all, one| { all.merge(one).unwrap(); all });
+        let merged = |order: &mut dyn Iterator<Item = &Membership>| {
+            order.fold(Membership::default(), |mut all, one| {
+                all.merge(one).unwrap();
+                all
+            })
+        };
         let forth = merged(&mut alone.iter());
         let back = merged(&mut alone[..cut].iter().rev().chain(alone[cut..].iter().rev()));
         prop_assert_eq!(Ring::build(&forth), Ring::build(&back));
@@ -224,7 +234,8 @@ proptest! {
 
     #[test]
     fn a_join_and_a_leave_move_their_places_and_little_more(seed: u64, size in 4usize..16, copies in 1..4u16) {
-        let (few, many) = (equal(seed, size, copies), equal(seed, size + 1, copies));
+        let few = equal(seed, size, copies);
+        let many = equal(seed, size + 1, copies);
         let places = places(&many, &id(seed, size));
         let fair = P * usize::from(copies) / (size + 1);
         let moved = few.copies_moved_to(&many);

@@ -100,10 +100,9 @@ impl Planner {
     /// Returns the replicas to poll now. Each result goes to [`Self::polled`].
     pub(crate) fn polls(&mut self, view: &View, standby: u64) -> Vec<PeerIx> {
         if std::mem::replace(&mut self.catch_up.standby, standby) != standby {
-            self.catch_up
-                .sources
-                .values_mut()
-                .for_each(|source| *source = Source { missed: source.missed, ..Source::default() });
+            for source in self.catch_up.sources.values_mut() {
+                *source = Source { missed: source.missed, ..Source::default() };
+            }
         }
         self.update_sources(view);
         let sources = self.catch_up.sources.iter_mut();
@@ -124,10 +123,12 @@ impl Planner {
         };
         // A peer that has stored writes which this node cannot store is the better coordinator, whatever its state.
         let is_ahead = !self.can_persist && !backlog.missed.is_empty();
-        (source.failing_since, source.behind) = (None, backlog.behind && !is_ahead);
+        source.failing_since = None;
+        source.behind = backlog.behind && !is_ahead;
         if source.drained != Some(true) {
             let missed = source.missed.union(&backlog.missed).intersection(&self.held.union(&self.recovered));
-            (source.missed, source.drained) = (missed, Some(backlog.drained));
+            source.missed = missed;
+            source.drained = Some(backlog.drained);
             if backlog.drained {
                 self.diverged(peer, &missed);
             }

@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn locked_partitions_are_refused() {
-        let (mut turns, [a, b]) = (RepairLocks::default(), [1, 2].map(PeerIx));
+        let mut turns = RepairLocks::default();
+        let [a, b] = [1, 2].map(PeerIx);
         turns.begin(a, set(&[1, 2]));
         assert_eq!(turns.grant(b, set(&[2, 3]), true, 0), set(&[3]));
         assert_eq!(turns.taken(0), set(&[1, 2, 3]));
@@ -151,7 +152,8 @@ mod tests {
         fn deliver(&mut self, draw: u64) {
             let due = self.in_flight.extract_if(.., |(at, ..)| *at <= self.now).collect::<Vec<_>>();
             for (_, from, to, message) in due {
-                let (now, ix) = (self.now, PeerIx(from as u32));
+                let now = self.now;
+                let ix = PeerIx(from as u32);
                 let node = &mut self.nodes[to];
                 match message {
                     Message::May(p) => {
@@ -201,8 +203,10 @@ mod tests {
         ) {
             let node = |n: usize| Node {
                 turns: RepairLocks::default(),
-                pending: (0..count).filter(|peer| *peer != n)
-                    .flat_map(|peer| (0..partitions).map(move |p| (peer, Partition(p)))).collect(),
+                pending: (0..count)
+                    .filter(|peer| *peer != n)
+                    .flat_map(|peer| (0..partitions).map(move |p| (peer, Partition(p))))
+                    .collect(),
                 not_before: vec![0; count],
                 asking: vec![None; count],
                 comparing: Vec::new(),

@@ -65,7 +65,9 @@ impl Pairs {
     }
 
     pub(super) fn clear(&mut self) {
-        self.0.iter_mut().for_each(PartitionPairs::clear);
+        for item in &mut self.0 {
+            item.clear();
+        }
     }
 }
 

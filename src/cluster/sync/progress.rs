@@ -29,8 +29,10 @@ pub(super) struct Begun {
 impl Planner {
     /// Returns the progress, or `None` if the node is not rebalancing.
     pub fn moving(&self, view: &View, now: UnixMs) -> Option<Moving> {
-        let (begun, left) = (self.begun?, self.displaced(view));
-        let (moved, elapsed_ms) = (begun.all.saturating_sub(left), now.saturating_sub(begun.at_ms));
+        let begun = self.begun?;
+        let left = self.displaced(view);
+        let moved = begun.all.saturating_sub(left);
+        let elapsed_ms = now.saturating_sub(begun.at_ms);
         let left_ms = (elapsed_ms * left as u64).checked_div(moved as u64);
         Some(Moving { left, moved, elapsed_ms, left_ms })
     }

@@ -11,7 +11,8 @@ impl Planner {
     /// Releases partitions that all their owners hold: first the claim, then the data after a grace period.
     pub(super) fn release(&mut self, view: &View, filled: &PartitionSet, now: UnixMs, steps: &mut Vec<Step>) {
         let owned = view.owned();
-        let (mut released, mut drop) = (PartitionSet::EMPTY, PartitionSet::EMPTY);
+        let mut released = PartitionSet::EMPTY;
+        let mut drop = PartitionSet::EMPTY;
         for partition in filled.union(&self.held).difference(&owned).iter() {
             let route = view.route(partition);
             let all_hold = !route.owners.is_empty()
@@ -52,7 +53,9 @@ impl Planner {
             }
         }
         if !drop.is_empty() {
-            drop.iter().for_each(|partition| self.pairs.forget(partition));
+            for partition in drop.iter() {
+                self.pairs.forget(partition);
+            }
             steps.push(Step::Drop(drop));
         }
     }

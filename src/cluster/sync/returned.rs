@@ -32,7 +32,9 @@ impl Planner {
         {
             return;
         }
-        let (owned, kept, is_late) = (view.owned(), self.recovered, now >= self.started_ms + AWAITED_MS_MAX);
+        let owned = view.owned();
+        let kept = self.recovered;
+        let is_late = now >= self.started_ms + AWAITED_MS_MAX;
         for partition in kept.iter() {
             let others = || view.route(partition).holders.iter().filter(|peer| **peer != view.me);
             let living = || others().filter(|peer| view.is_alive(**peer));

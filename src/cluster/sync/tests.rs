@@ -92,7 +92,9 @@ impl World {
     /// A bootstrapped cluster, `ms` after `others` have joined it.
     fn joined_by(copies: u16, others: &[&str], ms: u64) -> Self {
         let mut world = Self::bootstrapped(copies);
-        others.iter().for_each(|name| world.start(name, true));
+        for name in others {
+            world.start(name, true);
+        }
         world.run(ms);
         world
     }
@@ -111,7 +113,10 @@ impl World {
         let view = builder.build(&self.membership, Arc::new(Ring::build(&self.membership)), &BTreeMap::new());
         let planner = Planner::new(self.now, has_seeds);
         let drawn_from = (0, Vec::new());
-        let (data, up, deaf, gone) = (BTreeMap::new(), true, false, false);
+        let data = BTreeMap::new();
+        let up = true;
+        let deaf = false;
+        let gone = false;
         self.nodes.push(Node { id: me, planner, builder, view, drawn_from, data, up, deaf, gone });
     }
 
@@ -198,7 +203,8 @@ impl World {
     }
 
     fn compare(&mut self, n: usize, peer: PeerIx, partitions: &PartitionSet) {
-        let (me, to) = (self.nodes[n].id.clone(), self.nodes[n].view.peer(peer).unwrap().member.id.clone());
+        let me = self.nodes[n].id.clone();
+        let to = self.nodes[n].view.peer(peer).unwrap().member.id.clone();
         let other = self.nodes.iter().position(|node| node.id == to).unwrap();
         let is_cut = self.cut.iter().any(|(a, b)| [(id(a), id(b)), (id(b), id(a))].contains(&(me.clone(), to.clone())));
         if is_cut || !self.nodes[n].up || !self.nodes[other].up || self.nodes[other].gone {
@@ -234,7 +240,8 @@ impl World {
     /// Writes a new key to the replicas that `through` considers alive.
     fn write(&mut self, through: usize) {
         self.keys += 1;
-        let (key, partition) = (self.keys, Partition((self.keys * 37 % 1024) as u16));
+        let key = self.keys;
+        let partition = Partition((self.keys * 37 % 1024) as u16);
         let view = &self.nodes[through].view;
         let living = view.route(partition).replicas().filter(|peer| view.is_alive(*peer));
         let to: Vec<NodeId> = living.map(|peer| view.peer(peer).unwrap().member.id.clone()).collect();
@@ -280,7 +287,9 @@ impl World {
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn claim_requires_repair_with_every_live_replica() {
     let mut world = World::joined_by(3, &["b"], 10_000);
-    (0..200).for_each(|n| world.write(n % 2));
+    for n in 0..200 {
+        world.write(n % 2);
+    }
     world.cut.push(("b", "c"));
     world.start("c", true);
     world.run(20_000);
@@ -294,7 +303,9 @@ fn claim_requires_repair_with_every_live_replica() {
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn incomplete_repair_blocks_claim() {
     let mut world = World::bootstrapped(2);
-    (0..200).for_each(|_| world.write(0));
+    for _ in 0..200 {
+        world.write(0);
+    }
     world.promised = true;
     world.start("b", true);
     world.run(20_000);
@@ -325,8 +336,10 @@ fn claims_are_batched_except_the_last() {
     world.start("b", true);
     world.cut.push(("a", "b"));
     world.run(10_000);
-    let (begun, b) = (world.now + super::sessions::RETRY_MS, &mut world.nodes[1]);
-    let (a, owned) = (b.view.find(&id("a")).unwrap().0, b.view.owned());
+    let begun = world.now + super::sessions::RETRY_MS;
+    let b = &mut world.nodes[1];
+    let a = b.view.find(&id("a")).unwrap().0;
+    let owned = b.view.owned();
     let mut claims = vec![];
     let step = b.planner.steps(&b.view, (&PartitionSet::EMPTY, &PartitionSet::EMPTY), begun).pop();
     assert_eq!(step, Some(Step::Compare(a, owned)));
@@ -347,7 +360,9 @@ fn claims_are_batched_except_the_last() {
 #[test]
 fn release_waits_for_every_owner() {
     let mut world = World::bootstrapped(1);
-    (0..300).for_each(|_| world.write(0));
+    for _ in 0..300 {
+        world.write(0);
+    }
     world.start("b", true);
     let mut moved = 0;
     for _ in 0..200 {
@@ -368,7 +383,9 @@ fn release_waits_for_every_owner() {
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn claim_after_data_loss_requires_holder_majority() {
     let mut world = World::joined_by(3, &["b", "c"], 10_000);
-    (0..100).for_each(|n| world.write(n % 3));
+    for n in 0..100 {
+        world.write(n % 3);
+    }
     world.set_up("c", false);
     world.start("b", true);
     world.run(15_000);
@@ -444,7 +461,11 @@ proptest! {
                         world.nodes[n % count].up = false;
                     }
                 }
-                Event::Resume => world.nodes.iter_mut().for_each(|node| node.up = true),
+                Event::Resume => {
+                    for node in &mut world.nodes {
+                        node.up = true;
+                    }
+                }
                 Event::Write(n) => {
                     if world.nodes[n % count].up && !world.nodes[n % count].gone {
                         world.write(n % count);
@@ -462,7 +483,9 @@ proptest! {
                 }
             }
         }
-        world.nodes.iter_mut().for_each(|node| node.up = true);
+        for node in &mut world.nodes {
+            node.up = true;
+        }
         world.assert_converges_in(60_000);
     }
 }

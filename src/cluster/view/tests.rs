@@ -50,7 +50,8 @@ use Liveness::{Alive, Down, Suspect};
 
 #[test]
 fn living_holders_are_asked_first_then_suspects_then_living_owners() {
-    let (all, none) = (PartitionSet::FULL, PartitionSet::EMPTY);
+    let all = PartitionSet::FULL;
+    let none = PartitionSet::EMPTY;
     // `me` holds nothing, so that only the others' states decide.
     let serving = |a: (Liveness, PartitionSet), b: (Liveness, PartitionSet)| {
         let view = draw("me", &[seen("a", a.0, a.1), seen("b", b.0, b.1), seen("me", Alive, none)], 3);
@@ -125,7 +126,9 @@ fn a_member_whose_address_was_taken_over_holds_nothing() {
     membership.join(heir).unwrap();
     let view = view_of("me", &membership, [("b", Alive)]);
     let mut route = [&view.route(FIRST).owners, &view.route(FIRST).holders].map(|peers| names(&view, peers));
-    route.iter_mut().for_each(|names| names.sort());
+    for names in &mut route {
+        names.sort();
+    }
     assert_eq!(route, [vec!["b", "heir", "me"], vec!["b", "me"]]);
     assert!(view.find(&id("a")).is_some(), "it is listed until it is forgotten");
 }
@@ -202,7 +205,8 @@ proptest! {
         let mut all = all.to_vec();
         all[0].liveness = Alive;
         all[1].liveness = Alive;
-        let (view, other) = (draw("a", &all, copies), draw("b", &all, copies));
+        let view = draw("a", &all, copies);
+        let other = draw("b", &all, copies);
         for partition in Partition::all() {
             let route = view.route(partition);
             let mut replicas: Vec<PeerIx> = route.replicas().collect();
@@ -217,7 +221,10 @@ proptest! {
             let theirs = other.route(partition);
             prop_assert_eq!(names(&view, &route.owners), names(&other, &theirs.owners));
             let their_serving: std::collections::BTreeSet<_> = names(&other, &theirs.serving).into_iter().collect();
-            prop_assert_eq!(names(&view, &route.serving).into_iter().collect::<std::collections::BTreeSet<_>>(), their_serving);
+            prop_assert_eq!(
+                names(&view, &route.serving).into_iter().collect::<std::collections::BTreeSet<_>>(),
+                their_serving
+            );
         }
         let places: usize = view.peers().map(|(_, peer)| usize::from(peer.partitions)).sum();
         prop_assert_eq!(places, usize::from(PARTITIONS) * usize::from(copies));

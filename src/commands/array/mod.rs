@@ -111,7 +111,8 @@ fn set_from(editor: &mut Editor<'_>, start: u64, values: &[&[u8]]) -> u64 {
 
 /// `ARSET key index value...`
 fn arset(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (start, values) = (index(args[2])?, &args[3..]);
+    let start = index(args[2])?;
+    let values = &args[3..];
     start.checked_add(values.len() as u64).ok_or("ERR array index overflow")?;
     update(tx, out, "arset", &|editor| Ok(set_from(editor, start, values)))
 }
@@ -130,7 +131,8 @@ fn armset(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -
 /// `ARINSERT key value...`
 fn arinsert(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     update(tx, out, "arinsert", &|editor| {
-        let (start, values) = (Array(editor.view()).cursor(), &args[2..]);
+        let start = Array(editor.view()).cursor();
+        let values = &args[2..];
         let end = start.checked_add(values.len() as u64).ok_or("ERR insert index overflow")?;
         set_from(editor, start, values);
         array::set_cursor(editor, end);
@@ -156,12 +158,14 @@ fn arring(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -
 /// If the ring shrinks, or grows after it has wrapped, keeps only the newest elements that have no gap between them,
 /// and moves them to the start. Returns the cursor.
 fn resize_ring(editor: &mut Editor<'_>, size: u64) -> u64 {
-    let (len, cursor) = (Array(editor.view()).len(), Array(editor.view()).cursor());
+    let len = Array(editor.view()).len();
+    let cursor = Array(editor.view()).cursor();
     if size == len || size > len && !(1..len).contains(&cursor) {
         return cursor;
     }
     let copy = editor.view().to_collection();
-    let (old, mut kept) = (Array(copy.view()), Vec::new());
+    let old = Array(copy.view());
+    let mut kept = Vec::new();
     let mut index = if cursor == 0 { len - 1 } else { (cursor - 1) % len };
     while (kept.len() as u64) < size.min(len)
         && let Some(value) = old.get(index)
@@ -219,12 +223,15 @@ fn arget(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) ->
 
 fn write_values(out: &mut ReplyWriter<'_>, values: &[Option<&[u8]>]) {
     out.array(values.len());
-    values.iter().for_each(|value| out.bulk_or_null(*value));
+    for value in values {
+        out.bulk_or_null(*value);
+    }
 }
 
 /// `ARMGET key index...`
 fn armget(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (array, mut values) = (read(tx)?, Vec::with_capacity(args.len()));
+    let array = read(tx)?;
+    let mut values = Vec::with_capacity(args.len());
     for arg in &args[2..] {
         values.push(array.get(index(arg)?));
     }
@@ -247,7 +254,9 @@ fn arnext(tx: &mut dyn Transaction, _: &[&[u8]], out: &mut ReplyWriter<'_>) -> R
 
 /// `ARGETRANGE key start end`
 fn argetrange(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (start, end, array) = (index(args[2])?, index(args[3])?, read(tx)?);
+    let start = index(args[2])?;
+    let end = index(args[3])?;
+    let array = read(tx)?;
     if start.abs_diff(end) >= RANGE_LEN_MAX {
         return Err(format!("ERR range exceeds maximum of {RANGE_LEN_MAX} items").into());
     }
@@ -306,7 +315,9 @@ fn arinfo(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -
     field("count", array.count() as u64);
     field("len", array.len());
     field("next-insert-index", if array.cursor() > INDEX_MAX { 0 } else { array.cursor() });
-    layout.iter().for_each(|name| field(name, 0));
+    for name in layout {
+        field(name, 0);
+    }
     for name in averages {
         out.bulk(name.as_bytes());
         out.double(b"0");

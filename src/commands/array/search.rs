@@ -33,7 +33,8 @@ fn write_elements(out: &mut ReplyWriter<'_>, elements: &[(u64, &[u8])], with_val
 
 /// `ARSCAN key start end [LIMIT count]`
 pub(super) fn arscan(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (start, end) = (index(args[2])?, index(args[3])?);
+    let start = index(args[2])?;
+    let end = index(args[3])?;
     let limit = match args[4..] {
         [] => usize::MAX,
         [name, count] if is(name, "limit") => limit(count)?,
@@ -99,7 +100,9 @@ impl Search {
             }
         }
         if search.ignores_case {
-            search.predicates.iter_mut().for_each(|predicate| predicate.pattern.make_ascii_lowercase());
+            for predicate in &mut search.predicates {
+                predicate.pattern.make_ascii_lowercase();
+            }
         }
         if search.predicates.is_empty() { Err(SYNTAX.into()) } else { Ok(search) }
     }
@@ -131,8 +134,13 @@ pub(super) fn argrep(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
         b"+" => Ok(None),
         _ => index(arg).map(Some),
     };
-    let (start, end, search, array) = (bound(args[2])?, bound(args[3])?, Search::parse(&args[4..])?, read(tx)?);
-    let (last, mut steps_left, mut found) = (array.len().saturating_sub(1), STEPS_MAX, Vec::new());
+    let start = bound(args[2])?;
+    let end = bound(args[3])?;
+    let search = Search::parse(&args[4..])?;
+    let array = read(tx)?;
+    let last = array.len().saturating_sub(1);
+    let mut steps_left = STEPS_MAX;
+    let mut found = Vec::new();
     for (index, value) in array.scan(start.unwrap_or(last), end.unwrap_or(last)) {
         steps_left = steps_left
             .checked_sub((value.len() + STEPS_PER_TEST).saturating_mul(search.steps_per_byte))
@@ -175,7 +183,9 @@ impl<'a> Aggregate<'a> {
 
 /// `AROP key start end SUM|MIN|MAX|AND|OR|XOR|USED|MATCH value`. Arithmetic skips the elements that are not numbers.
 pub(super) fn arop(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (start, end, aggregate) = (index(args[2])?, index(args[3])?, Aggregate::parse(args[4], &args[5..])?);
+    let start = index(args[2])?;
+    let end = index(args[3])?;
+    let aggregate = Aggregate::parse(args[4], &args[5..])?;
     let array = read(tx)?;
     let numbers = array.scan(start, end).filter_map(|(_, value)| Extended::parse_significant(value));
     match aggregate {

@@ -114,22 +114,31 @@ impl Query {
                 _ if is(name, "storedist") && syntax == Syntax::SearchStore => query.stores_distance = true,
                 [count, after @ ..] if is(name, "count") => {
                     let count = usize::try_from(integer(count)?).ok().filter(|count| *count > 0);
-                    (query.count, rest) = (Some(count.ok_or("ERR COUNT must be > 0")?), after);
+                    query.count = Some(count.ok_or("ERR COUNT must be > 0")?);
+                    rest = after;
                 }
                 [_, after @ ..] if may_store && (is(name, "store") || is(name, "storedist")) => {
-                    (query.stores, query.stores_distance, rest) = (true, is(name, "storedist"), after);
+                    query.stores = true;
+                    query.stores_distance = is(name, "storedist");
+                    rest = after;
                 }
                 [member, after @ ..] if is_search && is(name, "frommember") && !query.from_point => {
-                    (query.center, query.from_member, rest) = (find_center(set, member)?, true, after);
+                    query.center = find_center(set, member)?;
+                    query.from_member = true;
+                    rest = after;
                 }
                 [longitude, latitude, after @ ..] if is_search && is(name, "fromlonlat") && !query.from_member => {
-                    (query.center, query.from_point, rest) = (Some(parse_point(longitude, latitude)?), true, after);
+                    query.center = Some(parse_point(longitude, latitude)?);
+                    query.from_point = true;
+                    rest = after;
                 }
                 [radius, unit, after @ ..] if is_search && is(name, "byradius") && is_box != Some(true) => {
-                    (query.shape, rest) = (Some(parse_circle(radius, unit)?), after);
+                    query.shape = Some(parse_circle(radius, unit)?);
+                    rest = after;
                 }
                 [width, height, unit, after @ ..] if is_search && is(name, "bybox") && is_box != Some(false) => {
-                    (query.shape, rest) = (Some(parse_box(width, height, unit)?), after);
+                    query.shape = Some(parse_box(width, height, unit)?);
+                    rest = after;
                 }
                 _ => query.order = Some(End::parse(name, ["asc", "desc"])?),
             }
@@ -218,7 +227,9 @@ pub(super) fn run(
             out.int(matches.len());
         } else {
             out.array(matches.len());
-            matches.iter().for_each(|found| query.write(out, found));
+            for found in &matches {
+                query.write(out, found);
+            }
         }
         Ok(query.stores.then(|| query.to_set(&matches)))
     })?;

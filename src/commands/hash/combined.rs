@@ -152,7 +152,8 @@ fn hgetex(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -
 /// `HSETEX key [FNX|FXX] [EX|PX|EXAT|PXAT time | KEEPTTL] FIELDS count field value...`
 fn hsetex(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let Options { fields, lifetime, must_exist } = Options::parse(&args[2..], true, tx)?;
-    let (pairs, lifetime) = (fields.as_chunks::<2>().0, lifetime.unwrap_or(Lifetime::Persist));
+    let pairs = fields.as_chunks::<2>().0;
+    let lifetime = lifetime.unwrap_or(Lifetime::Persist);
     if let Lifetime::ExpireAt(_) = lifetime {
         check_memory(tx, fields)?;
     }
@@ -178,7 +179,9 @@ fn hsetex(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -
     if is_set && lifetime == Lifetime::Delete {
         // A separate edit, because a hash that is empty after its first one has no events.
         tx.update(Hash, |hash| {
-            names().for_each(|field| _ = hash::delete(hash, field));
+            for field in names() {
+                hash::delete(hash, field);
+            }
             hash.notify(Classes::HASH, "hdel");
             Ok(())
         })?;

@@ -164,7 +164,9 @@ fn ttl(
     out: &mut ReplyWriter<'_>,
     format: TimeFormat,
 ) -> Result<(), ErrorText> {
-    let (now, wall, hash) = (tx.now(), tx.wall(), read(tx)?);
+    let now = tx.now();
+    let wall = tx.wall();
+    let hash = read(tx)?;
     let named = named_fields(&args[2..], BAD_FIELD_COUNT)?;
     out.array(named.len());
     for field in named {
@@ -179,7 +181,8 @@ fn ttl(
 
 fn hpersist(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     tx.read(Hash, Access::Update)?;
-    let (now, named) = (tx.now(), named_fields(&args[2..], BAD_FIELD_COUNT)?);
+    let now = tx.now();
+    let named = named_fields(&args[2..], BAD_FIELD_COUNT)?;
     out.array(named.len());
     update(tx, named, |hash| {
         let mut changed = false;

@@ -176,7 +176,9 @@ fn hmget(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) ->
     let values: SmallVec<[_; 16]> = args[2..].iter().map(|field| hash.get(field)).collect();
     check_reply_size(values.iter().flatten().map(|value| value.len()))?;
     out.array(values.len());
-    values.into_iter().for_each(|value| out.bulk_or_null(value));
+    for value in values {
+        out.bulk_or_null(value);
+    }
     Ok(())
 }
 
@@ -201,14 +203,18 @@ fn hgetall(tx: &mut dyn Transaction, _: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
 fn hkeys(tx: &mut dyn Transaction, _: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let hash = read(tx)?;
     out.array(hash.len());
-    hash.iter().for_each(|pair| out.bulk(pair.key));
+    for pair in hash.iter() {
+        out.bulk(pair.key);
+    }
     Ok(())
 }
 
 fn hvals(tx: &mut dyn Transaction, _: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let hash = read(tx)?;
     out.array(hash.len());
-    hash.iter().for_each(|pair| out.bulk(pair.value));
+    for pair in hash.iter() {
+        out.bulk(pair.value);
+    }
     Ok(())
 }
 
@@ -222,7 +228,8 @@ fn hrandfield(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_
     if with_values && count.abs() > i64::MAX / 2 {
         return Err("ERR value is out of range".into());
     }
-    let (rng, hash) = (tx.rng(), read(tx)?);
+    let rng = tx.rng();
+    let hash = read(tx)?;
     let at = |index| hash.stored.at(index).filter(|pair| !hash.is_expired(pair.key));
     let pairs = sample(rng, count, hash.stored.len(), hash.expired, at)?;
     if args.len() == 2 {
@@ -244,7 +251,8 @@ fn hrandfield(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_
 }
 
 fn hscan(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (cursor, hash) = (scan_cursor(args[2])?, read(tx)?);
+    let cursor = scan_cursor(args[2])?;
+    let hash = read(tx)?;
     // Redis ignores the options if the key is absent.
     let options = ScanOptions::parse(if hash.len() == 0 { &[] } else { &args[3..] }, Hash)?;
     let (mut pairs, next) = hash.stored.scan(cursor, options.count);

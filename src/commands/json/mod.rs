@@ -80,7 +80,8 @@ type Change<'a> = &'a mut dyn FnMut(&mut Selector<'_>, &mut Editor<'_>) -> Resul
 fn apply(tx: &mut dyn Transaction, event: &'static str, change: Change<'_>) -> Result<bool, ErrorText> {
     let spare_bytes = tx.spare_bytes();
     let original = document(tx, Access::Update)?.ok_or(NO_KEY)?;
-    let (mut copy, mut log) = (original.0.to_collection(), Vec::new());
+    let mut copy = original.0.to_collection();
+    let mut log = Vec::new();
     let mut selector = Selector::new(original);
     selector.spare_bytes = spare_bytes;
     if !change(&mut selector, &mut copy.edit(Some(&mut log)))? {
@@ -114,9 +115,11 @@ fn check_room(
     levels: usize,
     values: &[Parsed],
 ) -> Result<(), ErrorText> {
-    let (mut depth, mut bytes) = (0, 0);
+    let mut depth = 0;
+    let mut bytes = 0;
     for value in values {
-        (depth, bytes) = (depth.max(levels + value.depth), bytes + value.text.len());
+        depth = depth.max(levels + value.depth);
+        bytes += value.text.len();
     }
     if locations.iter().any(|location| location.len() + depth > DEPTH_MAX) {
         return Err(TOO_DEEP.into());

@@ -67,7 +67,8 @@ pub(super) fn reply_with<'a>(
             Number::Float(float) => out.double(&double::format(float)),
         },
         (kind @ (Kind::Array | Kind::Object), _) => {
-            let (len, is_object) = (document.len(value), kind == Kind::Object);
+            let len = document.len(value);
+            let is_object = kind == Kind::Object;
             match (style, is_object) {
                 (Style::Tagged, _) => {
                     out.array(1 + if is_object { 2 * len } else { len });
@@ -77,7 +78,9 @@ pub(super) fn reply_with<'a>(
                 (_, false) => out.array(len),
             }
             for member in document.members(value) {
-                text::string(member.name).iter().for_each(|name| out.bulk(name.as_bytes()));
+                if let Some(name) = &text::string(member.name) {
+                    out.bulk(name.as_bytes());
+                }
                 reply_with(document, member.value, style, out)?;
             }
         }
@@ -117,7 +120,9 @@ fn write_values<'a>(
 
 /// `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [FORMAT format] [path...]`
 pub(super) fn get(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (mut paths, mut spacing, mut style) = (smallvec::SmallVec::<[_; 4]>::new(), Spacing::default(), Style::Text);
+    let mut paths = smallvec::SmallVec::<[_; 4]>::new();
+    let mut spacing = Spacing::default();
+    let mut style = Style::Text;
     let mut rest = args[2..].iter().copied();
     while let Some(arg) = rest.next() {
         let mut value = || rest.next().ok_or_else(|| wrong_arity("json.get"));
@@ -131,7 +136,9 @@ pub(super) fn get(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrite
             _ => paths.push(arg),
         }
     }
-    paths.extend(paths.is_empty().then_some(&b"."[..]));
+    if paths.is_empty() {
+        paths.push(&b"."[..]);
+    }
     let Some(document) = document(tx, Access::Read)? else {
         out.null();
         return Ok(());
@@ -159,7 +166,8 @@ pub(super) fn get(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrite
 
 /// The JSON for one path, or an object with that for each of several.
 fn text_of(selector: &mut Selector<'_>, paths: &[&[u8]]) -> Result<Vec<u8>, ErrorText> {
-    let (document, is_legacy) = (selector.document, paths.iter().all(|path| path::is_legacy(path)));
+    let document = selector.document;
+    let is_legacy = paths.iter().all(|path| path::is_legacy(path));
     let mut json = Vec::with_capacity(document.root().len() + 3);
     if let [path] = paths {
         return write_values(document, &selector.values(&path::parse(path)?)?, is_legacy, &mut json).map(|()| json);
@@ -179,8 +187,10 @@ fn text_of(selector: &mut Selector<'_>, paths: &[&[u8]]) -> Result<Vec<u8>, Erro
 
 /// `JSON.MGET key... path`. A key of another type counts as absent.
 pub(super) fn mget(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (keys, path) = (&args[1..args.len() - 1], args[args.len() - 1]);
-    let (steps, is_legacy) = (path::parse(path), path::is_legacy(path));
+    let keys = &args[1..args.len() - 1];
+    let path = args[args.len() - 1];
+    let steps = path::parse(path);
+    let is_legacy = path::is_legacy(path);
     let mut base = WORK_BASE;
     out.array(keys.len());
     for key in keys {
@@ -328,20 +338,22 @@ pub(super) fn array_index(
     out: &mut ReplyWriter<'_>,
 ) -> Result<(), ErrorText> {
     let [start, end] = [4, 5].map(|at| args.get(at).map_or(Ok(0), |arg| integer(arg)));
-    let (start, end) = (start?, end?);
+    let start = start?;
+    let end = end?;
     if args.len() > 6 {
         return Err(wrong_arity("json.arrindex"));
     }
     let value = parse(args[3], None).map_err(|error| format!("ERR {}", error.trim_start_matches("ERR ")))?;
     let stored = edit::build(&value.text);
-    let (wanted, kind) =
-        (Document(stored.view()), (Kind::Array, "WRONGTYPE wrong type of path value - expected array"));
+    let wanted = Document(stored.view());
+    let kind = (Kind::Array, "WRONGTYPE wrong type of path value - expected array");
     Query { no_key: [Some(NO_PATH); 2], kind: Some(kind), ..Query::ANY }.run(
         tx,
         &args[2..],
         out,
         &|selector, array, out| {
-            let (document, len) = (selector.document, selector.document.len(array));
+            let document = selector.document;
+            let len = selector.document.len(array);
             let start = clamp_index(start, len).min(len.saturating_sub(1));
             let end = if end == 0 { len } else { clamp_index(end, len) };
             for (position, element) in (start..end).zip(document.members_from(array, start)) {

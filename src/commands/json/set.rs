@@ -37,7 +37,9 @@ type Triple<'a> = [&'a [u8]; 3];
 
 /// `JSON.SET key path value [NX|XX] [FORMAT JSON] [FPHA type]`
 pub(super) fn set(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (mut when, mut precision, mut options) = (When::Always, None, args[4..].iter());
+    let mut when = When::Always;
+    let mut precision = None;
+    let mut options = args[4..].iter();
     while let Some(option) = options.next() {
         match option {
             _ if is(option, "nx") && when == When::Always => when = When::Absent,
@@ -111,7 +113,9 @@ fn set_inside(
         return Ok(when != When::Present && add_member(selector, editor, &steps, value)?);
     }
     check_room(selector, &locations, 0, std::slice::from_ref(value))?;
-    locations.iter().for_each(|location| edit::replace(editor, location, &value.text));
+    for location in &locations {
+        edit::replace(editor, location, &value.text);
+    }
     Ok(true)
 }
 
@@ -156,7 +160,9 @@ fn add_member(
 pub(crate) fn triples_by_key<'a>(args: &[&'a [u8]]) -> Result<BTreeMap<&'a [u8], Vec<Triple<'a>>>, ErrorText> {
     let (triples, []) = args[1..].as_chunks::<3>() else { return Err(wrong_arity(MSET)) };
     let mut by_key = BTreeMap::<_, Vec<_>>::new();
-    triples.iter().for_each(|triple| by_key.entry(triple[0]).or_default().push(*triple));
+    for triple in triples {
+        by_key.entry(triple[0]).or_default().push(*triple);
+    }
     Ok(by_key)
 }
 
@@ -226,7 +232,9 @@ pub(super) fn merge(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
         for location in &locations {
             selector.charge(MERGE_LEVEL_WORK * deep_levels(patch, patch.root(), location.len()))?;
         }
-        locations.iter_mut().rev().for_each(|location| edit::merge(editor, location, patch, patch.root()));
+        for location in locations.iter_mut().rev() {
+            edit::merge(editor, location, patch, patch.root());
+        }
         Ok(true)
     };
     let is_merged = match document(tx, Access::Update)? {

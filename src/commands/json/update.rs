@@ -48,7 +48,8 @@ impl<'a> Update<'a> {
         let mut results = Vec::new();
         apply(tx, self.event, &mut |selector, editor| {
             let original = selector.document;
-            let (mut indices, mut locations) = (Vec::new(), Vec::new());
+            let mut indices = Vec::new();
+            let mut locations = Vec::new();
             for (n, location) in selector.locations(&path::parse(self.path)?)?.into_iter().enumerate() {
                 results.push(Vec::new());
                 if Kind::of(edit::value_at(original, &location)) == self.kind {
@@ -98,7 +99,8 @@ impl<'a> Update<'a> {
 
 /// Redis changes arrays in the order of this key, and answers a legacy path with the last result.
 fn redis_order<'a>(document: Document<'a>, location: &[usize]) -> Vec<(u8, &'a [u8], Reverse<usize>)> {
-    let (mut key, mut value) = (Vec::new(), document.root());
+    let mut key = Vec::new();
+    let mut value = document.root();
     for position in location {
         let Some(member) = document.members_from(value, *position).next() else { break };
         let name = member.name.strip_suffix(b"\"").unwrap_or_default();
@@ -227,7 +229,8 @@ pub(super) fn pop(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrite
     let index = rest.get(1).and_then(|index| number::integer(index)).unwrap_or(-1);
     let reply_bytes = Cell::new(0);
     let results = update.run(tx, &|editor, location| {
-        let (document, array) = (Document(editor.view()), current(editor, location));
+        let document = Document(editor.view());
+        let array = current(editor, location);
         let len = document.len(array);
         let position = clamp_index(index, len).min(len.saturating_sub(1));
         let Some(element) = document.members_from(array, position).next() else { return Ok(Vec::new()) };
@@ -243,7 +246,8 @@ pub(super) fn pop(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrite
 
 /// `JSON.ARRTRIM key path start stop`
 pub(super) fn trim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (start, stop) = (integer(args[3])?, integer(args[4])?);
+    let start = integer(args[3])?;
+    let stop = integer(args[4])?;
     Update::of_arrays("json.arrtrim", args[2]).run_and_reply(tx, out, &|editor, location| {
         let len = current_len(editor, location);
         let end = (clamp_index(stop, len) + 1).min(len);

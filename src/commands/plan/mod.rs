@@ -136,7 +136,9 @@ impl Planner<'_> {
         }
         // One transaction takes everything from the first request that may need locks to the last.
         let may_need_locks = |need: &Need| matches!(need, Need::Script | Need::Locks);
-        let (mut steps, mut requests, mut rest) = (Vec::new(), requests.into_iter(), &needs[..]);
+        let mut steps = Vec::new();
+        let mut requests = requests.into_iter();
+        let mut rest = &needs[..];
         while let Some(first) = rest.first() {
             let count = if may_need_locks(first) {
                 let lockable = rest.iter().position(|need| *need == Need::Group).unwrap_or(rest.len());
@@ -144,7 +146,8 @@ impl Planner<'_> {
             } else {
                 rest.iter().position(may_need_locks).unwrap_or(rest.len())
             };
-            let (part, needs) = (Vec::from_iter(requests.by_ref().take(count)), &rest[..count]);
+            let part = Vec::from_iter(requests.by_ref().take(count));
+            let needs = &rest[..count];
             rest = &rest[count..];
             if is_on_one_store(&part, needs) {
                 steps.extend(self.without_locks(part));
@@ -180,7 +183,8 @@ impl Planner<'_> {
             self.has_one_store && (self.keyspaces.is_empty() || self.need(request) != Need::Group)
                 || self.keyspaces.request_scope(request).is_some()
         };
-        let (mut steps, mut count) = (Vec::new(), 0);
+        let mut steps = Vec::new();
+        let mut count = 0;
         for request in requests {
             let runs_alone = match &request {
                 Request::One(op) => self.keyspaces.spans_scopes(op) && !has_scope(&request),

@@ -68,12 +68,15 @@ struct LastPhase<'a> {
 
 /// Assigns each request to the earliest phase that keeps the order. A store executes its requests in order anyway.
 pub(super) fn assign(keyspaces: &Keyspaces, requests: &[Request], is_strict: bool) -> Vec<usize> {
-    let (mut last, mut earliest) = (None::<LastPhase<'_>>, 0);
+    let mut last = None::<LastPhase<'_>>;
+    let mut earliest = 0;
     // The latest phase of each key, unless that is the first.
     let mut phase_of_key: BTreeMap<Bytes, usize> = BTreeMap::new();
-    let (main_shard, mut main_phase) = (keyspaces.main_shard().map(Scope::Group), 0);
+    let main_shard = keyspaces.main_shard().map(Scope::Group);
+    let mut main_phase = 0;
     let assign = |request| {
-        let (name, scope) = (if is_strict { None } else { write_name(request) }, keyspaces.request_scope(request));
+        let name = if is_strict { None } else { write_name(request) };
+        let scope = keyspaces.request_scope(request);
         let mut phase = earliest;
         request.for_each_key(|key| phase = phase.max(phase_of_key.get(key).copied().unwrap_or(0)));
         if let Some(last) = &last

@@ -31,7 +31,8 @@ fn describe(steps: &[Step]) -> String {
 /// A batch that starts with `multi, ` is a transaction.
 fn check(planner: Planner<'_>, cases: &[(&str, &str)]) {
     for (batch, expected) in cases {
-        let (mut rest, mut plans) = (requests(batch.trim_start_matches("multi, ")).into_iter(), Vec::new());
+        let mut rest = requests(batch.trim_start_matches("multi, ")).into_iter();
+        let mut plans = Vec::new();
         while rest.len() > 0 {
             let (level, steps) = planner.plan(&mut rest, batch.starts_with("multi"));
             plans.push(describe(&steps) + &if level == Level::One { String::new() } else { format!(" at {level:?}") });

@@ -50,7 +50,9 @@ impl Units {
     pub(crate) fn skip(&mut self, count: usize) {
         self.requests.drain(..count);
         self.ends.retain(|(end, _)| *end > count);
-        self.ends.iter_mut().for_each(|(end, _)| *end -= count);
+        for (end, _) in &mut self.ends {
+            *end -= count;
+        }
     }
 
     pub(crate) fn split(mut self) -> Vec<Self> {
@@ -78,7 +80,11 @@ pub(crate) fn slots_of(keyspaces: &Keyspaces, requests: &[Request]) -> SlotSet {
         if matches!(request, Request::Cluster(op) if !matches!(op, ClusterOp::Wait { .. })) {
             return SlotSet::all();
         }
-        request.for_each_key(|key| slots.extend(keyspaces.group_of(key).is_none().then(|| Slot::of(key))));
+        request.for_each_key(|key| {
+            if keyspaces.group_of(key).is_none() {
+                slots.push(Slot::of(key));
+            }
+        });
     }
     slots.into()
 }

@@ -132,8 +132,9 @@ impl Topology {
             names.len()
         );
         let Instance { host, port, is_up, .. } = &self.master;
-        let (status, replicas, sentinels) =
-            (if *is_up { "ok" } else { "odown" }, self.replicas.len(), self.sentinels.len() + 1);
+        let status = if *is_up { "ok" } else { "odown" };
+        let replicas = self.replicas.len();
+        let sentinels = self.sentinels.len() + 1;
         for (index, name) in names.iter().enumerate() {
             section += &format!("master{index}:name={name},status={status},address={host}:{port},");
             section += &format!("slaves={replicas},sentinels={sentinels}\r\n");
@@ -156,7 +157,9 @@ impl Topology {
                 let was_up = before.iter().find(|known| known.has_address_of(instance)).map(|known| known.is_up);
                 let mut publish = |channel| {
                     let label = if added == "+slave" { instance.address() } else { instance.id.clone() };
-                    let (role, host, port) = (&added[1..], &instance.host, instance.port);
+                    let role = &added[1..];
+                    let host = &instance.host;
+                    let port = instance.port;
                     events.push((channel, format!("{role} {label} {host} {port} @ {name} {master}")));
                 };
                 if was_up.is_none() {

@@ -242,7 +242,8 @@ fn clients(facts: &InfoFacts, details: &Details, out: &mut String) {
 }
 
 fn memory(facts: &InfoFacts, details: &Details, out: &mut String) {
-    let (used, dataset) = (facts.used_memory, details.dataset_bytes(facts));
+    let used = facts.used_memory;
+    let dataset = details.dataset_bytes(facts);
     lines!(out, "Memory",
         "used_memory" => facts.used_memory,
         "used_memory_human" => human(facts.used_memory),
@@ -354,7 +355,8 @@ fn keyspace(facts: &InfoFacts, details: &Details, out: &mut String) {
 /// The reply to `MEMORY STATS`, with those of Redis's fields that have a counterpart.
 pub(crate) fn memory_stats(facts: &InfoFacts, details: &Details) -> Value {
     let int = |number: u64| Value::Int(i64::try_from(number).unwrap_or(i64::MAX));
-    let (used, dataset) = (facts.used_memory, details.dataset_bytes(facts));
+    let used = facts.used_memory;
+    let dataset = details.dataset_bytes(facts);
     let fields = [
         ("peak.allocated", int(details.peak_bytes)),
         ("total.allocated", int(used)),
@@ -374,7 +376,8 @@ pub(crate) fn memory_stats(facts: &InfoFacts, details: &Details) -> Value {
 pub(crate) fn memory_report(facts: &InfoFacts, details: &Details) -> String {
     /// Below this difference, the program and its buffers explain the resident size.
     const UNEXPLAINED_BYTES_MIN: u64 = 128 << 20;
-    let (used, resident) = (facts.used_memory, facts.used_memory_rss);
+    let used = facts.used_memory;
+    let resident = facts.used_memory_rss;
     let mut report = format!("This node stores {} and has {} resident.\n", human(used), human(resident));
     let findings = [
         (
@@ -390,7 +393,9 @@ pub(crate) fn memory_report(facts: &InfoFacts, details: &Details) -> String {
             "Tombstones and Raft logs take most of the memory. Check that every member is up.\n",
         ),
     ];
-    findings.iter().filter(|(applies, _)| *applies).for_each(|(_, advice)| report += advice);
+    for (_, advice) in findings.iter().filter(|(applies, _)| *applies) {
+        report += advice;
+    }
     if findings.iter().all(|(applies, _)| !applies) {
         report += "No memory problems were found.\n";
     }

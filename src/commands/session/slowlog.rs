@@ -35,7 +35,9 @@ impl CapturedArgs {
 
     pub(crate) fn of_raw(command: RawCommand<'_>) -> Self {
         let mut args = SmallVec::new();
-        (0..command.len().min(ARGS_SHOWN_MAX)).for_each(|index| args.push(command.shared(index)));
+        for index in 0..command.len().min(ARGS_SHOWN_MAX) {
+            args.push(command.shared(index));
+        }
         Self { args, total: command.len() }
     }
 

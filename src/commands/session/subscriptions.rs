@@ -183,7 +183,8 @@ mod tests {
     }
 
     fn subscribe(own: &mut Subscriptions, kind: Kind, words: &'static str) -> String {
-        let (names, mut out) = (names(words), ReplyBuf::new(Wire::Resp2));
+        let names = names(words);
+        let mut out = ReplyBuf::new(Wire::Resp2);
         let new_names = own.new_names(kind, &names).unwrap();
         own.subscribe(kind, &names, new_names, &mut out);
         assert_eq!(out.replies(), 1);

@@ -117,7 +117,9 @@ impl Topology {
         for range in &self.ranges {
             let slots = shards.entry((&range.serving, &range.absent)).or_default();
             slots.extend([int(range.first), int(range.last)]);
-            range.serving.iter().chain(&range.absent).for_each(|index| in_none[*index] = false);
+            for index in range.serving.iter().chain(&range.absent) {
+                in_none[*index] = false;
+            }
         }
         let alone: Vec<[usize; 1]> = (0..self.nodes.len()).filter(|index| in_none[*index]).map(|p| [p]).collect();
         let nodes = |serving: &[usize], absent: &[usize]| {
@@ -186,7 +188,9 @@ impl Topology {
     /// `CLUSTER INFO`; `messages` are the datagrams of the failure detector, sent and received.
     pub fn info(&self, messages: (u64, u64)) -> Value {
         let slots = |range: &Range| u32::from(range.last) - u32::from(range.first) + 1;
-        let (mut ok, mut suspected, mut failed) = (0, 0, 0);
+        let mut ok = 0;
+        let mut suspected = 0;
+        let mut failed = 0;
         for range in &self.ranges {
             match range.serving.first().map(|leader| self.nodes[*leader].health) {
                 Some(Health::Online) => ok += slots(range),
@@ -276,10 +280,12 @@ mod tests {
 
     #[test]
     fn slots_match_redis() {
-        let (a, b) = ("a".repeat(40), "b".repeat(40));
+        let a = "a".repeat(40);
+        let b = "b".repeat(40);
         let node = |id: &str, port, end| format!("*4 $8 10.0.0.1 :{port} $40 {id} {end}0 ");
         for (wire, end) in [(Wire::Resp2, '*'), (Wire::Resp3, '%')] {
-            let (first, second) = (node(&a, 1, end), node(&b, 2, end));
+            let first = node(&a, 1, end);
+            let second = node(&b, 2, end);
             let expected = format!("*3 *4 :0 :99 {first}{second}*3 :100 :100 {second}*4 :101 :101 {first}{second}");
             assert_eq!(shown(&topology().slots(), wire), expected);
         }

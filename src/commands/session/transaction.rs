@@ -148,8 +148,10 @@ impl Transaction {
     /// Marks the transaction as failed, so that `EXEC` aborts.
     pub fn mark_aborted(&mut self) {
         self.is_aborted = true;
-        (self.queue, self.arguments) = (Vec::new(), Vec::new());
-        (self.ops, self.bytes) = (0, 0);
+        self.queue = Vec::new();
+        self.arguments = Vec::new();
+        self.ops = 0;
+        self.bytes = 0;
     }
 
     /// Checks that these keys can be watched.

@@ -122,7 +122,9 @@ impl Query {
     /// Reads the inputs and parses `[WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]`.
     fn load(tx: &mut dyn Transaction, args: &[&[u8]], operation: Operation, stores: bool) -> Result<Self, ErrorText> {
         let keys = input_keys(args, 1 + usize::from(stores))?;
-        let (mut rest, mut aggregate, mut with_scores) = (&args[keys.end..], Aggregate::Sum, false);
+        let mut rest = &args[keys.end..];
+        let mut aggregate = Aggregate::Sum;
+        let mut with_scores = false;
         let mut inputs = args[keys].iter().map(|key| tx.on(key, Input::read)).collect::<Result<Vec<_>, _>>()?;
         let combines_scores = operation != Operation::Difference;
         while let Some(name) = rest.split_off_first() {
@@ -132,7 +134,9 @@ impl Query {
                 }
             } else if combines_scores && is(name, "aggregate") {
                 let counts = rest.first().is_some_and(|name| is(name, "count"));
-                inputs.iter_mut().for_each(|input| input.ignores_scores = counts);
+                for input in &mut inputs {
+                    input.ignores_scores = counts;
+                }
                 aggregate = match rest.split_off_first() {
                     Some(name) if counts || is(name, "sum") => Aggregate::Sum,
                     Some(name) if is(name, "min") => Aggregate::Min,
@@ -203,9 +207,12 @@ pub(super) fn read(
     operation: Operation,
 ) -> Result<(), ErrorText> {
     let query = Query::load(tx, args, operation, false)?;
-    let (members, scores) = (query.evaluate(), Scores::requested(query.with_scores, out));
+    let members = query.evaluate();
+    let scores = Scores::requested(query.with_scores, out);
     scores.write_header(out, members.len());
-    members.into_iter().for_each(|scored| scores.write(out, scored));
+    for scored in members {
+        scores.write(out, scored);
+    }
     Ok(())
 }
 

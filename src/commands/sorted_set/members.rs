@@ -77,7 +77,8 @@ pub(in crate::commands) fn add(
         members.push((double::parse(score).ok_or("ERR value is not a valid float")?, *member));
     }
     tx.update(SortedSet, |set| {
-        let (mut count, mut new) = (0, None);
+        let mut count = 0;
+        let mut new = None;
         for &(given, member) in &members {
             let entry = Entry::find(set.view(), member);
             new = options.new_score(entry.score, given)?;
@@ -117,7 +118,9 @@ pub(super) fn zcard(tx: &mut dyn Transaction, _: &[&[u8]], out: &mut ReplyWriter
 
 pub(super) fn zscore(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let set = tx.read(SortedSet, Access::Read)?;
-    args[2..].iter().for_each(|member| write_score(out, sorted_set::score(set, member)));
+    for member in &args[2..] {
+        write_score(out, sorted_set::score(set, member));
+    }
     Ok(())
 }
 
@@ -179,7 +182,9 @@ pub(super) fn zrandmember(
     } else if members.is_empty() {
         out.null();
     }
-    members.into_iter().rev().for_each(|scored| scores.write(out, scored));
+    for scored in members.into_iter().rev() {
+        scores.write(out, scored);
+    }
     Ok(())
 }
 

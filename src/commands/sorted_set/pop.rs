@@ -16,7 +16,9 @@ const ENDS: [&str; 2] = ["min", "max"];
 fn take(set: &mut Editor<'_>, end: End, count: usize, scores: Scores, out: &mut ReplyWriter<'_>) {
     let ranking = Ranking::of(set.view());
     let ranks = end.window(0..ranking.len(), 0, count);
-    end.walk(ranking.range(ranks.clone())).for_each(|scored| scores.write(out, scored));
+    for scored in end.walk(ranking.range(ranks.clone())) {
+        scores.write(out, scored);
+    }
     if !ranks.is_empty() {
         remove_ranks(set, ranks);
         set.notify(Classes::SORTED_SET, end.select(["zpopmin", "zpopmax"]));

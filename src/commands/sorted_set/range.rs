@@ -65,7 +65,8 @@ impl<'a> Bound<'a> {
 
 /// Ignores scores, so that, as in Redis, they may differ as long as the members are in order.
 fn partition_point(ranking: Ranking<'_>, precedes: impl Fn(&[u8]) -> bool) -> usize {
-    let (mut low, mut high) = (0, ranking.len());
+    let mut low = 0;
+    let mut high = ranking.len();
     while low < high {
         let middle = low.midpoint(high);
         if ranking.range(middle..middle + 1).any(|(_, member)| precedes(member)) {
@@ -95,11 +96,14 @@ impl<'a> Query<'a> {
     /// `order` does not accept options that select it.
     fn parse(args: &[&'a [u8]], order: Option<(By, End)>, stores: bool) -> Result<Self, ErrorText> {
         let (mut by, mut from) = order.unzip();
-        let (mut rest, mut limit, mut with_scores) = (&args[2..], [0, -1], false);
+        let mut rest = &args[2..];
+        let mut limit = [0, -1];
+        let mut with_scores = false;
         while let Some(name) = rest.split_off_first() {
             match rest {
                 [skip, count, after @ ..] if is(name, "limit") => {
-                    (limit, rest) = ([integer(skip)?, integer(count)?], after)
+                    limit = [integer(skip)?, integer(count)?];
+                    rest = after;
                 }
                 _ if !stores && is(name, "withscores") => with_scores = true,
                 _ if from.is_none() && is(name, "rev") => from = Some(End::Back),
@@ -148,9 +152,12 @@ pub(super) fn read(
 ) -> Result<(), ErrorText> {
     let query = Query::parse(&args[2..], order, false)?;
     let ranking = Ranking::of(tx.read(SortedSet, Access::Read)?);
-    let (ranks, scores) = (query.ranks(ranking), Scores::requested(query.with_scores, out));
+    let ranks = query.ranks(ranking);
+    let scores = Scores::requested(query.with_scores, out);
     scores.write_header(out, ranks.len());
-    query.from.walk(ranking.range(ranks)).for_each(|scored| scores.write(out, scored));
+    for scored in query.from.walk(ranking.range(ranks)) {
+        scores.write(out, scored);
+    }
     Ok(())
 }
 

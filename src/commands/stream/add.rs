@@ -81,7 +81,8 @@ impl<'a> Options<'a> {
                     return fail("MAXLEN and MINID options at the same time are not compatible");
                 }
                 if let [b"~" | b"=", _, ..] = rest {
-                    (options.is_approximate, rest) = (rest[0] == b"~", &rest[1..]);
+                    options.is_approximate = rest[0] == b"~";
+                    rest = &rest[1..];
                 }
                 options.threshold = Some(if is(name, "maxlen") {
                     Threshold::MaxLen(non_negative(rest[0], "MAXLEN")?)
@@ -110,9 +111,11 @@ impl<'a> Options<'a> {
                         format!("{SYNTAX}, {name} requires a non-empty {} ID", ["producer", "idempotent"][at]).into()
                     );
                 }
-                (options.producer, rest) = (Some((rest[0], rest[..count].get(1).copied())), &rest[count..]);
+                options.producer = Some((rest[0], rest[..count].get(1).copied()));
+                rest = &rest[count..];
             } else {
-                (options.id, options.fields) = (NewId::parse(name)?, rest);
+                options.id = NewId::parse(name)?;
+                options.fields = rest;
                 if options.producer.is_some() && options.id != NewId::Auto {
                     return fail("IDMP/IDMPAUTO can be used only with auto-generated IDs");
                 }
@@ -165,7 +168,8 @@ impl<'a> Options<'a> {
         let read_by_all = groups(stream.view()).map(|group| group.last_id).min();
         let last = read_by_all.filter(|_| references == References::Respect).unwrap_or(Id::MAX);
         let may_go = |id: &Id| *id <= last && !matches!(self.threshold, Some(Threshold::MinId(min)) if *id >= min);
-        let (mut kept, mut removed) = (0, 0);
+        let mut kept = 0;
+        let mut removed = 0;
         while removed < count_max
             && let Some(id) = stream.section(ENTRIES).get(kept).map(entry_id).filter(may_go)
         {
@@ -190,8 +194,12 @@ fn content_id(fields: &[&[u8]]) -> Vec<u8> {
     let mut sum = [0u8; 40];
     for pair in fields.chunks(2) {
         let mut encoded = Vec::new();
-        pair.iter().for_each(|part| put_bytes(&mut encoded, part));
-        sum.iter_mut().zip(sha1_hex(&encoded)).for_each(|(sum, digit)| *sum = sum.wrapping_add(digit));
+        for part in pair {
+            put_bytes(&mut encoded, part);
+        }
+        for (sum, digit) in sum.iter_mut().zip(sha1_hex(&encoded)) {
+            *sum = sum.wrapping_add(digit);
+        }
     }
     sum.to_vec()
 }
@@ -199,7 +207,8 @@ fn content_id(fields: &[&[u8]]) -> Vec<u8> {
 /// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO producer | IDMP producer message]
 /// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value...`
 pub(super) fn xadd(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (options, now) = (Options::parse(&args[2..], true)?, tx.wall().to_wall(tx.now()));
+    let options = Options::parse(&args[2..], true)?;
+    let now = tx.wall().to_wall(tx.now());
     if options.fields.is_empty() || options.fields.len() % 2 == 1 {
         return Err(wrong_arity("xadd"));
     }

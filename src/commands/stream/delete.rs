@@ -72,7 +72,8 @@ pub(super) fn xdel(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrit
         if stream.view().is_empty() {
             return Ok(0);
         }
-        let (mut ids, header) = (Id::parse_all(&args[2..])?, Header::load(stream.view()));
+        let mut ids = Id::parse_all(&args[2..])?;
+        let header = Header::load(stream.view());
         ids.retain(|id| stream.delete(ENTRIES, &entry_key(*id)));
         record_deleted(stream, header, &ids);
         Ok(ids.len())
@@ -83,7 +84,8 @@ pub(super) fn xdel(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrit
 
 /// Parses `[KEEPREF|DELREF|ACKED] IDS count id...`, in either order.
 fn parse_options<'a>(mut rest: &'a [&'a [u8]]) -> Result<(References, &'a [&'a [u8]]), ErrorText> {
-    let (mut references, mut ids) = (None, None);
+    let mut references = None;
+    let mut ids = None;
     while let Some(name) = rest.split_off_first() {
         if references.is_none()
             && let Some(named) = References::parse(name)
@@ -125,10 +127,13 @@ fn delete_each(
         let group = group_name.and_then(|name| Group::find(stream.view(), name));
         out.array(ids.len());
         if stream.view().is_empty() || group_name.is_some() && group.is_none() {
-            ids.iter().for_each(|_| out.int(NOT_FOUND));
+            for _ in ids {
+                out.int(NOT_FOUND);
+            }
             return Ok(());
         }
-        let (header, mut deleted) = (Header::load(stream.view()), Vec::new());
+        let header = Header::load(stream.view());
+        let mut deleted = Vec::new();
         for id in Id::parse_all(ids)? {
             out.int(if group.is_some_and(|group| !group.remove_pending(stream, id)) {
                 NOT_FOUND

@@ -23,7 +23,9 @@ pub(super) fn write_entry(out: &mut ReplyWriter<'_>, stream: CollectionRef<'_>, 
     let Some(entry) = entry else { return out.null_array() };
     let strings = fields(stream, entry);
     out.array(strings.clone().count());
-    strings.for_each(|string| out.bulk(string));
+    for string in strings {
+        out.bulk(string);
+    }
 }
 
 pub(super) fn write_entries<'a>(
@@ -32,7 +34,9 @@ pub(super) fn write_entries<'a>(
     entries: impl ExactSizeIterator<Item = Pair<'a>>,
 ) {
     out.array(entries.len());
-    entries.for_each(|entry| write_entry(out, stream, entry_id(entry), Some(entry.value)));
+    for entry in entries {
+        write_entry(out, stream, entry_id(entry), Some(entry.value));
+    }
 }
 
 /// `XLEN key`
@@ -45,7 +49,9 @@ pub(super) fn xlen(tx: &mut dyn Transaction, _: &[&[u8]], out: &mut ReplyWriter<
 pub(super) fn xrange(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let is_reverse = is(args[0], "xrevrange");
     let (start, end) = if is_reverse { (args[3], args[2]) } else { (args[2], args[3]) };
-    let (start, end, mut count) = (Id::parse_start(start)?, Id::parse_end(end)?, usize::MAX);
+    let start = Id::parse_start(start)?;
+    let end = Id::parse_end(end)?;
+    let mut count = usize::MAX;
     for option in args[4..].chunks(2) {
         match option {
             [name, value] if is(name, "count") => count = count_arg(value)?,
@@ -67,7 +73,9 @@ pub(super) fn xrange(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
 
 /// `XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]`
 pub(super) fn xsetid(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (last_id, mut added, mut deleted) = (Id::parse(args[2])?, None, Id::ZERO);
+    let last_id = Id::parse(args[2])?;
+    let mut added = None;
+    let mut deleted = Id::ZERO;
     let at_least = |id: Id, name: &str| {
         if last_id < id { Err(format!("ERR The ID specified in XSETID is smaller than {name}")) } else { Ok(id) }
     };
@@ -86,7 +94,8 @@ pub(super) fn xsetid(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
         if stream.view().is_empty() {
             return Err(NO_KEY.into());
         }
-        let (header, entries) = (Header::load(stream.view()), stream.section(ENTRIES));
+        let header = Header::load(stream.view());
+        let entries = stream.section(ENTRIES);
         at_least(header.max_deleted_id, "current max_deleted_entry_id")?;
         at_least(entries.last().map_or(Id::ZERO, entry_id), "the target stream top item")?;
         let entries_added = added.unwrap_or(header.entries_added);
@@ -103,7 +112,9 @@ pub(super) fn xsetid(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
 
 impl Id {
     pub(super) fn write(self, out: &mut ReplyWriter<'_>) {
-        let (mut text, mut len, mut buffer) = ([b'-'; 41], 0, itoa::Buffer::new());
+        let mut text = [b'-'; 41];
+        let mut len = 0;
+        let mut buffer = itoa::Buffer::new();
         for part in [self.ms(), self.sequence()] {
             let digits = buffer.format(part).as_bytes();
             text[len..][..digits.len()].copy_from_slice(digits);

@@ -52,7 +52,9 @@ fn remove_owned(stream: &mut Editor<'_>, sections: [usize; 2], owner: u64) {
 
 /// Parses `MKSTREAM` and `ENTRIESREAD`.
 fn options(args: &[&[u8]]) -> Result<(bool, Option<u64>), ErrorText> {
-    let (mut rest, mut make_stream, mut entries_read) = (args[5..].iter(), false, None);
+    let mut rest = args[5..].iter();
+    let mut make_stream = false;
+    let mut entries_read = None;
     while let Some(name) = rest.next() {
         if is(name, "mkstream") && is(args[1], "create") {
             make_stream = true;

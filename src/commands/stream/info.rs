@@ -28,7 +28,9 @@ fn existing(tx: &mut dyn Transaction) -> Result<CollectionRef<'_>, ErrorText> {
 
 /// `XINFO STREAM key [FULL [COUNT count]]`
 pub(crate) fn stream(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (now, wall, stream) = (tx.now(), tx.wall(), existing(tx)?);
+    let now = tx.now();
+    let wall = tx.wall();
+    let stream = existing(tx)?;
     let full_count = match args[3..] {
         [] => None,
         [full] if is(full, "full") => Some(FULL_COUNT_DEFAULT),
@@ -38,7 +40,9 @@ pub(crate) fn stream(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
         }),
         _ => return Err(subcommand_syntax(args)),
     };
-    let (entries, groups, progress) = (stream.section(ENTRIES), stream.section(GROUPS), Progress::of(stream));
+    let entries = stream.section(ENTRIES);
+    let groups = stream.section(GROUPS);
+    let progress = Progress::of(stream);
     // Clients of Redis 7.4 refuse unknown fields, so only a stream with idempotent producers has theirs.
     let has_producers = !stream.section(PRODUCERS).is_empty();
     out.map(if full_count.is_some() { 9 } else { 10 } + if has_producers { 6 } else { 0 });
@@ -52,8 +56,8 @@ pub(crate) fn stream(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
     field(out, "entries-added").int(progress.header.entries_added);
     progress.first_id.write(field(out, "recorded-first-entry-id"));
     if has_producers {
-        let (settings, (names, ids)) =
-            (producers::Settings::load(stream), producers::tracked(stream, wall.to_wall(now)));
+        let settings = producers::Settings::load(stream);
+        let (names, ids) = producers::tracked(stream, wall.to_wall(now));
         field(out, "idmp-duration").int(settings.duration_s);
         field(out, "idmp-maxsize").int(settings.ids_max);
         field(out, "pids-tracked").int(names);
@@ -64,7 +68,9 @@ pub(crate) fn stream(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
     if let Some(count) = full_count {
         write_entries(field(out, "entries"), stream, entries.iter().take(count));
         field(out, "groups").array(groups.len());
-        groups.iter().for_each(|group| write_full_group(out, stream, Group::decode(group), &progress, count, wall));
+        for group in groups.iter() {
+            write_full_group(out, stream, Group::decode(group), &progress, count, wall);
+        }
         return Ok(());
     }
     field(out, "groups").int(groups.len());
@@ -133,7 +139,8 @@ fn write_full_group(
 /// `XINFO GROUPS key`
 pub(super) fn groups(tx: &mut dyn Transaction, _: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let stream = existing(tx)?;
-    let (groups, progress) = (stream.section(GROUPS), Progress::of(stream));
+    let groups = stream.section(GROUPS);
+    let progress = Progress::of(stream);
     out.array(groups.len());
     for group in groups.iter().map(Group::decode) {
         out.map(6);
@@ -147,7 +154,8 @@ pub(super) fn groups(tx: &mut dyn Transaction, _: &[&[u8]], out: &mut ReplyWrite
 
 /// `XINFO CONSUMERS key group`
 pub(crate) fn consumers(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (now, stream) = (tx.now(), existing(tx)?);
+    let now = tx.now();
+    let stream = existing(tx)?;
     let consumers = Group::find(stream, args[3]).ok_or_else(|| no_group(args[2], args[3]))?.visible_consumers(stream);
     out.array(consumers.len());
     for consumer in consumers {

@@ -42,7 +42,9 @@ pub(super) fn xnack(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
             b"fatal" => (Some(i64::MAX as u64), 0),
             _ => return Err("ERR mode must be SILENT, FAIL, or FATAL".into()),
         };
-        let (mut rest, mut ids, mut force) = (&args[4..], None, false);
+        let mut rest = &args[4..];
+        let mut ids = None;
+        let mut force = false;
         while let Some(name) = rest.split_off_first() {
             if is(name, "force") {
                 force = true;
@@ -90,7 +92,10 @@ pub(super) fn xpending(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut Reply
         _ => return Err(SYNTAX.into()),
     };
     let [start, end, count, rest @ ..] = rest else { return Err(SYNTAX.into()) };
-    let (count, start, end, now) = (count_arg(count)?, Id::parse_start(start)?, Id::parse_end(end)?, tx.now());
+    let count = count_arg(count)?;
+    let start = Id::parse_start(start)?;
+    let end = Id::parse_end(end)?;
+    let now = tx.now();
     let stream = tx.read(Stream, Access::Read)?;
     let group = require_group(stream, args)?;
     // Numbers start at 1, so an unknown consumer matches nothing.
@@ -212,7 +217,8 @@ fn unknown_option(name: &[u8]) -> String {
 
 /// `XCLAIM key group consumer min-idle id [id ...] [IDLE ms] [TIME ms] [RETRYCOUNT n] [FORCE] [JUSTID] [LASTID id]`
 pub(super) fn xclaim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (now, wall) = (tx.now(), tx.wall());
+    let now = tx.now();
+    let wall = tx.wall();
     tx.update(Stream, |stream| {
         let group = require_group(stream.view(), args)?;
         let mut claim = Claim::new("XCLAIM", args[4], now)?;
@@ -220,7 +226,9 @@ pub(super) fn xclaim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
         claim.parse_xclaim_options(&args[5 + ids.len()..], wall)?;
         Group { last_id: group.last_id.max(claim.last_id), ..group }.save(stream);
         let consumer = open_consumer(stream, group, args[3], now);
-        ids.into_iter().for_each(|id| claim.attempt(stream, group, consumer.number, id));
+        for id in ids {
+            claim.attempt(stream, group, consumer.number, id);
+        }
         claim.finish(stream, group, consumer, out);
         Ok(())
     })
@@ -229,7 +237,9 @@ pub(super) fn xclaim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
 /// `XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]`
 pub(super) fn xautoclaim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let mut claim = Claim::new("XAUTOCLAIM", args[4], tx.now())?;
-    let (start, mut count, mut rest) = (Id::parse_start(args[5])?, AUTOCLAIM_COUNT_DEFAULT, args[6..].iter());
+    let start = Id::parse_start(args[5])?;
+    let mut count = AUTOCLAIM_COUNT_DEFAULT;
+    let mut rest = args[6..].iter();
     while let Some(name) = rest.next() {
         if is(name, "count")
             && let Some(value) = rest.next()
@@ -259,7 +269,9 @@ pub(super) fn xautoclaim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut Rep
         ids.get(scanned).unwrap_or(&Id::ZERO).write(out);
         claim.finish(stream, group, consumer, out);
         out.array(claim.deleted.len());
-        claim.deleted.iter().for_each(|id| id.write(out));
+        for id in &claim.deleted {
+            id.write(out);
+        }
         Ok(())
     })
 }

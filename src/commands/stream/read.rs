@@ -166,7 +166,8 @@ impl<'a> ReadArgs<'a> {
         key: &[u8],
         out: &mut ReplyWriter<'_>,
     ) -> bool {
-        let (view, now) = (stream.view(), consumer.seen_at);
+        let view = stream.view();
+        let now = consumer.seen_at;
         let mut idle: Vec<_> =
             group.pending(view, None, Id::ZERO).filter(|entry| entry.is_idle_for(view, min_idle_ms, now)).collect();
         idle.sort_unstable_by_key(|entry| (entry.delivered_at, entry.id));
@@ -185,13 +186,18 @@ impl<'a> ReadArgs<'a> {
             out.array(4);
             id.write(out);
             out.array(fields.clone().count());
-            fields.for_each(|field| out.bulk(field));
+            for field in fields {
+                out.bulk(field);
+            }
             out.int(idle_ms);
             out.int(deliveries);
         };
-        idle.iter()
-            .for_each(|old| write(old.id, if old.is_released(view) { now } else { old.idle_ms(now) }, old.deliveries));
-        entries.range(new.clone()).for_each(|entry| write(entry_id(entry), 0, 0));
+        for old in &idle {
+            write(old.id, if old.is_released(view) { now } else { old.idle_ms(now) }, old.deliveries);
+        }
+        for entry in entries.range(new.clone()) {
+            write(entry_id(entry), 0, 0);
+        }
         for old in idle {
             let deliveries = old.deliveries.saturating_add(1);
             group.put_pending(stream, Pending { id: old.id, consumer: consumer.number, delivered_at: now, deliveries });
@@ -203,7 +209,8 @@ impl<'a> ReadArgs<'a> {
 
     /// Records that the consumer received new entries at its seen time.
     fn deliver(&self, stream: &mut Editor<'_>, mut group: Group<'_>, consumer: &mut Consumer<'_>, range: Range<usize>) {
-        let (progress, now) = (Progress::of(stream.view()), consumer.seen_at);
+        let progress = Progress::of(stream.view());
+        let now = consumer.seen_at;
         let ids: Vec<Id> = stream.section(ENTRIES).range(range).map(entry_id).collect();
         for id in ids {
             progress.advance(&mut group, id);
@@ -257,7 +264,8 @@ pub(super) fn xread(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
     if read.block_ms.is_some_and(|ms| i64::try_from(ms.saturating_add(tx.now())).is_err()) {
         return Err("ERR timeout is out of range".into());
     }
-    let (keys, ids) = (&args[read.keys.clone()], &args[read.keys.end..]);
+    let keys = &args[read.keys.clone()];
+    let ids = &args[read.keys.end..];
     let mut positions = Vec::with_capacity(keys.len());
     for (key, id) in keys.iter().zip(ids) {
         positions.push(tx.on(key, |tx| read.position(tx.read(Stream, Access::Read)?, key, id))?);

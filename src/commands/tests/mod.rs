@@ -276,9 +276,12 @@ fn connection_errors_are_those_of_redis() {
 
 #[test]
 fn an_unknown_command_shows_a_bounded_part_of_its_arguments() {
-    let (long, a, b) = ("f".repeat(300), "a".repeat(200), "b".repeat(200));
+    let long = "f".repeat(300);
+    let a = "a".repeat(200);
+    let b = "b".repeat(200);
     let error = parsed(&format!("{long} {a} {b} c")).unwrap_err();
-    let (name, shown) = ("f".repeat(128), "a".repeat(128));
+    let name = "f".repeat(128);
+    let shown = "a".repeat(128);
     assert_eq!(error.text, format!("ERR unknown command '{name}', with args beginning with: '{shown}' "));
 }
 
@@ -448,7 +451,8 @@ fn commands_of_the_connection_go_to_the_session() {
 
 #[test]
 fn a_key_is_at_most_the_limit() {
-    let (fits, long) = ("k".repeat(KEY_BYTES_MAX), "k".repeat(KEY_BYTES_MAX + 1));
+    let fits = "k".repeat(KEY_BYTES_MAX);
+    let long = "k".repeat(KEY_BYTES_MAX + 1);
     for command in ["GET {}", "SET {} v", "MSET a 1 {} 2", "DEL a {}", "SET {} v NX"] {
         assert!(parsed(&command.replace("{}", &fits)).is_ok());
         let error = parsed(&command.replace("{}", &long)).unwrap_err();

@@ -42,7 +42,8 @@ pub(crate) struct CopyReader {
 impl CopyReader {
     pub(crate) fn open(files: &ReplicaFiles, last_index: u64) -> io::Result<Self> {
         let logs = (files.first..=files.last).map(|number| files.open(number, "log")).collect::<io::Result<_>>()?;
-        let (snapshot, state) = (files.open(files.first, "snapshot")?, HardState::default());
+        let snapshot = files.open(files.first, "snapshot")?;
+        let state = HardState::default();
         Ok(Self { part: Part::Pages, snapshot, logs, state, next_state: state, entries: VecDeque::new(), last_index })
     }
 
@@ -62,7 +63,9 @@ impl CopyReader {
     }
 
     fn next_log_block(&mut self) -> io::Result<Vec<u8>> {
-        let (before, mut entries, mut bytes) = (self.state, Vec::new(), 0);
+        let before = self.state;
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         while bytes < LOG_BLOCK_BYTES {
             if let Some(entry) = self.entries.pop_front() {
                 bytes += size_of::<LogEntry>() + entry.data.len();
@@ -83,7 +86,8 @@ impl CopyReader {
         while let Some(log) = self.logs.front_mut() {
             if let Some(block) = log.next_block()? {
                 let LogBlock { state, entries } = LogBlock::decode(block).ok_or_else(|| damaged(&log.name))?;
-                (self.next_state, self.entries) = (state, entries.into());
+                self.next_state = state;
+                self.entries = entries.into();
                 return Ok(true);
             }
             if let Some(log) = self.logs.pop_front().filter(|log| log.is_torn && !self.logs.is_empty()) {

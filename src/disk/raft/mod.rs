@@ -73,7 +73,8 @@ pub(crate) struct ReplicaFiles {
 
 impl ReplicaFiles {
     pub(crate) fn new(files: Arc<dyn FileSystem>, group: GroupId) -> Self {
-        let (group, has_failed_sync) = (group.to_string(), Arc::default());
+        let group = group.to_string();
+        let has_failed_sync = Arc::default();
         Self { files, group, first: 0, last: 0, log: None, earlier_log_bytes: 0, snapshot_bytes: 0, has_failed_sync }
     }
 
@@ -82,7 +83,8 @@ impl ReplicaFiles {
     }
 
     fn numbers(&self, extension: &str) -> io::Result<Vec<u64>> {
-        let (prefix, suffix) = (format!("{}.", self.group), format!(".{extension}"));
+        let prefix = format!("{}.", self.group);
+        let suffix = format!(".{extension}");
         let number = |name: &String| name.strip_prefix(&prefix)?.strip_suffix(&suffix)?.parse().ok();
         let mut numbers: Vec<u64> = self.files.names()?.iter().filter_map(number).collect();
         numbers.sort_unstable();
@@ -90,8 +92,11 @@ impl ReplicaFiles {
     }
 
     fn remove_below(&self, limit: u64, extension: &str) -> io::Result<()> {
-        let mut old = self.numbers(extension)?.into_iter().filter(|number| *number < limit);
-        old.try_for_each(|number| self.files.remove(&self.name(number, extension)))
+        let old = self.numbers(extension)?.into_iter().filter(|number| *number < limit);
+        for number in old {
+            self.files.remove(&self.name(number, extension))?;
+        }
+        Ok(())
     }
 
     fn open(&self, number: u64, extension: &str) -> io::Result<BlockReader> {
@@ -289,7 +294,9 @@ impl ReplicaFiles {
     /// Makes a snapshot the start of the last log.
     pub(crate) fn install_snapshot(&mut self, snapshot: &BlockWriter) -> io::Result<()> {
         self.publish(snapshot, "snapshot")?;
-        (self.first, self.earlier_log_bytes, self.snapshot_bytes) = (self.last, 0, snapshot.len());
+        self.first = self.last;
+        self.earlier_log_bytes = 0;
+        self.snapshot_bytes = snapshot.len();
         Ok(())
     }
 

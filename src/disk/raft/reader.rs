@@ -20,7 +20,8 @@ pub(crate) struct BlockReader {
 
 impl BlockReader {
     pub(crate) fn open(files: &dyn FileSystem, name: String) -> io::Result<Self> {
-        let (mut file, mut head) = (files.open(&name)?, Vec::new());
+        let mut file = files.open(&name)?;
+        let mut head = Vec::new();
         file.by_ref().take(FILE_HEAD_BYTES as u64).read_to_end(&mut head)?;
         let head = FileHead::decode(&head).map_err(|error| match error {
             BadFile::Torn | BadFile::Foreign => damaged(&name),
@@ -43,7 +44,8 @@ impl BlockReader {
     /// Returns `None` at the end of the file or at a torn write. Damage to data that was synced is an error.
     pub(crate) fn next_block(&mut self) -> io::Result<Option<Vec<u8>>> {
         let head_at = |bytes: &[u8]| BlockHead::decode(bytes.first_chunk()?, self.head.nonce);
-        let (mut head, mut content) = (Vec::with_capacity(BLOCK_HEAD_BYTES), Vec::new());
+        let mut head = Vec::with_capacity(BLOCK_HEAD_BYTES);
+        let mut content = Vec::new();
         self.file.by_ref().take(BLOCK_HEAD_BYTES as u64).read_to_end(&mut head)?;
         if let Some(head) = head_at(&head) {
             self.file.by_ref().take(head.length).read_to_end(&mut content)?;

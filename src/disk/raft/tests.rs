@@ -50,7 +50,8 @@ fn write(disk: &FaultyFileSystem, count: u64, synced: &mut u64) -> io::Result<()
 #[test]
 fn synced_blocks_survive_a_power_failure_at_every_step() {
     for step in 0.. {
-        let (disk, mut synced) = (FaultyFileSystem::default(), 0);
+        let disk = FaultyFileSystem::default();
+        let mut synced = 0;
         disk.fail(Fault::Full, step, 1);
         let is_complete = write(&disk, 20, &mut synced).is_ok();
         for draw in 0..24 {
@@ -71,7 +72,9 @@ fn damage_to_synced_data_is_an_error_that_names_the_file() {
     let disk = FaultyFileSystem::default();
     write(&disk, 2, &mut 0).unwrap();
     let mut files = recover(&disk).unwrap().0;
-    (3..6).for_each(|number| files.append(&block(number), true).unwrap());
+    for number in 3..6 {
+        files.append(&block(number), true).unwrap();
+    }
     let mut synced = Vec::new();
     for name in disk.names().unwrap() {
         disk.edit(&name, |bytes| synced.push((name.clone(), bytes.len())));
@@ -94,7 +97,9 @@ fn damage_to_synced_data_is_an_error_that_names_the_file() {
 fn contents(disk: &FaultyFileSystem) -> (Vec<u8>, Vec<u64>, u64) {
     let mut files = ReplicaFiles::new(Arc::new(disk.clone()), GROUP);
     let mut snapshot = files.recover().unwrap().unwrap();
-    let (page, mut indexes, mut commit) = (snapshot.expect_block().unwrap(), Vec::new(), 0);
+    let page = snapshot.expect_block().unwrap();
+    let mut indexes = Vec::new();
+    let mut commit = 0;
     let read = |block: LogBlock| {
         indexes.extend(block.entries.iter().map(|entry| entry.index));
         commit = commit.max(block.state.commit);
@@ -108,7 +113,9 @@ fn contents(disk: &FaultyFileSystem) -> (Vec<u8>, Vec<u64>, u64) {
 fn replica(disk: &FaultyFileSystem, page: &[u8], entries: u64) -> ReplicaFiles {
     let mut files = ReplicaFiles::new(Arc::new(disk.clone()), GROUP);
     let new = files.create_files().unwrap();
-    [page, b"", b"trailer"].into_iter().for_each(|content| new.snapshot.append(content).unwrap());
+    for content in [page, b"", b"trailer"] {
+        new.snapshot.append(content).unwrap();
+    }
     files.install(new, &block(0)).unwrap();
     for index in 1..=entries {
         let entry = LogEntry { term: 0, index, changes_members: false, data: vec![7; 50_000].into() };
@@ -121,7 +128,8 @@ fn replica(disk: &FaultyFileSystem, page: &[u8], entries: u64) -> ReplicaFiles {
 #[test]
 fn a_copied_snapshot_is_installed_with_its_log_or_not_at_all() {
     let leader = replica(&FaultyFileSystem::default(), b"new", 9);
-    let (old, new) = ((b"old".to_vec(), vec![1], 0), (b"new".to_vec(), Vec::from_iter(1..=7), 6));
+    let old = (b"old".to_vec(), vec![1], 0);
+    let new = (b"new".to_vec(), Vec::from_iter(1..=7), 6);
     for step in 0.. {
         let disk = FaultyFileSystem::default();
         let mut files = replica(&disk, b"old", 1);

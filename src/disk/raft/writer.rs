@@ -46,16 +46,21 @@ impl BlockWriter {
 
     /// Appends one block. A huge one takes several writes, which saves a copy.
     fn append_parts(&self, parts: &[&[u8]]) -> io::Result<()> {
-        let (len, synced) = (parts.iter().map(|part| part.len()).sum::<usize>(), self.synced.load(Ordering::Acquire));
+        let len = parts.iter().map(|part| part.len()).sum::<usize>();
+        let synced = self.synced.load(Ordering::Acquire);
         if len < HUGE_VALUE_BYTES {
             let mut block = Vec::with_capacity(BLOCK_HEAD_BYTES + len);
             open_block(&mut block);
-            parts.iter().for_each(|part| block.extend_from_slice(part));
+            for part in parts {
+                block.extend_from_slice(part);
+            }
             close_block(&mut block, self.nonce, 0, synced);
             self.file.append(&block)?;
         } else {
             self.file.append(&block_head(parts, self.nonce, 0, synced))?;
-            parts.iter().try_for_each(|part| self.file.append(part))?;
+            for part in parts {
+                self.file.append(part)?;
+            }
         }
         self.written.fetch_add((BLOCK_HEAD_BYTES + len) as u64, Ordering::Release);
         Ok(())

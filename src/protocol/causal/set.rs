@@ -116,7 +116,9 @@ impl SiblingSet {
         let unseen = other.siblings.iter().filter(|(dot, _)| !self.seen.contains(**dot));
         joined.siblings.extend(unseen.map(|(dot, item)| (*dot, item.clone())));
         joined.seen.raise_floor(other.seen.floor);
-        other.seen.latest().for_each(|dot| joined.seen.add(dot));
+        for dot in other.seen.latest() {
+            joined.seen.add(dot);
+        }
         joined
     }
 }
@@ -145,7 +147,8 @@ mod tests {
             let mut replicas: [SiblingSet; 3] = Default::default();
             for time in 1..40u64 {
                 let pick = |n: u8| xxh3_64_with_seed(&[time as u8, n], seed) as usize % 3;
-                let (at, dot) = (pick(0), Version { time, origin: pick(0) as u32 });
+                let at = pick(0);
+                let dot = Version { time, origin: pick(0) as u32 };
                 replicas[at] = replicas[at].join(&replicas[pick(1)]);
                 replicas[at].siblings.retain(|old, _| pick(2 + old.time as u8) > 0);
                 replicas[at].seen.add(dot);

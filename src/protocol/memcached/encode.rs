@@ -248,7 +248,9 @@ fn put_debug(shown: &[u8], key_len: u32, answer: Answer<'_>, out: &mut ReplyBuf)
     out.write(b"ME ");
     out.write(shown);
     let exp = item.ttl_ms.map_or_else(|| "-1".to_owned(), |ms| ms.div_ceil(1_000).to_string());
-    let (la, cas, fetch) = (item.age_ms / 1_000, item.cas_unique(), if item.was_hit { "yes" } else { "no" });
+    let la = item.age_ms / 1_000;
+    let cas = item.cas_unique();
+    let fetch = if item.was_hit { "yes" } else { "no" };
     put_line(&format!(" exp={exp} la={la} cas={cas} fetch={fetch} cls=1 size={size}"), out);
 }
 
@@ -347,7 +349,9 @@ impl Meta {
 
     /// Writes the opaque and key flags, which every reply echoes.
     fn put_names(&self, out: &mut ReplyBuf) {
-        self.shown.iter().for_each(|shown| self.put_name(shown, out));
+        for shown in &self.shown {
+            self.put_name(shown, out);
+        }
     }
 
     fn put_name(&self, shown: &ReturnFlag, out: &mut ReplyBuf) {

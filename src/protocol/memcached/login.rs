@@ -49,7 +49,8 @@ pub fn take(buf: &mut BytesMut) -> LoginInput {
 /// Returns the data length of a `set` line.
 fn data_length(line: &[u8]) -> Option<usize> {
     let mut words = words(line);
-    let (verb, length) = (words.next()?, words.nth(3)?);
+    let verb = words.next()?;
+    let length = words.nth(3)?;
     std::str::from_utf8(length).ok()?.parse().ok().filter(|_| verb == b"set")
 }
 
@@ -65,7 +66,8 @@ mod tests {
     use super::*;
 
     fn all(text: &[u8]) -> (Vec<LoginInput>, usize) {
-        let (mut buf, mut inputs) = (BytesMut::from(text), Vec::new());
+        let mut buf = BytesMut::from(text);
+        let mut inputs = Vec::new();
         loop {
             match take(&mut buf) {
                 LoginInput::Little => return (inputs, buf.len()),

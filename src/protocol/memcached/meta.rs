@@ -112,7 +112,8 @@ fn flags(line: &Bytes, words: &[&[u8]], first: usize, context: Context) -> Resul
     let mut seen = [false; 127];
     let mut refusal = None;
     for word in words.iter().skip(first) {
-        let (letter, rest) = (word[0], &word[1..]);
+        let letter = word[0];
+        let rest = &word[1..];
         match seen.get_mut(usize::from(letter)) {
             Some(seen) if !*seen => *seen = true,
             _ => return Err("CLIENT_ERROR duplicate flag"),
@@ -147,9 +148,18 @@ impl Flags {
     /// `N`, `T` and `R`.
     fn time(&mut self, letter: u8, seconds: i32) {
         match letter {
-            b'N' => (self.vivify, self.create_ttl) = (Some(seconds), Some(seconds)),
-            b'T' => (self.ttl, self.create_ttl) = (Some(seconds), Some(seconds)),
-            _ => (self.recache, self.recache_last) = (Some(seconds), self.ttl.is_some()),
+            b'N' => {
+                self.vivify = Some(seconds);
+                self.create_ttl = Some(seconds);
+            }
+            b'T' => {
+                self.ttl = Some(seconds);
+                self.create_ttl = Some(seconds);
+            }
+            _ => {
+                self.recache = Some(seconds);
+                self.recache_last = self.ttl.is_some();
+            }
         }
     }
 

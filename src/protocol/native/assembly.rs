@@ -84,7 +84,9 @@ mod tests {
 
     /// Feeds `wire` in chunks of at most `piece` bytes.
     fn assemble(wire: &[u8], piece: usize) -> Vec<Bytes> {
-        let (mut assembly, mut wire, mut frames) = (Assembly::default(), wire, Vec::new());
+        let mut assembly = Assembly::default();
+        let mut wire = wire;
+        let mut frames = Vec::new();
         while !wire.is_empty() {
             let target = assembly.read_target();
             let taken = piece.min(target.capacity() - target.len()).min(wire.len());
@@ -119,7 +121,8 @@ mod tests {
             piece in prop_oneof![1_000usize..5_000, Just(usize::MAX)],
         ) {
             let wire = wire(&lengths);
-            let (mut plain, mut expected) = (BytesMut::from(&wire[..]), Vec::new());
+            let mut plain = BytesMut::from(&wire[..]);
+            let mut expected = Vec::new();
             while let Some(frame) = frame::cut(&mut plain, FRAME_BYTES_MAX).unwrap() {
                 expected.push(frame);
             }

@@ -224,8 +224,8 @@ pub(crate) fn to_parts(message: &Message<'_>, shared: &Bytes) -> Vec<Bytes> {
 
 /// The same for an [`Answer::Reply`] whose content is `payload`.
 pub(crate) fn reply_parts(id: u64, payload: &impl Serialize, shared: &Bytes) -> Vec<Bytes> {
-    let (empty, parts) =
-        (encode_payload(&Message::Answer { id, answer: Answer::Reply(&[]) }), parts::encode(payload, &[shared]));
+    let empty = encode_payload(&Message::Answer { id, answer: Answer::Reply(&[]) });
+    let parts = parts::encode(payload, &[shared]);
     with_length(&binary::split_at_field(&empty, 0, total_len(&parts)).0, parts)
 }
 
@@ -298,7 +298,9 @@ pub(crate) fn decode_lock(payload: &[u8]) -> Option<Result<(u64, LockRequest), F
     let (id, rest) = postcard::take_from_bytes(payload.strip_prefix(&[ASK])?).ok()?;
     Some(super::decode_payload(rest.strip_prefix(&[LOCK])?).and_then(|request| {
         if let LockRequest::Acquire(acquire) = &request {
-            acquire.keys.iter().try_for_each(|requested| key(requested))?;
+            for requested in &acquire.keys {
+                key(requested)?;
+            }
         }
         Ok((id, request))
     }))
@@ -518,7 +520,8 @@ mod tests {
 
     /// Returns one of each message type that carries a channel name.
     fn with_name(name: &[u8]) -> Vec<Message<'_>> {
-        let (kind, name) = (Kind::Channel, Key(name));
+        let kind = Kind::Channel;
+        let name = Key(name);
         let wanted = |added, removed| {
             let wanted = SubscriptionUpdate {
                 node: "n",
@@ -618,7 +621,10 @@ mod tests {
         fn a_damaged_frame_never_panics(at in 0usize..40, byte: u8) {
             let sent = Message::Forwarded {
                 id: 77,
-                result: Ok(Replies { marks: vec![(5, ReplyKind::Int(3)), (9, ReplyKind::Error)], bytes: b":3\r\n-E\r\n" }),
+                result: Ok(Replies {
+                    marks: vec![(5, ReplyKind::Int(3)), (9, ReplyKind::Error)],
+                    bytes: b":3\r\n-E\r\n",
+                }),
             };
             let mut payload = to_bytes(&sent)[LENGTH_BYTES..].to_vec();
             let at = at % payload.len();

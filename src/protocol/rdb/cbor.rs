@@ -21,7 +21,8 @@ fn float_of(bits: u64, precision: Precision) -> f64 {
     match precision {
         Precision::Half if bits >> 10 & 31 == 31 => f64::NAN,
         Precision::Half => {
-            let (exponent, fraction) = ((bits >> 10 & 31) as i32, (bits & 1023) as f64);
+            let exponent = (bits >> 10 & 31) as i32;
+            let fraction = (bits & 1023) as f64;
             let magnitude = (fraction + if exponent > 0 { 1024.0 } else { 0.0 }) * 2_f64.powi(exponent.max(1) - 25);
             if bits >> 15 == 1 { -magnitude } else { magnitude }
         }
@@ -77,7 +78,8 @@ fn typed_array(tag: u64, bytes: &[u8], json: &mut Vec<u8>) -> Option<()> {
     };
     json.push(b'[');
     for element in Some(bytes).filter(|bytes| bytes.len().is_multiple_of(size))?.chunks(size) {
-        let (bits, unused) = (element.iter().rfold(0, |sum, byte| sum << 8 | u64::from(*byte)), 64 - 8 * size);
+        let bits = element.iter().rfold(0, |sum, byte| sum << 8 | u64::from(*byte));
+        let unused = 64 - 8 * size;
         match precision {
             Some(precision) => Number::Float(precision.shorten(float_of(bits, precision))?).write(json),
             None if tag & 8 == 0 => json.extend_from_slice(itoa::Buffer::new().format(bits).as_bytes()),

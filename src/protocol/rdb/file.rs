@@ -102,7 +102,8 @@ impl<R: Read> Reader<R> {
     pub fn read(&mut self) -> Result<Option<Record>> {
         let mut expires_at = None;
         loop {
-            let (is_valkey, input) = (self.decoder.is_valkey, &mut self.decoder.input);
+            let is_valkey = self.decoder.is_valkey;
+            let input = &mut self.decoder.input;
             // The codes are those of `RDB_OPCODE_*` in the servers' `rdb.h`.
             match input.byte()? {
                 255 => return self.finish().map(|()| None),
@@ -112,7 +113,8 @@ impl<R: Read> Reader<R> {
                 // Table sizes.
                 251 => _ = input.numbers::<2>()?,
                 250 => {
-                    let (name, value) = (input.string()?, input.string()?);
+                    let name = input.string()?;
+                    let value = input.string()?;
                     if name == "repl-stream-db" {
                         self.stream_database = String::from_utf8_lossy(&value).parse().unwrap_or(0);
                     }
@@ -136,7 +138,8 @@ impl<R: Read> Reader<R> {
                 242 if !is_valkey => self.decoder.read_template()?,
                 kind @ TYPES_END.. => return Err(Error::UnknownType(kind)),
                 kind => {
-                    let (name, value) = (input.string()?, self.decoder.value(kind)?);
+                    let name = input.string()?;
+                    let value = self.decoder.value(kind)?;
                     return Ok(Some(Record::Key(Key { database: self.database, name, expires_at, value })));
                 }
             }

@@ -37,7 +37,8 @@ pub(crate) fn decode(payload: &[u8]) -> Result<Vec<Bytes>, &'static str> {
     if CHECKSUM.checksum(checked) != u64::from_le_bytes(*sum) {
         return Err(WRONG_FOOTER);
     }
-    let (mut input, mut sources) = (Input::new(body, CATALOG_BYTES_MAX as u64), Vec::new());
+    let mut input = Input::new(body, CATALOG_BYTES_MAX as u64);
+    let mut sources = Vec::new();
     while let Ok(opcode) = input.byte() {
         match opcode {
             LIBRARY => sources.push(input.string().map_err(|_| "ERR Failed loading library payload")?),

@@ -131,7 +131,8 @@ impl<R: Read> Input<R> {
 fn decompress_lzf(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(len.min(RESERVE_BYTES_MAX));
     while let Some(control) = input.split_off_first().filter(|_| out.len() <= len) {
-        let (mut count, low_bits) = (usize::from(control >> 5), usize::from(control & 0x1f));
+        let mut count = usize::from(control >> 5);
+        let low_bits = usize::from(control & 0x1f);
         if count == 0 {
             out.extend_from_slice(input.split_off(..=low_bits)?);
             continue;
@@ -141,7 +142,9 @@ fn decompress_lzf(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
         }
         let start = out.len().checked_sub((low_bits << 8 | usize::from(*input.split_off_first()?)) + 1)?;
         // The source may overlap the bytes that are being added.
-        (start..start + count + 2).for_each(|at| out.push(out[at]));
+        for at in start..start + count + 2 {
+            out.push(out[at]);
+        }
     }
     (out.len() == len).then_some(out)
 }

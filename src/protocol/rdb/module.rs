@@ -62,7 +62,8 @@ pub(super) fn read<R: Read>(input: &mut Input<R>) -> Result<std::result::Result<
     let Some(kind) = [CollectionType::Json, CollectionType::Bloom].into_iter().find(|kind| kind.name() == name) else {
         return skip_items(input).map(|()| Err(format!("the module type {name} is not supported")));
     };
-    let (mut items, mut bytes) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut bytes = 0;
     while let Some(item) = read_item(input)? {
         bytes += size_of::<Item>() + if let Item::String(string) = &item { string.len() } else { 0 };
         if bytes > ITEMS_BYTES_MAX {
@@ -80,7 +81,8 @@ fn convert(kind: CollectionType, version: u64, mut items: Items<'_>) -> std::res
         (CollectionType::Bloom, 2..=BLOOM_WITH_EXPANSION) => {
             let (chain, bits) = items.chain(version).ok_or_else(invalid)?;
             chain.check().map_err(|error| error.trim_start_matches("ERR "))?;
-            let (mut collection, mut offset) = (Collection::new(kind), 0);
+            let mut collection = Collection::new(kind);
+            let mut offset = 0;
             chain.store(&mut collection.edit(None));
             for bytes in bits {
                 bloom::write(&mut collection.edit(None), offset, bytes);
@@ -115,15 +117,22 @@ impl<'a> Items<'a> {
 
     /// A header, and the bits of each filter.
     fn chain(&mut self, version: u64) -> Option<(Chain, Vec<&'a [u8]>)> {
-        let (_items, count, options) = (self.number()?, self.number()?, self.number()?.try_into().ok()?);
+        let _items = self.number()?;
+        let count = self.number()?;
+        let options = self.number()?.try_into().ok()?;
         let expansion = if version < BLOOM_WITH_EXPANSION { 2 } else { self.number()?.try_into().ok()? };
-        let (mut chain, mut all_bits) = (Chain { options, expansion, filters: Default::default() }, Vec::new());
+        let mut chain = Chain { options, expansion, filters: Default::default() };
+        let mut all_bits = Vec::new();
         for _ in 0..count {
-            let (capacity, error_rate, hashes) = (self.number()?, self.double()?, self.number()?.try_into().ok()?);
-            let (bits_per_item, bit_count, bits_log2) =
-                (self.double()?, self.number()?, self.number()?.try_into().ok()?);
+            let capacity = self.number()?;
+            let error_rate = self.double()?;
+            let hashes = self.number()?.try_into().ok()?;
+            let bits_per_item = self.double()?;
+            let bit_count = self.number()?;
+            let bits_log2 = self.number()?.try_into().ok()?;
             let bits = self.string().filter(|bits| bits.len() as u64 * 8 == bit_count)?;
-            let (bytes, items) = (bit_count / 8, self.number()?);
+            let bytes = bit_count / 8;
+            let items = self.number()?;
             chain.filters.push(Filter { bytes, items, error_rate, bits_per_item, hashes, capacity, bits_log2 });
             all_bits.push(bits);
         }

@@ -59,8 +59,10 @@ fn text(number: impl itoa::Integer) -> Bytes {
 /// with the number of entries in two, which saturates.
 fn entries(blob: &Bytes, header_len: usize, entry: Entry) -> Option<Elements> {
     let (header, body) = blob.strip_suffix(&[END])?.split_at_checked(header_len)?;
-    let (size, count) = (u32::from_le_bytes(*header.first_chunk()?), u16::from_le_bytes(*header.last_chunk()?));
-    let (mut rest, mut found) = (body, 0);
+    let size = u32::from_le_bytes(*header.first_chunk()?);
+    let count = u16::from_le_bytes(*header.last_chunk()?);
+    let mut rest = body;
+    let mut found = 0;
     while !rest.is_empty() {
         entry(blob, &mut rest)?;
         found += 1;
@@ -135,11 +137,13 @@ pub(super) fn zipmap(blob: &Bytes) -> Result<Elements> {
         }
     }
     let decode = || {
-        let (mut input, mut elements) = (blob.strip_suffix(&[END])?.get(1..)?, Vec::new());
+        let mut input = blob.strip_suffix(&[END])?.get(1..)?;
+        let mut elements = Vec::new();
         while !input.is_empty() {
             let len = length(&mut input)?;
             put_bytes(&mut elements, input.split_off(..len)?);
-            let (len, [unused]) = (length(&mut input)?, take(&mut input)?);
+            let len = length(&mut input)?;
+            let [unused] = take(&mut input)?;
             put_bytes(&mut elements, &input.split_off(..len + usize::from(unused))?[..len]);
         }
         Some(Elements { rest: elements.into(), entry: |blob, input| Some(blob.slice_ref(take_bytes(input)?)) })

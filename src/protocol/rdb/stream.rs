@@ -20,7 +20,8 @@ const INVALID: Error = Error::Damaged("a stream is invalid");
 /// Reads a stream. Revision 2 of the format adds counters, 3 the consumers' active times, 4 idempotent producers, and 5
 /// pending entries without a consumer.
 pub(super) fn read<R: Read>(input: &mut Input<R>, revision: u8) -> Result<Builder> {
-    let (mut stream, mut found) = (Builder::new(CollectionType::Stream), 0);
+    let mut stream = Builder::new(CollectionType::Stream);
+    let mut found = 0;
     stream.edit(|stream| Header::default().save(stream));
     for _ in 0..input.number()? {
         found += read_node(input, &mut stream)?;
@@ -31,7 +32,8 @@ pub(super) fn read<R: Read>(input: &mut Input<R>, revision: u8) -> Result<Builde
     if len != found {
         return Err(INVALID);
     }
-    let (last_id, max_deleted_id) = (Id::new(last_ms, last_sequence), Id::new(deleted_ms, deleted_sequence));
+    let last_id = Id::new(last_ms, last_sequence);
+    let max_deleted_id = Id::new(deleted_ms, deleted_sequence);
     stream.edit(|stream| Header { last_id, max_deleted_id, entries_added, last_number: 0 }.save(stream));
     for _ in 0..input.number()? {
         read_group(input, revision, &mut stream)?;
@@ -51,11 +53,15 @@ fn id_of(bytes: [u8; 16]) -> Id {
 fn read_node<R: Read>(input: &mut Input<R>, stream: &mut Builder) -> Result<u64> {
     let base = id_of(input.string()?[..].try_into().map_err(|_| INVALID)?);
     let mut elements = listpack(&input.string()?)?;
-    let (live, deleted) = (elements.integer()?, elements.integer()?);
+    let live = elements.integer()?;
+    let deleted = elements.integer()?;
     let shared_names = (0..elements.integer()?).map(|_| elements.string()).collect::<Result<Vec<_>>>()?;
-    let (_terminator, mut found) = (elements.string()?, 0);
+    let _terminator = elements.string()?;
+    let mut found = 0;
     for _ in 0..live.saturating_add(deleted) {
-        let (flags, ms, sequence) = (elements.integer()?, elements.integer()?, elements.integer()?);
+        let flags = elements.integer()?;
+        let ms = elements.integer()?;
+        let sequence = elements.integer()?;
         let mut fields = Vec::new();
         if flags & SAME_FIELDS != 0 {
             for name in &shared_names {
@@ -77,18 +83,22 @@ fn read_node<R: Read>(input: &mut Input<R>, stream: &mut Builder) -> Result<u64>
 }
 
 fn read_group<R: Read>(input: &mut Input<R>, revision: u8, stream: &mut Builder) -> Result<()> {
-    let (name, [ms, sequence]) = (input.string()?, input.numbers()?);
+    let name = input.string()?;
+    let [ms, sequence] = input.numbers()?;
     let entries_read = if revision >= 2 { Some(input.number()?).filter(|read| *read != u64::MAX) } else { None };
     let number = stream.edit(stream::assign_number).unwrap_or_default();
     let group = Group { name: &name, number, last_id: Id::new(ms, sequence), entries_read };
     stream.edit(|stream| group.save(stream));
     let mut unowned = BTreeMap::new();
     for _ in 0..input.number()? {
-        let (id, delivered_at, deliveries) = (id_of(input.array()?), time(input)?, input.number()?);
+        let id = id_of(input.array()?);
+        let delivered_at = time(input)?;
+        let deliveries = input.number()?;
         unowned.insert(id, Pending { id, consumer: 0, delivered_at, deliveries });
     }
     for _ in 0..input.number()? {
-        let (name, seen_at) = (input.string()?, time(input)?);
+        let name = input.string()?;
+        let seen_at = time(input)?;
         let active_at = Some(if revision >= 3 { time(input)? } else { seen_at }).filter(|at| *at > 0);
         let consumer = stream.edit(|stream| {
             let consumer = Consumer { active_at, ..open_consumer(stream, group, &name, seen_at) };
@@ -122,7 +132,8 @@ fn read_producers<R: Read>(input: &mut Input<R>, stream: &mut Builder) -> Result
     for _ in 0..count {
         let producer = input.string()?;
         for _ in 0..input.number()? {
-            let (message, [ms, sequence]) = (input.string()?, input.numbers()?);
+            let message = input.string()?;
+            let [ms, sequence] = input.numbers()?;
             stream.edit(|stream| producers::put(stream, &producer, &message, Id::new(ms, sequence)));
         }
     }

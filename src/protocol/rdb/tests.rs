@@ -16,7 +16,8 @@ const FILES: [&[u8]; 4] = [
 ];
 
 fn read_all(file: &[u8]) -> Result<BTreeMap<(u64, Bytes), Key>> {
-    let (mut reader, mut keys) = (Reader::new(file)?, BTreeMap::new());
+    let mut reader = Reader::new(file)?;
+    let mut keys = BTreeMap::new();
     while let Some(record) = reader.read()? {
         if let Record::Key(key) = record {
             keys.insert((key.database, key.name.clone()), key);

@@ -120,7 +120,8 @@ impl<R: Read> Decoder<R> {
             20 => self.packed(Set, listpack)?,
             21 => stream::read(&mut self.input, 3)?,
             22 if self.is_valkey => self.counted(Hash, |input, hash| {
-                let (field, value) = (input.string()?, input.string()?);
+                let field = input.string()?;
+                let value = input.string()?;
                 input.time().map(|expires_at| hash.field(&field, &value, expires_at))
             })?,
             _ if self.is_valkey => return Err(Error::UnknownType(kind)),
@@ -142,13 +143,16 @@ impl<R: Read> Decoder<R> {
         item: impl Fn(&mut Input<R>, &mut Builder) -> Result<()>,
     ) -> Result<Builder> {
         let mut builder = Builder::new(kind);
-        (0..self.input.number()?).try_for_each(|_| item(&mut self.input, &mut builder))?;
+        for _ in 0..self.input.number()? {
+            item(&mut self.input, &mut builder)?;
+        }
         Ok(builder)
     }
 
     /// Reads a whole collection from one string.
     fn packed(&mut self, kind: CollectionType, unpack: Unpack) -> Result<Builder> {
-        let (mut elements, mut builder) = (unpack(&self.input.string()?)?, Builder::new(kind));
+        let mut elements = unpack(&self.input.string()?)?;
+        let mut builder = Builder::new(kind);
         while let Some(element) = elements.next() {
             match kind {
                 Hash => builder.field(&element, &elements.string()?, 0),
@@ -170,7 +174,8 @@ impl<R: Read> Decoder<R> {
 
     fn listpack_with_expiry(&mut self) -> Result<Builder> {
         let _earliest = self.input.time()?;
-        let (mut elements, mut hash) = (listpack(&self.input.string()?)?, Builder::new(Hash));
+        let mut elements = listpack(&self.input.string()?)?;
+        let mut hash = Builder::new(Hash);
         while let Some(field) = elements.next() {
             hash.field(&field, &elements.string()?, elements.integer()?);
         }
@@ -254,7 +259,9 @@ fn add_member<R: Read>(input: &mut Input<R>, set: &mut Builder, score: fn(&mut I
 }
 
 fn add_all(elements: Elements, list: &mut Builder) -> Result<()> {
-    elements.for_each(|element| list.element(&element));
+    for element in elements {
+        list.element(&element);
+    }
     Ok(())
 }
 

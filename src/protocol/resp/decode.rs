@@ -214,7 +214,8 @@ impl Decoder {
     #[inline]
     fn short_command(&mut self, buf: &[u8]) -> bool {
         let Some([b'*', count @ b'1'..=b'9', b'\r', _, ..]) = buf.get(self.at..) else { return false };
-        let (mut at, parts) = (self.at + 4, self.parts.len());
+        let mut at = self.at + 4;
+        let parts = self.parts.len();
         let is_complete = (b'0'..*count).all(|_| {
             let (start, len) = match buf[at..] {
                 [b'$', a @ b'0'..=b'9', b'\r', ..] => (at + 4, usize::from(a - b'0')),
@@ -229,7 +230,8 @@ impl Decoder {
         });
         if is_complete {
             self.ends.push(self.parts.len());
-            (self.start, self.at) = (self.at, at);
+            self.start = self.at;
+            self.at = at;
         } else {
             self.parts.truncate(parts);
         }
@@ -308,8 +310,9 @@ impl Decoder {
             {
                 self.parts.truncate(self.ends.last().copied().unwrap_or(0));
                 self.argument(1, Part::Own(Bytes::from_static(OVERSIZED)));
-                (self.start, self.at, self.state) =
-                    (end, end, State::Discard { left: left - 1, bytes: len + LINE_END });
+                self.start = end;
+                self.at = end;
+                self.state = State::Discard { left: left - 1, bytes: len + LINE_END };
                 return Ok(true);
             }
             let is_wrong = len.is_none_or(|len| len > self.value_bytes_max);
@@ -331,7 +334,8 @@ impl Decoder {
     fn discard(&mut self, buf: &BytesMut, left: usize, bytes: usize) -> Result<bool, ProtocolError> {
         if bytes > 0 {
             let skipped = bytes.min(buf.len() - self.at);
-            (self.start, self.at) = (self.at + skipped, self.at + skipped);
+            self.start = self.at + skipped;
+            self.at += skipped;
             self.state = if (left, bytes) == (0, skipped) {
                 State::Command
             } else {
@@ -345,7 +349,8 @@ impl Decoder {
         }
         let len = len.and_then(|len| usize::try_from(len).ok()).filter(|len| *len <= COMMAND_BYTES_MAX);
         self.state = State::Discard { left: left - 1, bytes: len.ok_or(ProtocolError::BulkLength)? + LINE_END };
-        (self.start, self.at) = (end, end);
+        self.start = end;
+        self.at = end;
         Ok(true)
     }
 
@@ -370,7 +375,9 @@ impl Decoder {
     /// Collects a large argument. Returns false if more input is needed.
     fn large(&mut self, buf: &mut BytesMut) -> bool {
         let State::Large { left, len, bytes } = &mut self.state else { return false };
-        let (left, len, whole) = (*left, *len, *len + LINE_END);
+        let left = *left;
+        let whole = *len + LINE_END;
+        let len = *len;
         let taken = (whole - bytes.len()).min(buf.len() - self.at);
         make_room(bytes, taken, whole);
         bytes.extend_from_slice(&buf[self.at..self.at + taken]);

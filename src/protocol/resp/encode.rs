@@ -83,7 +83,8 @@ impl ReplyBuf {
         share: impl Fn(&[u8]) -> Bytes,
     ) -> Option<Self> {
         let mut out = Self { wire, marks: Vec::with_capacity(marks.len()), ..Self::default() };
-        let (mut copied, mut start) = (0, 0);
+        let mut copied = 0;
+        let mut start = 0;
         for &(end, kind) in marks {
             let reply = bytes.get(start..end as usize)?;
             if reply.len() >= LARGE_VALUE_BYTES {
@@ -115,7 +116,8 @@ impl ReplyBuf {
         if let [only] = &self.splices[..]
             && (self.bytes.is_empty() || only.value.is_unique())
         {
-            let (marks, Splice { before, value }) = (self.encoded_marks(), self.splices.remove(0));
+            let marks = self.encoded_marks();
+            let Splice { before, value } = self.splices.remove(0);
             if self.bytes.is_empty() {
                 return (marks, value);
             }
@@ -130,7 +132,8 @@ impl ReplyBuf {
     }
 
     fn encoded_marks(&self) -> Vec<(u32, ReplyKind)> {
-        let (mut splices, mut spliced) = (0, 0);
+        let mut splices = 0;
+        let mut spliced = 0;
         let encode = |Mark { end, kind }: &Mark| {
             spliced += self.splices[splices..end.splices].iter().map(|splice| splice.value.len()).sum::<usize>();
             splices = end.splices;
@@ -181,14 +184,17 @@ impl ReplyBuf {
     fn release(&mut self) {
         let Position { bytes, splices, .. } = self.written;
         let cost = |bytes, splices| bytes + splices * size_of::<Splice>();
-        let (gone, all) = (cost(bytes, splices), cost(self.bytes.len(), self.splices.len()));
+        let gone = cost(bytes, splices);
+        let all = cost(self.bytes.len(), self.splices.len());
         if gone < RELEASED_MIN || gone < all / 2 {
             return;
         }
         self.bytes.drain(..bytes);
         self.bytes.shrink_to((2 * self.bytes.len()).max(KEPT_BYTES));
         self.splices.drain(..splices);
-        self.splices.iter_mut().for_each(|splice| splice.before -= bytes);
+        for splice in &mut self.splices {
+            splice.before -= bytes;
+        }
         let done = self.marks.partition_point(|mark| mark.end.bytes <= bytes && mark.end.splices <= splices);
         self.marks.drain(..done);
         for mark in &mut self.marks {
@@ -196,7 +202,8 @@ impl ReplyBuf {
             mark.end.splices -= splices;
         }
         self.marks.shrink_to((2 * self.marks.len()).max(KEPT_BYTES / size_of::<Mark>()));
-        (self.written.bytes, self.written.splices) = (0, 0);
+        self.written.bytes = 0;
+        self.written.splices = 0;
     }
 
     /// Empties it for the next batch.
@@ -225,7 +232,9 @@ impl ReplyBuf {
     /// The same error for each of `count` operations.
     pub(crate) fn errors(wire: Wire, count: usize, line: &str) -> Self {
         let mut replies = Self::new(wire);
-        (0..count).for_each(|_| replies.push_error(line.as_bytes()));
+        for _ in 0..count {
+            replies.push_error(line.as_bytes());
+        }
         replies
     }
 
@@ -247,8 +256,10 @@ impl ReplyBuf {
         if range.is_empty() {
             return;
         }
-        let (from, to) = (other.start(range.start), other.marks[range.end - 1].end);
-        let (bytes_base, splices_base) = (self.bytes.len(), self.splices.len());
+        let from = other.start(range.start);
+        let to = other.marks[range.end - 1].end;
+        let bytes_base = self.bytes.len();
+        let splices_base = self.splices.len();
         self.copy(other, from, to);
         self.marks.extend(other.marks[range].iter().map(|mark| Mark {
             end: Position {
@@ -445,7 +456,8 @@ impl ReplyBuf {
     /// # Panics
     /// If a reply index is out of bounds.
     pub fn answer(&self, index: usize) -> Answer<'_> {
-        let (from, to) = (self.start(index), self.marks[index].end);
+        let from = self.start(index);
+        let to = self.marks[index].end;
         let head = self.between(from, to).next().unwrap_or_default();
         let at = from;
         let mut answer = item::read(head, |value_at| {

@@ -90,7 +90,9 @@ impl<'a> RawCommand<'a> {
 
     pub(crate) fn to_args(self) -> Args {
         let mut args = Args::with_capacity(self.len());
-        (0..self.len()).for_each(|index| args.push(self.shared(index)));
+        for index in 0..self.len() {
+            args.push(self.shared(index));
+        }
         args
     }
 }

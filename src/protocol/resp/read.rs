@@ -213,8 +213,11 @@ mod tests {
             for value in &values {
                 value.encode(Wire::Resp3, &mut bytes);
             }
-            let (mut reader, mut buf, mut read) = (ReplyReader::new(1 << 20), BytesMut::new(), Vec::new());
-            let (mut rest, mut cuts) = (&bytes[..], cuts.iter().cycle());
+            let mut reader = ReplyReader::new(1 << 20);
+            let mut buf = BytesMut::new();
+            let mut read = Vec::new();
+            let mut rest = &bytes[..];
+            let mut cuts = cuts.iter().cycle();
             while !rest.is_empty() {
                 let (now, later) = rest.split_at((*cuts.next().unwrap()).min(rest.len()));
                 buf.extend_from_slice(now);
@@ -239,7 +242,8 @@ mod tests {
         #[cfg_attr(unoptimized, ignore = "slow")]
         fn any_bytes_are_read_or_refused_in_bounded_memory(bytes in prop::collection::vec(prop_oneof![
             any::<u8>(), Just(b'*'), Just(b'$'), Just(b'%'), Just(b'9'), Just(b'\r'), Just(b'\n')], 0..300)) {
-            let (mut reader, mut buf) = (ReplyReader::new(1 << 12), BytesMut::from(&bytes[..]));
+            let mut reader = ReplyReader::new(1 << 12);
+            let mut buf = BytesMut::from(&bytes[..]);
             while let Ok(Some(_)) = reader.next(&mut buf) {}
         }
     }

@@ -183,7 +183,9 @@ mod key_counts {
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<KeyCount>, D::Error> {
         let mut counts = Vec::<KeyCount>::deserialize(deserializer)?;
         let hashes = counts.split_off(counts.len().min(DATABASES.into()));
-        counts.iter_mut().zip(hashes).for_each(|(count, hashes)| count.with_expiring_fields = hashes.expiring);
+        for (count, hashes) in counts.iter_mut().zip(hashes) {
+            count.with_expiring_fields = hashes.expiring;
+        }
         Ok(counts)
     }
 }
@@ -235,7 +237,9 @@ impl EncodedReplies {
         let mut bytes = Vec::with_capacity(replies.copied_bytes().min(bytes_max));
         let mark = |n| match (replies.slices_len(n..n + 1), replies.kind(n)) {
             (len, Some(kind)) if bytes.len() + len <= bytes_max || kind == ReplyKind::Error => {
-                replies.slices(n..n + 1).for_each(|slice| bytes.extend_from_slice(slice));
+                for slice in replies.slices(n..n + 1) {
+                    bytes.extend_from_slice(slice);
+                }
                 (len, kind)
             }
             _ => {
@@ -251,7 +255,8 @@ impl EncodedReplies {
     }
 
     pub(crate) fn decode(&self, wire: Wire) -> Option<ReplyBuf> {
-        let (mut marks, mut end) = (Vec::with_capacity(self.marks.len()), 0_u32);
+        let mut marks = Vec::with_capacity(self.marks.len());
+        let mut end = 0_u32;
         for (len, kind) in &self.marks {
             end = end.checked_add(u32::try_from(*len).ok()?)?;
             marks.push((end, *kind));
@@ -263,7 +268,8 @@ impl EncodedReplies {
 impl From<ReplyBuf> for EncodedReplies {
     /// Takes over a buffer below 4 GiB.
     fn from(replies: ReplyBuf) -> Self {
-        let ((marks, bytes), mut start) = (replies.into_shared(), 0);
+        let (marks, bytes) = replies.into_shared();
+        let mut start = 0;
         let with_len = |(end, kind)| ((end - std::mem::replace(&mut start, end)) as usize, kind);
         Self { marks: marks.into_iter().map(with_len).collect(), bytes }
     }

@@ -139,7 +139,8 @@ impl Checkpoint {
     pub(crate) fn to_snapshot(&self) -> Snapshot {
         let mut snapshot = Snapshot { data: encode_payload(self).into(), ..Snapshot::default() };
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (self.index, self.term);
+        metadata.index = self.index;
+        metadata.term = self.term;
         metadata.set_conf_state(self.members.conf_state());
         snapshot
     }
@@ -177,7 +178,8 @@ impl RaftMessage {
             && next.entries.iter().map(|entry| entry.data.len()).sum::<usize>() <= ABSORBED_BYTES_MAX;
         if follows {
             self.entries.append(&mut next.entries);
-            (self.commit, self.replicated) = (next.commit, next.replicated);
+            self.commit = next.commit;
+            self.replicated = next.replicated;
         }
         follows
     }
@@ -222,7 +224,8 @@ mod tests {
     fn only_consecutive_appends_of_one_term_are_merged() {
         let append = |term, index, log_term| {
             let entries = vec![Entry { term, index: index + 1, ..Entry::default() }].into();
-            let (msg_type, commit) = (MessageType::MsgAppend, index);
+            let msg_type = MessageType::MsgAppend;
+            let commit = index;
             RaftMessage::new(Message { msg_type, term, index, log_term, commit, entries, ..Message::default() }, 0)
         };
         let mut first = append(2, 5, 1);
@@ -244,7 +247,8 @@ mod tests {
             let envelope = Envelope { node: "a".parse()?, from: 1, epoch: Epoch::default(), may_lead: true, body };
             let group = GroupId { keyspace: 300, shard: 2 };
 
-            let (call, copied) = (envelope.to_call(group), Call::ask(&Ask::Raft(&encode_payload(&(group, envelope)))));
+            let call = envelope.to_call(group);
+            let copied = Call::ask(&Ask::Raft(&encode_payload(&(group, envelope))));
             let parts = Vec::from_iter(call.frame_parts(id, 0));
             prop_assert_eq!(parts.concat(), copied.frame(id, 0));
             prop_assert_eq!(call.bytes(), copied.bytes());

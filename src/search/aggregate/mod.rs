@@ -176,14 +176,18 @@ impl Stage {
             (row.order, reducers.iter().map(Reducer::start).collect())
         });
         *order = row.order.min(*order);
-        reducers.iter().zip(states).for_each(|(reducer, state)| into.bytes += reducer.add(state, row));
+        for (reducer, state) in reducers.iter().zip(states) {
+            into.bytes += reducer.add(state, row);
+        }
     }
 
     fn merge(&self, into: &mut Partial, other: Partial) {
         into.count += other.count;
         match &self.end {
             End::Arrange(arrangement) => {
-                other.rows.items.into_iter().for_each(|row| Self::offer(arrangement, row, into))
+                for row in other.rows.items {
+                    Self::offer(arrangement, row, into);
+                }
             }
             End::Group(_, reducers) => {
                 into.bytes += other.bytes;
@@ -193,11 +197,9 @@ impl Stage {
                         .entry(key)
                         .or_insert_with(|| (order, reducers.iter().map(Reducer::start).collect()));
                     own.0 = order.min(own.0);
-                    reducers
-                        .iter()
-                        .zip(&mut own.1)
-                        .zip(states)
-                        .for_each(|((reducer, own), other)| reducer.merge(own, other));
+                    for ((reducer, own), other) in reducers.iter().zip(&mut own.1).zip(states) {
+                        reducer.merge(own, other);
+                    }
                 }
             }
         }
@@ -246,7 +248,8 @@ impl Pipeline {
         mut partials: Vec<Partial>,
         budget: &Budget<'_>,
     ) -> Result<(u64, Vec<Fields>), ErrorText> {
-        let (mut partial, mut total) = (partials.pop().unwrap_or_default(), 0);
+        let mut partial = partials.pop().unwrap_or_default();
+        let mut total = 0;
         for other in partials {
             self.stages[0].merge(&mut partial, other);
             budget.allow_bytes(partial.bytes)?;

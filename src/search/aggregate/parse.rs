@@ -110,7 +110,9 @@ impl<'a> Builder<'a> {
         let names = self.ungrouped.as_mut().unwrap_or(names);
         for (clause, query) in vectors.iter().enumerate().filter(|(_, query)| query.name.is_some()) {
             let at = names.iter().position(|name| *name == query.name).unwrap_or(names.len());
-            names.extend((at == names.len()).then(|| query.name.clone()));
+            if at == names.len() {
+                names.push(query.name.clone());
+            }
             self.unknown.retain(|name| query.name.as_ref() != Some(name));
             inputs.retain(|(other, _)| *other != at);
             inputs.push((at, Input::Distance(clause)));
@@ -162,7 +164,8 @@ impl<'a> Builder<'a> {
     }
 
     fn end_stage(&mut self, end: End) {
-        let (steps, width) = (std::mem::take(&mut self.steps), self.pipeline.names.len());
+        let steps = std::mem::take(&mut self.steps);
+        let width = self.pipeline.names.len();
         self.pipeline.stages.push(Stage { steps, width, end });
     }
 
@@ -179,7 +182,8 @@ impl<'a> Builder<'a> {
     }
 
     fn sort(&mut self, args: &mut Args<'_>) -> Result<(), ErrorText> {
-        let (names, mut keys) = (&mut Args(args.list("SORTBY")?), Vec::new());
+        let names = &mut Args(args.list("SORTBY")?);
+        let mut keys = Vec::new();
         while let Some(name) = names.take() {
             keys.push((self.property(without_at(name))?, !names.take_if("ASC") && names.take_if("DESC")));
         }
@@ -201,7 +205,9 @@ impl<'a> Builder<'a> {
     }
 
     fn group(&mut self, args: &mut Args<'_>) -> Result<(), ErrorText> {
-        let (mut keys, mut reducers, mut names) = (Vec::new(), Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut reducers = Vec::new();
+        let mut names = Vec::new();
         for name in args.list("GROUPBY")? {
             if !name.starts_with(b"@") {
                 return Err(bad("GROUPBY", &format!("Unknown property `{0}`. Did you mean `@{0}`?", shown(name))));
@@ -210,7 +216,8 @@ impl<'a> Builder<'a> {
             names.push(Some(without_at(name)));
         }
         while args.take_if("REDUCE") {
-            let (function, operands) = (args.value("REDUCE")?, args.list("REDUCE")?);
+            let function = args.value("REDUCE")?;
+            let operands = args.list("REDUCE")?;
             reducers.push(self.reducer(function, &mut Args(operands))?);
             let operands = Vec::from_iter(operands.iter().map(without_at)).join(&b","[..]);
             let generated = [b"__generated_alias", &function[..], &operands].concat().to_ascii_lowercase();
@@ -221,7 +228,8 @@ impl<'a> Builder<'a> {
         }
         self.end_stage(End::Group(keys, reducers));
         let before = std::mem::replace(&mut self.pipeline.names, names);
-        (self.ungrouped, self.arranged) = (self.ungrouped.take().or(Some(before)), None);
+        self.ungrouped = self.ungrouped.take().or(Some(before));
+        self.arranged = None;
         Ok(())
     }
 

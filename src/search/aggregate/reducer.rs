@@ -102,7 +102,10 @@ impl Reducer {
                 State::Totals { count, sum, min, max },
                 State::Totals { count: more, sum: added, min: low, max: high },
             ) => {
-                (*count, *sum, *min, *max) = (*count + more, *sum + added, min.min(low), max.max(high));
+                *count += more;
+                *sum += added;
+                *min = min.min(low);
+                *max = max.max(high);
             }
             (State::Numbers(numbers), State::Numbers(more)) => numbers.extend(more),
             (State::Distinct(set), State::Distinct(mut more)) => set.append(&mut more),

@@ -85,7 +85,9 @@ fn number(value: impl Into<f64>) -> Option<Datum> {
 
 /// A negative offset counts from the end. A length of -1 is the rest.
 fn substring(args: &[Datum]) -> Option<Datum> {
-    let (text, offset, length) = (args[0].to_text()?, args[1].to_number()?, args[2].to_number()?);
+    let text = args[0].to_text()?;
+    let offset = args[1].to_number()?;
+    let length = args[2].to_number()?;
     let start = (if offset < 0.0 { offset + text.len() as f64 } else { offset } as usize).min(text.len());
     let rest = text.len() - start;
     let length = if length < 0.0 { rest as f64 + length + 1.0 } else { length } as usize;
@@ -96,16 +98,17 @@ fn substring(args: &[Datum]) -> Option<Datum> {
 fn split(args: &[Datum]) -> Option<Datum> {
     let characters = |n: usize, default: &'static str| {
         let mut set = [false; 256];
-        args.get(n)
-            .map_or(Some(default.into()), Datum::to_text)?
-            .iter()
-            .for_each(|byte| set[usize::from(*byte)] = true);
+        for byte in &args.get(n).map_or(Some(default.into()), Datum::to_text)? {
+            set[usize::from(*byte)] = true;
+        }
         Some(move |byte: &u8| set[usize::from(*byte)])
     };
-    let (text, is_separator, is_stripped) = (args[0].to_text()?, characters(1, ",")?, characters(2, " ")?);
+    let text = args[0].to_text()?;
+    let is_separator = characters(1, ",")?;
+    let is_stripped = characters(2, " ")?;
     let strip = |part: &[u8]| {
-        let (start, last) =
-            (part.iter().position(|it| !is_stripped(it))?, part.iter().rposition(|it| !is_stripped(it))?);
+        let start = part.iter().position(|it| !is_stripped(it))?;
+        let last = part.iter().rposition(|it| !is_stripped(it))?;
         Some(Datum::Text(text.slice_ref(&part[start..=last])))
     };
     Some(Datum::List(text.split(is_separator).filter_map(strip).collect()))
@@ -113,7 +116,9 @@ fn split(args: &[Datum]) -> Option<Datum> {
 
 /// Only `%s` and `%%`.
 fn format(args: &[Datum]) -> Option<Datum> {
-    let (pattern, mut values, mut text) = (args[0].to_text()?, args[1..].iter(), Vec::new());
+    let pattern = args[0].to_text()?;
+    let mut values = args[1..].iter();
+    let mut text = Vec::new();
     let mut bytes = pattern.iter().copied();
     while let Some(byte) = bytes.next() {
         match if byte == b'%' { Some(bytes.next()?) } else { None } {

@@ -17,7 +17,9 @@ impl Index {
                 FieldIndex::Tags(tags) => list_postings(tags, &mut add),
                 FieldIndex::Numbers(list) => {
                     let entries = list.slices_from(Position::default()).flatten();
-                    entries.for_each(|[high, low, id]| add(*id, format!("number {high} {low}")));
+                    for [high, low, id] in entries {
+                        add(*id, format!("number {high} {low}"));
+                    }
                 }
             }
         }

@@ -100,7 +100,9 @@ impl Dictionary {
         if let Some(id) = self.find(text) {
             return id;
         }
-        let (at, hash, postings) = (self.position(text), self.hash(text), SortedList::default());
+        let at = self.position(text);
+        let hash = self.hash(text);
+        let postings = SortedList::default();
         let id = self.terms.insert(Term { text: text.into(), postings, documents: 0, forms: 0, stem: Stem::Unknown });
         self.by_hash.insert_unique(widened(hash), (hash, id), |it| widened(it.0));
         self.in_order.insert(at, id, &mut self.bytes);
@@ -125,9 +127,15 @@ impl Dictionary {
 
     /// Prepares to add or remove a document's postings. The terms then wait for memory together, and not in turn.
     pub(super) fn prefetch(&self, ids: &[TermId], document: DocumentId) {
-        ids.iter().for_each(|id| prefetch_all(&self.terms[*id]));
-        ids.iter().for_each(|id| self.terms[*id].postings.prefetch_chunks());
-        ids.iter().for_each(|id| self.terms[*id].postings.prefetch_entries(|other| other.document < document));
+        for id in ids {
+            prefetch_all(&self.terms[*id]);
+        }
+        for id in ids {
+            self.terms[*id].postings.prefetch_chunks();
+        }
+        for id in ids {
+            self.terms[*id].postings.prefetch_entries(|other| other.document < document);
+        }
     }
 
     pub(super) fn add(&mut self, id: TermId, posting: Posting) {
@@ -156,7 +164,8 @@ impl Dictionary {
         if term.documents > 0 || term.forms > 0 {
             return;
         }
-        let (at, hash) = (self.position(&term.text), self.hash(&term.text));
+        let at = self.position(&term.text);
+        let hash = self.hash(&term.text);
         self.in_order.remove(at, &mut self.bytes);
         if let Ok(entry) = self.by_hash.find_entry(widened(hash), |it| it.1 == id) {
             entry.remove();

@@ -170,7 +170,8 @@ impl Index {
 
     /// Indexes a document that is not in the index, or records why that is not possible.
     pub(crate) fn insert(&mut self, part: usize, source: Source<'_>, stamp: Stamp) {
-        let (definition, id) = (self.definition.clone(), self.records.next_id());
+        let definition = self.definition.clone();
+        let id = self.records.next_id();
         if !source.is_selected(&definition) {
             return self.skip(part, source.key, stamp);
         }
@@ -178,7 +179,8 @@ impl Index {
             Ok(values) => values,
             Err(reason) => {
                 self.skip(part, source.key, stamp);
-                let (part, key) = (self.parts.entry(part as u16).or_default(), Bytes::copy_from_slice(source.key));
+                let part = self.parts.entry(part as u16).or_default();
+                let key = Bytes::copy_from_slice(source.key);
                 part.failures += 1;
                 part.last_failure = Some(Box::new(Failure { time: stamp.time, key, reason }));
                 return;
@@ -208,7 +210,8 @@ impl Index {
             frequency_max,
             part: part as u16,
         });
-        let (part, hash) = (self.parts.entry(part as u16).or_default(), |key: &[u8]| xxh3_64_with_seed(key, self.seed));
+        let part = self.parts.entry(part as u16).or_default();
+        let hash = |key: &[u8]| xxh3_64_with_seed(key, self.seed);
         self.record_bytes -= part.documents.allocation_size();
         part.documents.insert_unique(hash(source.key), id, |id| hash(self.records[*id].key()));
         self.record_bytes += part.documents.allocation_size();
@@ -276,22 +279,31 @@ impl Index {
                         });
                     }
                 };
-                strings.iter().for_each(|text| for_each_tag(text, separator, &mut add));
+                for text in strings {
+                    for_each_tag(text, separator, &mut add);
+                }
                 terms.sort_unstable();
                 terms.dedup();
-                terms.iter().for_each(|term| tags.add(*term, Posting { document: draft.id, frequency: 1, fields: 0 }));
+                for term in &terms {
+                    tags.add(*term, Posting { document: draft.id, frequency: 1, fields: 0 });
+                }
                 self.field_bytes += tags.bytes();
                 draft.postings += terms.len() as u64;
                 put_runs(&mut draft.data, position, &terms);
             }
             (Kind::Text { weight, ordinal }, _) => {
-                let (Definition { stop_words, language, .. }, bit) = (&*self.definition, field_bit(ordinal));
+                let Definition { stop_words, language, .. } = &*self.definition;
+                let bit = field_bit(ordinal);
                 let [frequency, of_stem] = [weight, weight * STEM_WEIGHT].map(|weight| (weight as u16).max(1));
                 for text in strings {
                     terms.clear();
-                    terms.extend((text.is_empty() && field.has(Flag::IndexEmpty)).then(|| self.text.intern(b"")));
+                    if text.is_empty() && field.has(Flag::IndexEmpty) {
+                        terms.push(self.text.intern(b""));
+                    }
                     for_each_word(text, &mut |word| {
-                        terms.extend((!stop_words.contains(word)).then(|| self.text.intern(word)))
+                        if !stop_words.contains(word) {
+                            terms.push(self.text.intern(word));
+                        }
                     });
                     for &term in &terms {
                         draft.uses.push(Draft::encode_use(term, frequency, bit));
@@ -331,20 +343,28 @@ impl Index {
 
     /// Returns the document's length and the number of its postings.
     fn remove_record(&mut self, id: DocumentId) -> (u64, u64) {
-        let (record, mut words, mut postings) = (self.records.remove(id), Vec::with_capacity(64), 0);
+        let record = self.records.remove(id);
+        let mut words = Vec::with_capacity(64);
+        let mut postings = 0;
         for run in record.runs() {
             match &mut self.fields[run.field] {
                 FieldIndex::Text => {
-                    run.terms().for_each(|term| words.extend([term].into_iter().chain(self.text.term(term).stem())));
+                    for term in run.terms() {
+                        words.extend([term].into_iter().chain(self.text.term(term).stem()));
+                    }
                 }
                 FieldIndex::Tags(tags) => {
                     self.field_bytes -= tags.bytes();
-                    run.terms().for_each(|term| postings += u64::from(tags.remove(term, id)));
+                    for term in run.terms() {
+                        postings += u64::from(tags.remove(term, id));
+                    }
                     self.field_bytes += tags.bytes();
                 }
                 FieldIndex::Vectors(vectors) => {
                     self.field_bytes -= vectors.bytes();
-                    run.terms().for_each(|slot| vectors.remove(slot, id));
+                    for slot in run.terms() {
+                        vectors.remove(slot, id);
+                    }
                     self.field_bytes += vectors.bytes();
                 }
                 FieldIndex::Numbers(list) => {
@@ -361,7 +381,9 @@ impl Index {
         words.sort_unstable();
         words.dedup();
         self.text.prefetch(&words, id);
-        words.into_iter().for_each(|term| postings += u64::from(self.text.remove(term, id)));
+        for term in words {
+            postings += u64::from(self.text.remove(term, id));
+        }
         if let Some(at) = self.field_expiry_of.remove(&id) {
             self.field_expiries.remove(&(at, id));
         }
@@ -375,7 +397,9 @@ impl Index {
         if let Some(part) = self.parts.remove(&(part as u16)) {
             self.record_bytes -= part.documents.allocation_size();
             self.cleared.extend(part.documents);
-            part.skipped.into_iter().for_each(|(key, at)| self.forget_skipped(key, at));
+            for (key, at) in part.skipped {
+                self.forget_skipped(key, at);
+            }
         }
     }
 

@@ -28,7 +28,9 @@ pub(in crate::search) struct Record {
 pub(super) fn put_runs(data: &mut Vec<u8>, field: usize, words: &[u32]) {
     for run in words.chunks(RUN_WORDS_MAX).chain(words.is_empty().then_some(words)) {
         data.extend_from_slice(&((field as u32) << LENGTH_BITS | run.len() as u32).to_le_bytes());
-        run.iter().for_each(|word| data.extend_from_slice(&word.to_le_bytes()));
+        for word in run {
+            data.extend_from_slice(&word.to_le_bytes());
+        }
     }
 }
 

@@ -60,7 +60,11 @@ impl<T: Copy> SortedList<T> {
     pub(super) fn prefetch_entries(&self, is_before: impl Fn(T) -> bool) {
         match self.chunks.get(self.find_chunk(0, &is_before)) {
             Some(chunk) => prefetch_all(&chunk.entries[..]),
-            None => self.chunks.last().into_iter().for_each(|chunk| prefetch(chunk.entries.as_ptr_range().end)),
+            None => {
+                if let Some(chunk) = self.chunks.last() {
+                    prefetch(chunk.entries.as_ptr_range().end);
+                }
+            }
         }
     }
 

@@ -66,7 +66,9 @@ impl<'a, 'b> Compiler<'a, 'b> {
                 let (FieldIndex::Tags(tags), mut terms) = (&index.fields[*field], Vec::new()) else {
                     return Ok(Matcher::Or(Vec::new()));
                 };
-                words.iter().try_for_each(|word| self.expand(tags, word, &mut terms))?;
+                for word in words {
+                    self.expand(tags, word, &mut terms)?;
+                }
                 as_one(words, self.any_of(tags, Some(*field), terms, None)?)
             }
             Node::Range(field, min, max) => self.numbers(*field, &[[*min, *max]], None),
@@ -120,7 +122,8 @@ impl<'a, 'b> Compiler<'a, 'b> {
 
     /// The number of documents with a term, in all stores.
     fn frequency(&mut self, field: Option<usize>, term: &Term) -> u64 {
-        let (name, own) = (|| (field, Bytes::copy_from_slice(&term.text)), term.documents.into());
+        let name = || (field, Bytes::copy_from_slice(&term.text));
+        let own = term.documents.into();
         match &mut self.frequencies {
             Frequencies::Own => own,
             Frequencies::Given(corpus) => corpus.terms.get(&name()).copied().unwrap_or(own),
@@ -144,7 +147,8 @@ impl<'a, 'b> Compiler<'a, 'b> {
         mut terms: Vec<TermId>,
         fields: Option<TextFields>,
     ) -> Result<Matcher<'a>, ErrorText> {
-        let (scope, mut matchers) = (self.scope, Vec::with_capacity(terms.len()));
+        let scope = self.scope;
+        let mut matchers = Vec::with_capacity(terms.len());
         for &id in &terms {
             scope.budget.spend(1)?;
             let term = dictionary.term(id);

@@ -150,7 +150,11 @@ impl Matcher<'_> {
             Self::And(parts, _) => {
                 return parts.iter().min_by_key(|part| part.estimate().unwrap_or(usize::MAX))?.add_candidates(out);
             }
-            Self::Or(parts) => parts.iter().for_each(|part| _ = part.add_candidates(out)),
+            Self::Or(parts) => {
+                for part in parts {
+                    part.add_candidates(out);
+                }
+            }
             Self::Weighted(_, inner) => return inner.add_candidates(out),
             Self::All | Self::Missing(_) | Self::Not(_) | Self::Optional(_) => {}
         }
@@ -204,7 +208,7 @@ impl Matcher<'_> {
     }
 
     /// Visits the matching documents of all parts, even if they have expired.
-    pub(super) fn for_each(
+    pub(super) fn for_each_match(
         &self,
         scope: &Scope<'_>,
         visit: &mut dyn FnMut(DocumentId) -> Result<(), ErrorText>,
@@ -222,12 +226,20 @@ impl Matcher<'_> {
         let implied = self.add_candidates(&mut candidates);
         candidates.sort_unstable();
         candidates.dedup();
-        implied.inspect(|numbers| numbers.is_implied.set(true));
-        for batch in candidates.chunks(PREFETCH_BATCH) {
-            batch.iter().for_each(|id| scope.index.prefetch_record(*id));
-            batch.iter().copied().try_for_each(&mut test)?;
+        if let Some(numbers) = &implied {
+            numbers.is_implied.set(true);
         }
-        implied.inspect(|numbers| numbers.is_implied.set(false));
+        for batch in candidates.chunks(PREFETCH_BATCH) {
+            for id in batch {
+                scope.index.prefetch_record(*id);
+            }
+            for item in batch.iter().copied() {
+                test(item)?;
+            }
+        }
+        if let Some(numbers) = &implied {
+            numbers.is_implied.set(false);
+        }
         Ok(())
     }
 }

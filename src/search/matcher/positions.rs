@@ -22,7 +22,9 @@ struct Token {
 }
 
 fn tokens(id: DocumentId, scope: &Scope<'_>) -> Vec<Token> {
-    let (mut tokens, mut position, mut previous) = (Vec::with_capacity(64), 0, None);
+    let mut tokens = Vec::with_capacity(64);
+    let mut position = 0;
+    let mut previous = None;
     for run in scope.index.record(id).runs() {
         let field = &scope.index.definition.fields[run.field];
         let Kind::Text { ordinal, .. } = field.kind else { continue };
@@ -69,7 +71,8 @@ impl Matcher<'_> {
 
 /// The ascending positions of each part that has any. A query that has run out of time gets fewer.
 fn positions_of(parts: &mut dyn Iterator<Item = &Matcher<'_>>, id: DocumentId, scope: &Scope<'_>) -> Vec<Vec<usize>> {
-    let (tokens, mut all) = (tokens(id, scope), Vec::new());
+    let tokens = tokens(id, scope);
+    let mut all = Vec::new();
     for part in parts.take_while(|_| scope.budget.spend(tokens.len() / WORDS_PER_UNIT).is_ok()) {
         let positions = Vec::from_iter(tokens.iter().filter(|it| part.has_token(**it, scope)).map(|it| it.position));
         all.extend(Some(positions).filter(|positions| !positions.is_empty()));

@@ -82,7 +82,9 @@ impl<'a> Scanner<'a> {
 
     /// Takes a word or a number that starts right here, whichever is longer, without its escapes.
     pub(super) fn word(&mut self) -> Option<Vec<u8>> {
-        let (rest, mut word, mut length) = (self.rest(), Vec::new(), 0);
+        let rest = self.rest();
+        let mut word = Vec::new();
+        let mut length = 0;
         while let unit @ 1.. = word_unit(&rest[length..]) {
             length += unit;
             word.push(rest[length - 1]);
@@ -100,7 +102,8 @@ impl<'a> Scanner<'a> {
 
     /// Takes the text up to the closing quote. It keeps its escapes.
     pub(super) fn quoted(&mut self, quote: u8) -> Result<&'a [u8], ErrorText> {
-        let (rest, mut length) = (self.rest(), 0);
+        let rest = self.rest();
+        let mut length = 0;
         while *rest.get(length).ok_or_else(|| self.syntax_error())? != quote {
             length += if rest[length] == b'\\' { 2 } else { 1 };
         }

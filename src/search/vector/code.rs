@@ -48,14 +48,16 @@ impl Metric {
     #[inline]
     pub(super) fn bounds(self, a: &Code, b: &Code) -> [f64; 2] {
         // Rounding has moved each element by at most a half.
-        let (estimate, moved) = (self.estimate(a, b), MARGIN * (a.values.len() as f64).sqrt() / 2.0);
+        let estimate = self.estimate(a, b);
+        let moved = MARGIN * (a.values.len() as f64).sqrt() / 2.0;
         if self == Self::InnerProduct && (a.scale == 0.0 || b.scale == 0.0) {
             return [estimate; 2];
         } else if self == Self::InnerProduct {
             let error = a.scale * b.scale * moved * (2.0 * LENGTH + moved) + f64::from(f32::EPSILON);
             return [estimate - error, estimate + error];
         }
-        let (root, error) = (estimate.max(0.0).sqrt(), (a.scale + b.scale) * moved);
+        let root = estimate.max(0.0).sqrt();
+        let error = (a.scale + b.scale) * moved;
         [root - error, root + error].map(|root| root * root.abs() * if self == Self::Cosine { 0.5 } else { 1.0 })
     }
 }
@@ -112,7 +114,9 @@ fn dot_avx2(a: &[i16], b: &[i16]) -> i32 {
     use std::arch::x86_64::{__m256i, _mm256_add_epi32, _mm256_madd_epi16, _mm256_setzero_si256};
     use std::mem::transmute;
 
-    let ((a, a_rest), (b, b_rest), mut sums) = (a.as_chunks(), b.as_chunks(), _mm256_setzero_si256());
+    let (a, a_rest) = a.as_chunks();
+    let (b, b_rest) = b.as_chunks();
+    let mut sums = _mm256_setzero_si256();
     // SAFETY: these types have the same size, and any bits are valid for them.
     let register = |values: &[i16; 16]| unsafe { transmute::<[i16; 16], __m256i>(*values) };
     for (a, b) in a.iter().zip(b) {

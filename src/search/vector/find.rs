@@ -138,18 +138,18 @@ impl Finder<'_> {
     fn scan(&self, slots: &[Slot], list: &mut Shortlist) -> Result<(), ErrorText> {
         let entries = &self.vectors.entries;
         for (position, entry) in slots.iter().map(|slot| &entries[*slot]).enumerate() {
-            slots
-                .get(position + PREFETCH_DISTANCE)
-                .and_then(|it| entries[*it].code.as_ref())
-                .into_iter()
-                .for_each(Code::prefetch);
+            if let Some(slot) = slots.get(position + PREFETCH_DISTANCE).and_then(|it| entries[*it].code.as_ref()) {
+                slot.prefetch();
+            }
             self.spend(1)?;
             let bounds = self.bounds(entry);
             for &document in &entry.documents {
                 if !list.needs(bounds[0]) {
                     break;
                 }
-                list.items.extend((self.filter.accepts)(document).then_some((document, bounds)));
+                if (self.filter.accepts)(document) {
+                    list.items.push((document, bounds));
+                }
                 if list.items.len() >= list.cut_at {
                     list.cut();
                 }
@@ -173,12 +173,14 @@ impl Finder<'_> {
             Goal::Nearest(count) => (width.max(count + 2), f64::NEG_INFINITY),
             Goal::Within(radius) => (width.max(RANGE_WIDTH_MIN), radius * (1.0 + self.query.epsilon)),
         };
-        let (all, matches) = (self.vectors.len, self.filter.estimate.unwrap_or(usize::MAX).min(self.vectors.len));
+        let all = self.vectors.len;
+        let matches = self.filter.estimate.unwrap_or(usize::MAX).min(self.vectors.len);
         if (width * VISITS_PER_RESULT).saturating_mul(all) >= matches * matches || self.vectors.waiting() > matches / 2
         {
             return Ok(None);
         }
-        let (graph, visits_left) = (linked.graph.read(), Cell::new(matches / 2));
+        let graph = linked.graph.read();
+        let visits_left = Cell::new(matches / 2);
         let waiting = Vec::from_iter(lock(&linked.inbox).waiting.keys().copied());
         let entries = &self.vectors.entries;
         let guide = Guide {
@@ -189,7 +191,8 @@ impl Finder<'_> {
             },
         };
         let mut list = loop {
-            let (found, mut list) = (graph.search(target, width, &guide), Shortlist::new(self.query.goal));
+            let found = graph.search(target, width, &guide);
+            let mut list = Shortlist::new(self.query.goal);
             let Some([farthest, _]) = found.get(width - 1).map(|slot| self.bounds(&entries[*slot])) else {
                 return Ok(None);
             };

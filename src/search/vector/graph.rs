@@ -123,7 +123,8 @@ impl Graph {
 
     /// Where to start on a level, or on the highest if that is lower. Also returns that level.
     fn descend(&self, target: &Code, level: usize) -> Option<(Near, usize)> {
-        let (mut best, top) = (self.near(target, self.entry?), self.links[self.entry? as usize].len() - 1);
+        let mut best = self.near(target, self.entry?);
+        let top = self.links[self.entry? as usize].len() - 1;
         for above in (level + 1..=top).rev() {
             let mut from = None;
             while from.replace(best) != Some(best) {
@@ -134,8 +135,10 @@ impl Graph {
     }
 
     fn search_level(&self, target: &Code, start: Near, level: usize, width: usize, guide: &Guide<'_>) -> Vec<Near> {
-        let (mut visited, mut open) = (Slots::new(self.codes.len()), BinaryHeap::from([Reverse(start)]));
-        let (mut found, mut fresh) = (BinaryHeap::new(), Vec::with_capacity(self.links_max(level)));
+        let mut visited = Slots::new(self.codes.len());
+        let mut open = BinaryHeap::from([Reverse(start)]);
+        let mut found = BinaryHeap::new();
+        let mut fresh = Vec::with_capacity(self.links_max(level));
         let is_useful = |found: &BinaryHeap<Near>, near: Near| found.len() < width || Some(&near) <= found.peek();
         let links = |node: Near| &self.links[node.slot() as usize][level][..];
         visited.insert(start.slot());
@@ -145,7 +148,9 @@ impl Graph {
             if !(guide.may_continue)(fresh.len()) {
                 return Vec::new();
             }
-            open.peek().into_iter().for_each(|likely| prefetch_all(links(likely.0)));
+            if let Some(likely) = open.peek() {
+                prefetch_all(links(likely.0));
+            }
             self.measure(target, &fresh, |near| {
                 if is_useful(&found, near) {
                     prefetch_all(&self.links[near.slot() as usize]);
@@ -153,7 +158,9 @@ impl Graph {
                 }
             });
             // A filter is slow, so it is applied only to the few nodes whose links are followed.
-            found.extend((guide.accepts)(next.slot()).then_some(next));
+            if (guide.accepts)(next.slot()) {
+                found.push(next);
+            }
             if found.len() > width {
                 found.pop();
             }
@@ -164,11 +171,17 @@ impl Graph {
     /// Visits the distances to some nodes. Waiting for memory takes most of the time.
     #[inline]
     fn measure(&self, target: &Code, slots: &[Slot], mut visit: impl FnMut(Near)) {
-        slots.iter().for_each(|slot| prefetch_all(&self.codes[*slot as usize]));
-        let mut ahead = slots.iter().map(|slot| self.code(*slot));
-        ahead.by_ref().take(PREFETCH_DISTANCE).for_each(Code::prefetch);
         for slot in slots {
-            ahead.next().into_iter().for_each(Code::prefetch);
+            prefetch_all(&self.codes[*slot as usize]);
+        }
+        let mut ahead = slots.iter().map(|slot| self.code(*slot));
+        for item in ahead.by_ref().take(PREFETCH_DISTANCE) {
+            item.prefetch();
+        }
+        for slot in slots {
+            if let Some(item) = ahead.next() {
+                item.prefetch();
+            }
             visit(self.near(target, *slot));
         }
     }
@@ -176,7 +189,8 @@ impl Graph {
     /// Adds candidates to a node's links, nearest first, unless a nearer link already leads towards them.
     fn select(&self, mut links: Vec<Near>, candidates: &[Near], count: usize) -> Vec<Slot> {
         for candidate in candidates {
-            let (slot, code) = (candidate.slot(), self.code(candidate.slot()));
+            let slot = candidate.slot();
+            let code = self.code(candidate.slot());
             let covers = |link: &Code| Near::new(self.metric.estimate(code, link), slot) < *candidate;
             if links.len() >= count {
                 break;
@@ -196,7 +210,8 @@ impl Graph {
 
     /// The links of a node after one more is offered.
     fn with_link(&self, from: Slot, level: usize, to: Slot) -> Edit {
-        let (links, count) = ([&self.links[from as usize][level][..], &[to]].concat(), self.links_max(level));
+        let links = [&self.links[from as usize][level][..], &[to]].concat();
+        let count = self.links_max(level);
         let pruned = || self.select(Vec::new(), &self.sorted_by_distance(from, &links), count);
         (from, level, if links.len() > count { pruned() } else { links })
     }
@@ -231,7 +246,9 @@ impl Graph {
     fn apply(&mut self, (slot, level, mut links): Edit, weakened: &mut Vec<Slot>) {
         let old = &mut self.links[slot as usize][level];
         if level == 0 {
-            links.iter().filter(|it| !old.contains(it)).for_each(|it| self.incoming[*it as usize] += 1);
+            for it in links.iter().filter(|it| !old.contains(it)) {
+                self.incoming[*it as usize] += 1;
+            }
             for &lost in old.iter().filter(|it| !links.contains(it)) {
                 self.incoming[lost as usize] -= 1;
                 weakened.push(lost);
@@ -250,7 +267,8 @@ impl Graph {
         self.codes.resize(end, None);
         self.links.resize(end, SmallVec::new());
         self.incoming.resize(end, 0);
-        (self.codes[slot as usize], self.links[slot as usize]) = (Some(code), smallvec![Vec::new(); level + 1]);
+        self.codes[slot as usize] = Some(code);
+        self.links[slot as usize] = smallvec![Vec::new(); level + 1];
         level
     }
 }
@@ -276,14 +294,18 @@ impl SharedGraph {
     fn apply(&self, edits: Vec<Edit>, weakened: &mut Vec<Slot>) {
         if !edits.is_empty() {
             let mut graph = self.write();
-            edits.into_iter().for_each(|edit| graph.apply(edit, weakened));
+            for edit in edits {
+                graph.apply(edit, weakened);
+            }
         }
     }
 
     /// `width` is that of the search for its neighbours.
     pub(super) fn insert(&self, slot: Slot, code: &Code, width: usize) {
         let top = self.write().add(slot, code.clone());
-        let (graph, mut edits, mut weakened) = (self.read(), Vec::new(), vec![slot]);
+        let graph = self.read();
+        let mut edits = Vec::new();
+        let mut weakened = vec![slot];
         let is_highest = graph.entry.is_none_or(|entry| graph.links[entry as usize].len() <= top);
         if let Some((mut start, first)) = graph.descend(code, top) {
             for level in (0..=first).rev() {
@@ -315,8 +337,12 @@ impl SharedGraph {
     /// Reads every link, so remove many nodes at once. Most nodes must remain.
     pub(super) fn remove(&self, slots: &[Slot]) {
         let end = self.read().codes.len();
-        let (mut removed, mut weakened, mut highest) = (Slots::new(end), Vec::new(), (0, None));
-        slots.iter().for_each(|slot| _ = removed.insert(*slot));
+        let mut removed = Slots::new(end);
+        let mut weakened = Vec::new();
+        let mut highest = (0, None);
+        for slot in slots {
+            removed.insert(*slot);
+        }
         for slot in (0..end as Slot).filter(|slot| !removed.contains(*slot)) {
             let graph = self.read();
             let levels = graph.links[slot as usize].len();

@@ -30,7 +30,9 @@ impl Inbox {
     /// Returns true if the slot is in the graph, and will appear in `freed`.
     pub(super) fn remove(&mut self, slot: Slot) -> bool {
         let is_linked = self.current == Some(slot) || self.waiting.remove(&slot).is_none();
-        self.removed.extend(is_linked.then_some(slot));
+        if is_linked {
+            self.removed.push(slot);
+        }
         is_linked
     }
 
@@ -51,7 +53,8 @@ impl Linked {
     fn step(&self) -> bool {
         let mut inbox = lock(&self.inbox);
         if inbox.needs_removal() {
-            let (removed, linked) = (std::mem::take(&mut inbox.removed), inbox.linked);
+            let removed = std::mem::take(&mut inbox.removed);
+            let linked = inbox.linked;
             drop(inbox);
             if 2 * removed.len() > linked { self.start_again(removed) } else { self.remove(removed) }
         } else if let Some((&slot, code)) = inbox.waiting.first_key_value() {
@@ -61,7 +64,8 @@ impl Linked {
             self.graph.insert(slot, &code, self.build_width);
             let mut inbox = lock(&self.inbox);
             inbox.waiting.remove(&slot);
-            (inbox.current, inbox.linked) = (None, inbox.linked + 1);
+            inbox.current = None;
+            inbox.linked += 1;
         } else {
             inbox.is_queued = false;
             return false;
@@ -81,8 +85,11 @@ impl Linked {
         let gone = BTreeSet::from_iter(removed.iter().copied());
         let is_kept = |(slot, _): &(Slot, &Code)| !gone.contains(slot);
         let mut kept = BTreeMap::from_iter(self.graph.read().nodes().filter(is_kept).map(|it| (it.0, it.1.clone())));
-        let (mut graph, mut inbox) = (self.graph.write(), lock(&self.inbox));
-        inbox.removed.iter().for_each(|slot| _ = kept.remove(slot));
+        let mut graph = self.graph.write();
+        let mut inbox = lock(&self.inbox);
+        for slot in &inbox.removed {
+            kept.remove(slot);
+        }
         removed.append(&mut inbox.removed);
         inbox.waiting.append(&mut kept);
         inbox.freed.append(&mut removed);

@@ -92,7 +92,8 @@ impl Vectors {
         let known = self.by_code.find(widened(hash), |it| it.0 == hash && self.entries[it.1].code == code).copied();
         let slot = known.map_or_else(|| self.add_entry(hash, code), |(_, slot)| slot);
         let documents = &mut self.entries[slot].documents;
-        (self.len, self.used) = (self.len + 1, self.used + usize::from(documents.is_empty()));
+        self.len += 1;
+        self.used += usize::from(documents.is_empty());
         documents.insert(documents.partition_point(|other| *other < document), document);
         slot
     }
@@ -112,8 +113,11 @@ impl Vectors {
         }
         let documents = &mut self.entries[slot].documents;
         documents.remove(documents.partition_point(|other| *other < document));
-        (self.len, self.used) = (self.len - 1, self.used - usize::from(documents.is_empty()));
-        self.unused.extend(documents.is_empty().then_some(slot));
+        self.len -= 1;
+        self.used -= usize::from(documents.is_empty());
+        if documents.is_empty() {
+            self.unused.push(slot);
+        }
     }
 
     fn release_unused(&mut self) {
@@ -138,13 +142,17 @@ impl Vectors {
         self.release_unused();
         let Some(linked) = &self.linked else { return };
         let freed = std::mem::take(&mut lock(&linked.inbox).freed);
-        freed.into_iter().for_each(|slot| _ = self.entries.remove(slot));
+        for slot in freed {
+            self.entries.remove(slot);
+        }
         linker.add_if_behind(linked);
     }
 
     /// See [`Slab::free_page`].
     pub(super) fn free_page(&mut self, linker: &Linker) -> bool {
-        self.linked.take().into_iter().for_each(|linked| linker.discard(linked));
+        if let Some(linked) = self.linked.take() {
+            linker.discard(linked);
+        }
         self.entries.free_page()
     }
 

@@ -51,7 +51,9 @@ impl Spec {
             _ => return Err(unsupported(&format!("the vector algorithm `{}`", shown(algorithm.as_bytes())))),
         };
         let pairs = &mut Args(args.list("vector similarity number of parameters")?);
-        let (mut element, mut dimensions, mut metric) = (None, None, None);
+        let mut element = None;
+        let mut dimensions = None;
+        let mut metric = None;
         while let Some(name) = pairs.take().map(|name| keyword(name)) {
             let option = &format!("vector similarity {algorithm} index `{name}`");
             let mut count = |max: usize| match pairs.count(option)? {
@@ -137,8 +139,9 @@ fn named<T: Copy>(table: &[(&str, T)], what: &str, name: &[u8]) -> Result<T, Err
 }
 
 fn from_float16(bits: u16) -> f64 {
-    let (sign, exponent, fraction) =
-        (if bits >> 15 == 1 { -1.0 } else { 1.0 }, bits >> 10 & 31, f64::from(bits & 1023));
+    let sign = if bits >> 15 == 1 { -1.0 } else { 1.0 };
+    let exponent = bits >> 10 & 31;
+    let fraction = f64::from(bits & 1023);
     sign * match exponent {
         0 => fraction / f64::from(1 << 24),
         31 if fraction == 0.0 => f64::INFINITY,

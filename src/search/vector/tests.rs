@@ -19,7 +19,8 @@ fn spec(options: &str) -> Spec {
 fn bounds_contain_the_exact_distance() {
     let mut rng = SmallRng::seed_from_u64(0);
     for _ in 0..3_000 {
-        let (dimensions, size) = (1 << rng.random_range(0..8u32), 10_f64.powi(rng.random_range(-9..9)));
+        let dimensions = 1 << rng.random_range(0..8u32);
+        let size = 10_f64.powi(rng.random_range(-9..9));
         let a = Vec::from_iter((0..dimensions).map(|_| size * rng.random_range(-1.0..1.0_f64).powi(5)));
         let spread = size * 10_f64.powi(rng.random_range(-7..3));
         let b = Vec::from_iter(a.iter().map(|value| value + spread * rng.random_range(-1.0..1.0)));
@@ -56,19 +57,24 @@ impl Field {
     }
 
     fn set(&mut self, id: DocumentId, vector: Option<Vec<f64>>) {
-        self.all.remove(&id).into_iter().for_each(|(slot, _)| self.vectors.remove(slot, id));
+        if let Some((slot, _)) = self.all.remove(&id) {
+            self.vectors.remove(slot, id);
+        }
         self.all.extend(vector.map(|vector| (id, (self.vectors.insert(id, &vector), vector))));
     }
 
     fn link(&mut self) {
         self.vectors.maintain(&self.linker);
-        self.linker.start(1).into_iter().for_each(Linking::run);
+        if let Some(item) = self.linker.start(1) {
+            item.run();
+        }
         self.vectors.maintain(&self.linker);
     }
 
     /// The share of the right documents that queries find.
     fn recall(&self, goal: Goal, accepts: &dyn Fn(DocumentId) -> bool, rng: &mut SmallRng) -> f64 {
-        let (mut found, mut expected) = (0, 0);
+        let mut found = 0;
+        let mut expected = 0;
         for _ in 0..50 {
             let query = VectorQuery { field: 0, target: point(rng), goal, width: Some(20), epsilon: 0.0, name: None };
             let distance = |(id, (_, it)): (&DocumentId, &(Slot, Vec<f64>))| (Metric::L2.exact(&query.target, it), *id);
@@ -96,7 +102,8 @@ fn point(rng: &mut SmallRng) -> Vec<f64> {
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn recall_and_memory_survive_replacements_and_deletions() {
     const COUNT: u32 = 5_000;
-    let (mut field, rng) = (Field::new(), &mut SmallRng::seed_from_u64(0));
+    let mut field = Field::new();
+    let rng = &mut SmallRng::seed_from_u64(0);
     for round in 0..4 {
         for id in 0..COUNT {
             // Some vectors are all the same, and some have no distance.
@@ -117,7 +124,9 @@ fn recall_and_memory_survive_replacements_and_deletions() {
     }
     // The graph is repaired after the first deletion, and built again after the second.
     for kept in [3_000, 1_000, 0] {
-        (kept..COUNT).for_each(|id| field.set(id, (id < kept).then(|| point(rng))));
+        for id in kept..COUNT {
+            field.set(id, (id < kept).then(|| point(rng)));
+        }
         field.link();
         assert!(field.vectors.entries.len() <= kept as usize && field.vectors.waiting() == 0);
         assert!(kept == 0 || field.recall(Goal::Nearest(10), &|id| (id + 3) % 20 != 1, rng) > 0.95);
@@ -126,11 +135,13 @@ fn recall_and_memory_survive_replacements_and_deletions() {
 
 #[test]
 fn a_vector_is_found_at_once_while_another_thread_links() {
-    let (mut field, rng) = (Field::new(), &mut SmallRng::seed_from_u64(0));
+    let mut field = Field::new();
+    let rng = &mut SmallRng::seed_from_u64(0);
     let steps = if cfg!(unoptimized) { 1_500 } else { 30_000 };
     std::thread::scope(|scope| {
         for _ in 0..steps {
-            let (id, target) = (rng.random_range(0..steps / 10), point(rng));
+            let id = rng.random_range(0..steps / 10);
+            let target = point(rng);
             field.set(id, Some(target.clone()));
             let query =
                 VectorQuery { field: 0, target, goal: Goal::Nearest(1), width: Some(1), epsilon: 0.0, name: None };
@@ -140,18 +151,27 @@ fn a_vector_is_found_at_once_while_another_thread_links() {
             // A search of the graph may miss it.
             assert!(listed.iter().any(|(other, _)| *other == id) || has_left_queue());
             field.vectors.maintain(&field.linker);
-            field.linker.start(1).into_iter().for_each(|linking| _ = scope.spawn(|| linking.run()));
+            if let Some(linking) = field.linker.start(1) {
+                scope.spawn(|| linking.run());
+            }
         }
     });
-    field.all.iter().for_each(|(id, (slot, _))| _ = field.vectors.describe(*slot, *id));
+    for (id, (slot, _)) in &field.all {
+        field.vectors.describe(*slot, *id);
+    }
 }
 
 #[test]
 fn equal_vectors_share_a_node_that_outlasts_a_rewrite() {
-    let (mut field, rng) = (Field::new(), &mut SmallRng::seed_from_u64(0));
-    (0..300).for_each(|id| field.set(id, Some(if id % 3 == 0 { point(rng) } else { vec![0.5; 6] })));
+    let mut field = Field::new();
+    let rng = &mut SmallRng::seed_from_u64(0);
+    for id in 0..300 {
+        field.set(id, Some(if id % 3 == 0 { point(rng) } else { vec![0.5; 6] }));
+    }
     field.link();
-    (0..300).for_each(|id| field.set(id, Some(field.all[&id].1.clone())));
+    for id in 0..300 {
+        field.set(id, Some(field.all[&id].1.clone()));
+    }
     assert_eq!((field.vectors.entries.len(), field.vectors.waiting()), (101, 0));
     let goal = Goal::Within(0.001);
     let query = VectorQuery { field: 0, target: vec![0.5; 6], goal, width: Some(1), epsilon: 0.0, name: None };

@@ -112,7 +112,8 @@ mod tests {
     proptest! {
         #[test]
         fn finds_the_newest_match(steps in prop::collection::vec(prop::option::of(0..12u64), 0..200)) {
-            let (mut map, mut model) = (FifoMap::new(4, 0), VecDeque::new());
+            let mut map = FifoMap::new(4, 0);
+            let mut model = VecDeque::new();
             for step in steps {
                 if let Some(key) = step {
                     map.push(key, key);

@@ -116,7 +116,8 @@ pub struct Leases {
 impl Leases {
     /// Creates an empty table. `seed` must be secret, so that clients cannot craft collisions.
     pub fn new(seed: u64) -> Self {
-        let (held, hash) = (FifoMap::new(ACTIVE_LEASES_MAX, 0), FixedState::with_seed(!seed));
+        let held = FifoMap::new(ACTIVE_LEASES_MAX, 0);
+        let hash = FixedState::with_seed(!seed);
         Self {
             held,
             hash,
@@ -151,7 +152,9 @@ impl Leases {
     /// # Errors
     /// [`Leased`] if another coordinator holds or awaits it, or `ballot` is below the previous lease's version bound.
     pub fn acquire(&mut self, key: &[u8], ballot: Version, now: UnixMs) -> Result<(), Leased> {
-        let (id, now, round_trip) = (self.hash.hash_one(key), self.lease_time(now), self.round_trip);
+        let id = self.hash.hash_one(key);
+        let now = self.lease_time(now);
+        let round_trip = self.round_trip;
         let Some(lease) = self.touch(id, now) else {
             if ballot < self.forgotten {
                 return Err(Leased { above: self.forgotten });
@@ -161,7 +164,8 @@ impl Leases {
             return Ok(());
         };
         let refused = Err(Leased { above: lease.version_limit });
-        let (active, wanted) = (lease.is_active(now, round_trip), lease.is_contended(now, round_trip));
+        let active = lease.is_active(now, round_trip);
+        let wanted = lease.is_contended(now, round_trip);
         if lease.since.origin == ballot.origin {
             if ballot < lease.since || wanted && !active {
                 return refused;

@@ -135,21 +135,27 @@ impl<W> LockTable<W> {
     }
 
     pub(crate) fn requeue(&mut self, waiter: Waiter<W>) {
-        waiter.claim.slots.iter().for_each(|slot| self.counts[usize::from(slot.0)].waiters += 1);
+        for slot in waiter.claim.slots.iter() {
+            self.counts[usize::from(slot.0)].waiters += 1;
+        }
         self.queue.push(waiter);
     }
 
     /// Ends the holder's locks, and returns their mode and slots.
     pub(crate) fn release(&mut self, holder: RequestId) -> Option<(LockMode, SlotSet)> {
         let Lock { mode, slots, .. } = self.locks.remove(&holder)?;
-        slots.iter().for_each(|slot| self.counts[usize::from(slot.0)].locks[mode as usize] -= 1);
+        for slot in slots.iter() {
+            self.counts[usize::from(slot.0)].locks[mode as usize] -= 1;
+        }
         Some((mode, slots))
     }
 
     /// Renews the holder's locks and requests. Returns true if it has locked all of `slots`.
     pub(crate) fn renew(&mut self, holder: RequestId, slots: &SlotSet) -> bool {
         let claims = self.queue.iter_mut().map(|waiter| &mut waiter.claim);
-        claims.filter(|claim| claim.holder == Some(holder)).for_each(|claim| claim.age = 0);
+        for claim in claims.filter(|claim| claim.holder == Some(holder)) {
+            claim.age = 0;
+        }
         let Some(lock) = self.locks.get_mut(&holder) else { return false };
         lock.age = lock.age.and(Some(0));
         slots.iter().all(|slot| lock.slots.contains(slot))
@@ -168,7 +174,9 @@ impl<W> LockTable<W> {
 
     /// Returns the holders whose locks have expired. The caller must release them.
     pub(crate) fn tick(&mut self) -> Vec<RequestId> {
-        self.queue.iter_mut().for_each(|waiter| waiter.claim.age += 1);
+        for waiter in &mut self.queue {
+            waiter.claim.age += 1;
+        }
         let mut expired = Vec::new();
         for (holder, lock) in &mut self.locks {
             let Some(age) = &mut lock.age else { continue };
@@ -240,7 +248,8 @@ mod tests {
     #[test]
     fn a_remote_lock_expires_when_it_is_wanted_and_not_renewed() {
         let expires_within = |table: &mut LockTable<()>, ticks| (0..ticks).any(|_| !table.tick().is_empty());
-        let (mut remote, mut local) = (locked(Write, ClaimKind::RemoteLock), locked(Write, ClaimKind::LocalLock));
+        let mut remote = locked(Write, ClaimKind::RemoteLock);
+        let mut local = locked(Write, ClaimKind::LocalLock);
         assert!(!expires_within(&mut remote, 2 * EXPIRY_TICKS));
         assert!(remote.renew(id(1), &SlotSet::from(vec![Slot(1)])));
         assert!(!remote.renew(id(1), &SlotSet::from(vec![Slot(3)])));
@@ -258,17 +267,23 @@ mod tests {
         fn conflicting_locks_are_granted_one_at_a_time_in_order(
             requests in prop::collection::vec((any::<bool>(), prop::collection::vec(0u16..6, 1..4)), 1..20),
         ) {
-            let claims: Vec<Claim> = (0..).zip(&requests)
+            let claims: Vec<Claim> = (0..)
+                .zip(&requests)
                 .map(|(n, (writes, slots))| claim(n, if *writes { Write } else { Read }, slots, ClaimKind::LocalLock))
                 .collect();
-            let conflict = |a: &Claim, b: &Claim| a.conflicts_with(b.mode) && a.slots.iter().any(|s| b.slots.contains(s));
-            let (mut table, mut holding, mut done) = (LockTable::default(), Vec::new(), Vec::new());
+            let conflict =
+                |a: &Claim, b: &Claim| a.conflicts_with(b.mode) && a.slots.iter().any(|s| b.slots.contains(s));
+            let mut table = LockTable::default();
+            let mut holding = Vec::new();
+            let mut done = Vec::new();
             let mut queue: Vec<_> = (0..).zip(&claims).map(|(work, c)| Waiter { claim: c.clone(), work }).collect();
             while done.len() < claims.len() {
                 for waiter in queue {
                     let n: usize = waiter.work;
                     if table.admits(&waiter.claim) {
-                        prop_assert!((0..n).all(|earlier| done.contains(&earlier) || !conflict(&claims[earlier], &claims[n])));
+                        prop_assert!(
+                            (0..n).all(|earlier| done.contains(&earlier) || !conflict(&claims[earlier], &claims[n]))
+                        );
                         table.grant(id(n as u64), &waiter.claim);
                         holding.push(n);
                     } else {

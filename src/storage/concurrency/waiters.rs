@@ -99,7 +99,8 @@ impl<N: Copy + Ord> WaitQueues<N> {
             queues.retain(|wanted, queue| {
                 let Some(&(ticket, node)) = queue.clients.keys().next() else { return false };
                 if queue.woken.is_none() && queue.offered != version && may_end_wait(wanted, kind) {
-                    (queue.woken, queue.offered) = (Some(((ticket, node), now + RESPONSE_MS_MAX)), version);
+                    queue.woken = Some(((ticket, node), now + RESPONSE_MS_MAX));
+                    queue.offered = version;
                     ready.entry(node).or_default().push(Wait { key: key.clone(), wanted: wanted.clone(), ticket });
                 }
                 true

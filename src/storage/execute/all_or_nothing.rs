@@ -16,14 +16,17 @@ impl Store {
         mutated: Mutated<'_>,
         run: &mut dyn FnMut(&mut KeyTransaction<'_>) -> Result<(), ErrorText>,
     ) -> Result<(), ErrorText> {
-        let (savepoint, mut writes) = (self.savepoint(), Vec::new());
+        let savepoint = self.savepoint();
+        let mut writes = Vec::new();
         let on_change: Mutated<'_> = &mut |key, entry| writes.push((Bytes::copy_from_slice(key), entry.to_entry()));
         let result = run(&mut KeyTransaction { store: self, target, mutated: on_change, is_generic: true });
         if result.is_err() {
             self.data.roll_back(savepoint);
         } else {
             self.data.release(savepoint);
-            writes.iter().for_each(|(key, entry)| mutated(key, entry.as_ref()));
+            for (key, entry) in &writes {
+                mutated(key, entry.as_ref());
+            }
         }
         self.stay_within_budget(target.table, target.key);
         result

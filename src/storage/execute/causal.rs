@@ -49,7 +49,8 @@ impl Store {
     }
 
     fn run_causal_request(&mut self, to: Target<'_>, request: Request, mutated: Mutated<'_>) -> Outcome<Reply> {
-        let (key, now) = (to.key.bytes, to.now);
+        let key = to.key.bytes;
+        let now = to.now;
         let context = request.context().map(|text| Context::parse(text, key).ok_or(BAD_CONTEXT)).transpose()?;
         if context.as_ref().is_some_and(|context| self.is_behind(key, context)) {
             return Err(BEHIND);

@@ -47,7 +47,9 @@ impl Store {
             } else if keys == self.len_of(partition) || injected_bug!(ExtraBug::FlushOfAllDatabases) {
                 self.flush(partition, now);
             } else {
-                filled.into_iter().for_each(|database| drop(self.flush_database(database, partition, now)));
+                for database in filled {
+                    self.flush_database(database, partition, now);
+                }
             }
             self.data.undo.mark_incomplete();
         }
@@ -91,7 +93,8 @@ impl Store {
         if pair.iter().all(|database| self.count_in(*database, partition).keys == 0) {
             return;
         }
-        let (version, since) = (self.hlc.stamp(now, Version::ZERO), self.data.undo.suspend());
+        let version = self.hlc.stamp(now, Version::ZERO);
+        let since = self.data.undo.suspend();
         self.data.journal.mode = Mode::Replaying;
         self.apply_swap(Cause::Command, pair, partition, version);
         self.data.journal.mode = Mode::On;
@@ -111,7 +114,9 @@ impl Store {
         }
         self.check_copies(SWAPPED_KEY_COPIES, bytes)?;
         let version = self.hlc.stamp(now, Version::ZERO);
-        Partition::all().for_each(|partition| self.move_keys(Cause::Command, pair, partition, version, Some(now)));
+        for partition in Partition::all() {
+            self.move_keys(Cause::Command, pair, partition, version, Some(now));
+        }
         Ok(())
     }
 
@@ -124,7 +129,9 @@ impl Store {
         version: Version,
     ) {
         self.data.formats.insert(Formats::V7);
-        self.data.journal.operations.iter_mut().for_each(|operations| operations.swapped.push(partition));
+        if let Some(operations) = &mut self.data.journal.operations {
+            operations.swapped.push(partition);
+        }
         self.move_keys(cause, pair, partition, version, None);
     }
 

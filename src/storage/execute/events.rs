@@ -91,14 +91,18 @@ fn events(op: &Op, folded: bool, before: Option<KeyState>, after: Option<KeyStat
     match op.act {
         OpKind::Unload { .. } if folded && gone => events.push((Classes::GENERIC, "del")),
         OpKind::Unload { .. } if folded && changed => {
-            events.extend(is_new.then_some(new));
+            if is_new {
+                events.push(new);
+            }
             events.push((Classes::STRING, "set"));
         }
         // Redis deletes the destination first, so it is always new.
         OpKind::Unload { .. } if changed => events.extend([new, (Classes::GENERIC, "copy_to")]),
         OpKind::Item(kind) => item(kind, &op.value, before, after, &mut events),
         _ => {
-            events.extend((is_new && !emitted.contains(&new)).then_some(new));
+            if is_new && !emitted.contains(&new) {
+                events.push(new);
+            }
             events.extend(emitted);
         }
     }
@@ -132,7 +136,9 @@ fn item(kind: ItemOpKind, value: &Bytes, before: Option<KeyState>, after: Option
         return;
     }
     let Some((_, options)) = ItemOptions::split(value) else { return };
-    events.extend((before.is_none() && after.is_some()).then_some((Classes::NEW, "new")));
+    if before.is_none() && after.is_some() {
+        events.push((Classes::NEW, "new"));
+    }
     let old_expiry = before.map(|found| found.deadline);
     let new_expiry = after.map(|left| left.deadline);
     let event = match kind {

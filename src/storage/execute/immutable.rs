@@ -68,7 +68,8 @@ impl Store {
         reply: &mut ReplyBuf,
         mutated: Mutated<'_>,
     ) -> Outcome {
-        let (savepoint, mut writes) = (self.savepoint(), Vec::new());
+        let savepoint = self.savepoint();
+        let mut writes = Vec::new();
         self.run_unguarded(to, op, reply, &mut |key, entry| {
             writes.push((Bytes::copy_from_slice(key), entry.to_entry()))
         });
@@ -88,7 +89,9 @@ impl Store {
             }
         } else {
             self.data.release(savepoint);
-            writes.iter().for_each(|(key, entry)| mutated(key, entry.as_ref()));
+            for (key, entry) in &writes {
+                mutated(key, entry.as_ref());
+            }
         }
         self.stay_within_budget(to.table, to.key);
         result

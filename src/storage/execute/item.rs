@@ -158,7 +158,8 @@ impl Store {
     pub(super) fn item_read(&mut self, target: Target<'_>, is_use: bool, bare: bool, sink: &mut impl ReplySink) {
         let at = self.locate(target.table, target.key, target.now, is_use);
         self.count_lookup(at.is_some());
-        let (tables, table) = (&mut self.data.tables, target.table);
+        let tables = &mut self.data.tables;
+        let table = target.table;
         let Some((was_hit, live)) = at.and_then(|at| {
             let was_hit = if is_use { tables.mark_hit(table, at) } else { tables[table].at(at)?.was_hit() };
             Some((was_hit, tables[table].at(at)?))
@@ -170,7 +171,8 @@ impl Store {
         }
         let value = || live.shared().map_or_else(|| ItemValue::Copied(live.value()), ItemValue::Shared);
         let reply = Header::of(live).reply(ItemOutcome::Done, target.now);
-        let (len, value) = (length(live.value_bytes()), (!bare).then(value));
+        let len = length(live.value_bytes());
+        let value = (!bare).then(value);
         sink.reply(ReplyRef::Item(&ItemReply { was_hit, len, value, ..reply }));
     }
 
@@ -207,7 +209,8 @@ impl Store {
         let version = self.write_patch(target, &[], deadline, after, mutated)?;
         self.keep_hit(target.table, target.key, was_hit || is_use);
         let reply = ItemReply { version, marks, won, was_hit, ..state.reply(ItemOutcome::Done, target.now) };
-        let (len, value) = (length(value.len()), (!options.bare).then_some(ItemValue::Shared(&value)));
+        let len = length(value.len());
+        let value = (!options.bare).then_some(ItemValue::Shared(&value));
         sink.reply(ReplyRef::Item(&ItemReply { len, value, ..reply }));
         Ok(())
     }
@@ -216,8 +219,8 @@ impl Store {
     fn item_vivify(&mut self, call: ItemCall<'_, impl ReplySink>, expiry: Expiry) -> Result<(), OutOfMemory> {
         let ItemCall { target, options, sink, mutated } = call;
         self.count_lookup(false);
-        let (deadline, marks) =
-            (self.resolve(expiry, None, target.now), ItemMetadata { cas: options.cas, ..ItemMetadata::default() });
+        let deadline = self.resolve(expiry, None, target.now);
+        let marks = ItemMetadata { cas: options.cas, ..ItemMetadata::default() };
         let promised = ItemMetadata { is_promised: true, ..marks };
         let version = self.store(target, Value::Copied(b""), deadline, promised, mutated)?;
         self.keep_hit(target.table, target.key, !options.unseen);
@@ -256,7 +259,8 @@ impl Store {
             sink.reply(ReplyRef::Item(&ItemReply { len: length(data.len()), ..reply }));
             return Ok(());
         };
-        let (mut deadline, mut new_marks) = (self.resolve(options.expiry, None, target.now), marks);
+        let mut deadline = self.resolve(options.expiry, None, target.now);
+        let mut new_marks = marks;
         match (options.mode, options.only) {
             (Mode::Add, _) => {
                 // As in memcached, a failed `add` marks the item as recently used.
@@ -314,10 +318,11 @@ impl Store {
             return reply_outcome(ItemOutcome::Done, sink);
         }
         let Some(present) = self.present(target) else { return reply_outcome(ItemOutcome::Missing, sink) };
-        let (mut deadline, mut marks) = (state.deadline, state.marks);
+        let mut deadline = state.deadline;
+        let mut marks = state.marks;
         if options.strip {
-            (deadline, marks) =
-                (None, ItemMetadata { cas: state.with_explicit_cas().cas, ..ItemMetadata::of(options.flags) });
+            deadline = None;
+            marks = ItemMetadata { cas: state.with_explicit_cas().cas, ..ItemMetadata::of(options.flags) };
         }
         if options.stale {
             marks = ItemMetadata { is_stale: true, is_promised: false, cas: None, ..marks };
@@ -342,8 +347,8 @@ impl Store {
         let Some(present) = self.present(target) else {
             let Some(expiry) = options.vivify else { return reply_outcome(ItemOutcome::Missing, sink) };
             let text = unsigned_text(options.initial, &mut digits);
-            let (deadline, marks) =
-                (self.resolve(expiry, None, target.now), ItemMetadata { cas: options.cas, ..ItemMetadata::default() });
+            let deadline = self.resolve(expiry, None, target.now);
+            let marks = ItemMetadata { cas: options.cas, ..ItemMetadata::default() };
             let version = self.store(target, Value::Copied(text), deadline, marks, mutated)?;
             let reply = Header { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
             let value = (!options.bare).then_some(ItemValue::Copied(text));
@@ -407,7 +412,8 @@ fn reply_dump(live: PackedRef<'_>, bare: bool, now: UnixMs, wall: WallOffset, si
         Err(text) => return sink.reply(error(text)),
     };
     let estimate = live.memory().max(live.value_bytes()).min(dump::COLLECTION_BYTES_MAX);
-    let (len, value) = (length(payload.as_ref().map_or(estimate, Bytes::len)), payload.as_ref().map(ItemValue::Shared));
+    let len = length(payload.as_ref().map_or(estimate, Bytes::len));
+    let value = payload.as_ref().map(ItemValue::Shared);
     sink.reply(ReplyRef::Item(&ItemReply { len, value, ..Header::of(live).reply(ItemOutcome::Done, now) }));
 }
 

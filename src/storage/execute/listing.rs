@@ -23,7 +23,9 @@ impl Store {
 
     pub(in crate::storage) fn all_keys(&self, pattern: &[u8], now: UnixMs) -> Vec<Bytes> {
         let mut keys = Vec::new();
-        self.partitions().for_each(|partition| self.keys(partition, pattern, now, &mut keys));
+        for partition in self.partitions() {
+            self.keys(partition, pattern, now, &mut keys);
+        }
         keys
     }
 
@@ -37,7 +39,9 @@ impl Store {
         now: UnixMs,
     ) -> Vec<Page> {
         let pattern = (!pattern.is_empty()).then_some(pattern);
-        let (mut pages, mut found, mut examined) = (Vec::new(), 0, 0);
+        let mut pages = Vec::new();
+        let mut found = 0;
+        let mut examined = 0;
         for partition in self.partitions().filter(|partition| partitions.contains(&partition.0)) {
             let page = self.scan(partition, std::mem::take(&mut from), count.min(EXAMINED_MAX), pattern, now);
             found += page.keys.len();
@@ -55,7 +59,8 @@ impl Store {
         let name = |key: Bytes| Value::Bulk(key.slice_ref(database::split(&key).1));
         match (op, query.action) {
             (&ClusterOp::Scan { cursor, count, nothing, .. }, _) => {
-                let (first, from) = ((cursor >> POSITION_BITS) as u16, cursor & ((1 << POSITION_BITS) - 1));
+                let first = (cursor >> POSITION_BITS) as u16;
+                let from = cursor & ((1 << POSITION_BITS) - 1);
                 let pages = self.scan_range(first..PARTITIONS, from, count as usize, &query.encode(), now);
                 let (partition, position) = match pages.last() {
                     Some((partition, _, Some(next))) => (partition.0, *next),

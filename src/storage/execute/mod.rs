@@ -171,7 +171,8 @@ impl Store {
 
     #[inline(never)]
     fn run_generic(&mut self, target: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: Mutated<'_>) {
-        let (mut buffer, mut args) = (std::mem::take(&mut self.execution.reply_buffer), generic::ArgRefs::new());
+        let mut buffer = std::mem::take(&mut self.execution.reply_buffer);
+        let mut args = generic::ArgRefs::new();
         let mut out = ReplyWriter::new(&mut buffer, sink.encoding());
         let result = dispatch::resolve(op, &mut args).and_then(|(command, run)| {
             let has_limit = self.memory.limit() > 0;

@@ -30,10 +30,18 @@ impl Store {
         let keys = incoming.iter().map(|Incoming { key, location, .. }| {
             (&self.data.tables[location.table as usize], Key { bytes: key, hash: location.hash })
         });
-        keys.clone().for_each(|(table, _)| table.prefetch());
-        keys.clone().for_each(|(table, key)| table.prefetch_line(key));
-        incoming.iter().for_each(|it| self.data.digests.prefetch(it.location.table as usize, it.key));
-        keys.for_each(|(table, key)| table.prefetch_entry(key));
+        for (table, _) in keys.clone() {
+            table.prefetch();
+        }
+        for (table, key) in keys.clone() {
+            table.prefetch_line(key);
+        }
+        for it in incoming {
+            self.data.digests.prefetch(it.location.table as usize, it.key);
+        }
+        for (table, key) in keys {
+            table.prefetch_entry(key);
+        }
     }
 
     /// Like [`Store::peek_owned`], for a located key.
@@ -50,7 +58,9 @@ impl Store {
     /// Prefetches what `ops` need besides their entries: the digest leaves of writes, and the members of large
     /// collections.
     pub(crate) fn prefetch_for(&self, ops: &[Op], locations: &[KeyLocation]) {
-        let (mut searches, mut looked_up, mut collection) = (SmallVec::<[_; PREFETCH_BATCH]>::new(), None, None);
+        let mut searches = SmallVec::<[_; PREFETCH_BATCH]>::new();
+        let mut looked_up = None;
+        let mut collection = None;
         for (op, at) in ops.iter().zip(locations) {
             let table = &self.data.tables[at.table as usize];
             if self.policy.is_replicated() && op.act.writes() {
@@ -92,7 +102,9 @@ impl Store {
         buffer: &'a mut [KeyLocation; PREFETCH_BATCH],
     ) -> &'a [KeyLocation] {
         // Consecutive operations often share a key.
-        let (mut distinct, mut len, mut count) = ([(0, Key { bytes: &[], hash: 0 }); PREFETCH_BATCH], 0, 0);
+        let mut distinct = [(0, Key { bytes: &[], hash: 0 }); PREFETCH_BATCH];
+        let mut len = 0;
+        let mut count = 0;
         for key in keys.map(|bytes| self.hash.of(bytes)) {
             if !distinct[..len].last().is_some_and(|(_, last)| last.hash == key.hash && last.bytes == key.bytes) {
                 distinct[len] = (self.index(Partition::of(key.bytes)), key);
@@ -102,8 +114,12 @@ impl Store {
             buffer[count] = KeyLocation { table: distinct[len - 1].0 as u32, hash: key.hash };
             count += 1;
         }
-        distinct[..len].iter().for_each(|(table, key)| self.data.tables[*table].prefetch_line(*key));
-        distinct[..len].iter().for_each(|(table, key)| self.data.tables[*table].prefetch_entry(*key));
+        for (table, key) in &distinct[..len] {
+            self.data.tables[*table].prefetch_line(*key);
+        }
+        for (table, key) in &distinct[..len] {
+            self.data.tables[*table].prefetch_entry(*key);
+        }
         &buffer[..count]
     }
 }

@@ -19,7 +19,8 @@ impl Store {
         let mut replies = ReplyBuf::new(sink.encoding());
         // Versions come from this node's clock. The driver has checked the memory limit for the whole transaction.
         self.hlc.pin(Some(target.now));
-        let (spare_bytes, limit) = (self.memory.spare_bytes(), self.memory.set_limit(0));
+        let spare_bytes = self.memory.spare_bytes();
+        let limit = self.memory.set_limit(0);
         self.replay_steps(target, &replay, spare_bytes, &mut replies, &mut |key, entry| mutated(key, entry));
         self.memory.set_limit(limit);
         self.hlc.pin(None);
@@ -43,8 +44,12 @@ impl Store {
         }
         let mut ignored = ReplyBuf::default();
         if let Ending::Commit = ending {
-            bases.keys().for_each(|key| self.drop_kept(key));
-            writes.iter().for_each(|step| self.execute_step(step, &mut ignored, mutated));
+            for key in bases.keys() {
+                self.drop_kept(key);
+            }
+            for step in writes {
+                self.execute_step(step, &mut ignored, mutated);
+            }
             return replies.reply(ReplyRef::Ok);
         }
         if self.execution.lacks_copy(target.key.bytes) {
@@ -52,7 +57,9 @@ impl Store {
         }
         let may_write = !writes.is_empty() || matches!(ending, Ending::Try(step) if step.op.act.writes());
         let savepoint = may_write.then(|| self.savepoint());
-        writes.iter().for_each(|step| self.execute_step(step, &mut ignored, &mut |_, _| {}));
+        for step in writes {
+            self.execute_step(step, &mut ignored, &mut |_, _| {});
+        }
         match ending {
             Ending::Try(step) => {
                 let given = self.memory.given_spare_bytes.replace(spare_bytes);

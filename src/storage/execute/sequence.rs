@@ -33,7 +33,9 @@ impl Sequence {
         let skip = store.take_skip();
         if skip > 0 && self.has_started() && self.is_transaction {
             let skipped = skip.min(ops.len() - self.next);
-            (0..skipped).for_each(|_| replies.reply(ReplyRef::Null));
+            for _ in 0..skipped {
+                replies.reply(ReplyRef::Null);
+            }
             self.next += skipped;
         }
         if self.next == 0 || self.next == ops.len() {

@@ -148,7 +148,8 @@ impl Store {
         moves: bool,
         mutated: Mutated<'_>,
     ) -> Result<usize, OutOfMemory> {
-        let (live, growth) = (source.0.get(), source.bytes().saturating_sub(self.entry_bytes(to.table, to.key)));
+        let live = source.0.get();
+        let growth = source.bytes().saturating_sub(self.entry_bytes(to.table, to.key));
         let is_derived = source.bytes() >= HUGE_VALUE_BYTES
             && self.may_log_operation(to.key.bytes)
             && !self.needs_effects(live.key());

@@ -95,7 +95,9 @@ impl KeyTransaction<'_> {
         if !collection.view().is_empty() {
             self.notify_if_new();
             self.store.write_collection(self.target, &collection, None, self.mutated);
-            events.into_iter().for_each(|(class, event)| self.notify(class, event));
+            for (class, event) in events {
+                self.notify(class, event);
+            }
         }
     }
 
@@ -111,10 +113,13 @@ impl KeyTransaction<'_> {
         if checks_type {
             typed(entry, kind)?;
         }
-        let (base, deadline) = (entry.version(), entry.deadline());
+        let base = entry.version();
+        let deadline = entry.deadline();
         let version = self.store.hlc.stamp(now, base);
         let mut log = self.store.records_changes().then(|| Vec::with_capacity(128));
-        let (mut is_empty, mut events, has_listeners) = (false, Vec::new(), self.store.data.events.is_enabled());
+        let mut is_empty = false;
+        let mut events = Vec::new();
+        let has_listeners = self.store.data.events.is_enabled();
         let allows_format_7 = kind == CollectionType::Bloom && self.store.may_log_operation(key.bytes);
         let mut uses_format_7 = false;
         self.store.edit_collection(Write::command(table, key, self.mutated), at, |collection| {
@@ -139,7 +144,9 @@ impl KeyTransaction<'_> {
             self.store.data.formats.insert(Formats::V7);
         }
         if has_listeners {
-            events.into_iter().for_each(|(class, event)| self.notify(class, event));
+            for (class, event) in events {
+                self.notify(class, event);
+            }
         }
         if is_empty {
             self.delete();
@@ -304,8 +311,11 @@ impl Transaction for KeyTransaction<'_> {
             return Err(format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes").into());
         }
         let key = database::stored_key(database::split(self.target.key.bytes).0, key);
-        self.store.scripts.visited.iter_mut().for_each(|visited| visited.push(key.clone()));
-        let (keyspaces, first) = (self.store.policy.keyspaces(), self.target.key.bytes);
+        if let Some(visited) = &mut self.store.scripts.visited {
+            visited.push(key.clone());
+        }
+        let keyspaces = self.store.policy.keyspaces();
+        let first = self.target.key.bytes;
         if keyspaces.group_of(&key) != keyspaces.group_of(first) || !self.store.has_partition(Partition::of(&key)) {
             return Err(keyspaces.cross_slot([first, &key]).into());
         }

@@ -30,8 +30,10 @@ impl Store {
 
     /// Visits the partitions in turn. Jobs are spread evenly, so their oldest are about the oldest of the node.
     fn drop_oldest(&mut self, n: usize) -> bool {
-        let ((state, system_max, unevictable_max), part) = (FINISHED[n], self.policy.budget() / 32);
-        let (mut dropped, mut empty) = (0, 0);
+        let (state, system_max, unevictable_max) = FINISHED[n];
+        let part = self.policy.budget() / 32;
+        let mut dropped = 0;
+        let mut empty = 0;
         while dropped < DROPPED_MAX && empty < self.data.tables.len() {
             self.sync_memory_if_changed();
             let unevictable =
@@ -44,7 +46,8 @@ impl Store {
             match queues.filter(|(of, ..)| *of == state).filter_map(|(.., jobs)| jobs.first()).min().cloned() {
                 Some((_, key)) => {
                     self.drop_job(&key);
-                    (dropped, empty) = (dropped + 1, 0);
+                    dropped += 1;
+                    empty = 0;
                 }
                 None => empty += 1,
             }
@@ -68,7 +71,9 @@ impl Store {
             jobs.iter().take_while(move |(ended_ms, _)| keep_ms.is_some_and(|keep_ms| ended_ms + keep_ms <= now))
         });
         let keys: Vec<Box<[u8]>> = overdue.take(DROPPED_MAX).map(|(_, key)| key.clone()).collect();
-        keys.iter().for_each(|key| self.drop_job(key));
+        for key in &keys {
+            self.drop_job(key);
+        }
         keys.len() == DROPPED_MAX
     }
 

@@ -64,7 +64,8 @@ impl Store {
     /// Selects due jobs by route, up to each route's capacity. Also returns the earliest time at which any job can be
     /// selected, which is in the past while there is a backlog.
     pub(crate) fn due_jobs(&self, policy: &impl DuePolicy, now: UnixMs) -> (Vec<(String, Vec<DueJob>)>, UnixMs) {
-        let (mut queues, mut next) = (BTreeMap::<&str, Vec<_>>::new(), UnixMs::MAX);
+        let mut queues = BTreeMap::<&str, Vec<_>>::new();
+        let mut next = UnixMs::MAX;
         for (partition, index) in self.job_indexes() {
             let Some((due, delay_ms)) = index.next_due(self.wall).zip(policy.delay_ms(partition)) else { continue };
             next = next.min(due.saturating_add(delay_ms));
@@ -76,7 +77,8 @@ impl Store {
         }
         let mut selected = Vec::new();
         for (route, mut queues) in queues.into_iter().filter(|(route, _)| policy.capacity(route) > 0) {
-            let (capacity, mut best) = (policy.capacity(route), BinaryHeap::<DueJob>::new());
+            let capacity = policy.capacity(route);
+            let mut best = BinaryHeap::<DueJob>::new();
             let is_beaten = |best: &BinaryHeap<DueJob>, priority: (u64, UnixMs)| {
                 best.len() == capacity && best.peek().is_some_and(|last| (last.delay_ms, last.due_ms) <= priority)
             };
@@ -90,7 +92,9 @@ impl Store {
                         break;
                     }
                     let key = job::key(&name.collection, id);
-                    best.extend((!policy.skips(&key)).then_some(DueJob { delay_ms, due_ms, key }));
+                    if !policy.skips(&key) {
+                        best.push(DueJob { delay_ms, due_ms, key });
+                    }
                     if best.len() > capacity {
                         best.pop();
                     }
@@ -107,7 +111,9 @@ impl Store {
             return self.list_by_partition(query);
         }
         let mut page = BTreeSet::new();
-        self.job_indexes().for_each(|(_, index)| index.list(query, &mut page));
+        for (_, index) in self.job_indexes() {
+            index.list(query, &mut page);
+        }
         page
     }
 
@@ -124,12 +130,17 @@ impl Store {
 
     /// Counts the jobs of one collection, or of all, by state. It visits no job.
     pub(crate) fn count_jobs(&self, among: impl Fn(Partition) -> bool, collection: Option<String>) -> [u64; 4] {
-        let (filter, mut counts) = (Filter { collection, ..Filter::default() }, [0; 4]);
+        let filter = Filter { collection, ..Filter::default() };
+        let mut counts = [0; 4];
         for (_, index) in self.job_indexes().filter(|(partition, _)| among(*partition)) {
             if filter.collection.is_some() {
-                index.lengths(&filter).for_each(|(state, jobs)| counts[state as usize] += jobs as u64);
+                for (state, jobs) in index.lengths(&filter) {
+                    counts[state as usize] += jobs as u64;
+                }
             } else {
-                counts.iter_mut().zip(index.counts).for_each(|(count, jobs)| *count += jobs);
+                for (count, jobs) in counts.iter_mut().zip(index.counts) {
+                    *count += jobs;
+                }
             }
         }
         counts

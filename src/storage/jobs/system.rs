@@ -32,7 +32,8 @@ impl Store {
         let (table, key) = self.find(&op.key);
         let stored = self.data.tables[table].peek(key).filter(|entry| !entry.expired(now));
         let stored = stored.map(|entry| (entry.value(), entry.version()));
-        let (wall, next_version) = (self.wall, self.hlc.next(now));
+        let wall = self.wall;
+        let next_version = self.hlc.next(now);
         let shifted = stored.and_then(|(record, _)| shift_record(&op.key, record, wall.0));
         let record = stored.map(|(record, version)| (shifted.as_deref().unwrap_or(record), version));
         let (effect, reply) = system_op.evaluate(record, next_version, wall.to_wall(now));
@@ -75,7 +76,8 @@ impl Store {
         deadline: Option<UnixMs>,
         now: UnixMs,
     ) -> EntryRef<'a> {
-        let (version, marks) = (self.hlc.stamp(now, self.version(key)), ItemMetadata::default());
+        let version = self.hlc.stamp(now, self.version(key));
+        let marks = ItemMetadata::default();
         let body = ContentBody::Live { value: Value::Copied(record), deadline, marks };
         self.insert_versioned(self.write_of(Cause::Command, key), body, version);
         EntryRef { version, body: BodyRef::Live { value: record, deadline, marks } }
@@ -99,7 +101,8 @@ impl Store {
     /// Starts the work that a record causes, after a write, a merge or a replay.
     pub(in crate::storage) fn system_key_stored(&mut self, table: usize, key: Key<'_>) {
         self.apply_database_flush(key.bytes);
-        let (jobs, table) = (self.data.jobs.get(table), &self.data.tables[table]);
+        let jobs = self.data.jobs.get(table);
+        let table = &self.data.tables[table];
         if system_key::name(Kind::Hooks, key.bytes).is_some()
             && let Some(entry) = table.peek(key)
         {

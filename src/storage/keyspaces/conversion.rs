@@ -59,11 +59,14 @@ impl Store {
                 |_| true,
                 from,
                 |entry, is_live| {
-                    queue.extend((is_live && range.contains(entry.key())).then(|| Bytes::copy_from_slice(entry.key())));
+                    if is_live && range.contains(entry.key()) {
+                        queue.push(Bytes::copy_from_slice(entry.key()));
+                    }
                 },
             );
         }
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         while let Some(key) = queue.pop_if(|_| keys.len() < PAGE_KEYS && bytes < PAGE_BYTES) {
             bytes += self.stored_bytes(&key);
             keys.push(key);
@@ -100,15 +103,20 @@ impl Store {
     /// Removes some values and tombstones of strong keys. Returns true if more may remain.
     pub(crate) fn drop_stale_copies(&mut self) -> bool {
         let Some(from) = self.background.stale_copies else { return false };
-        let (keyspaces, mut stale) = (self.policy.keyspaces(), Vec::new());
+        let keyspaces = self.policy.keyspaces();
+        let mut stale = Vec::new();
         self.background.stale_copies = self.walk(
             |_| true,
             from,
             |entry, _| {
-                stale.extend(keyspaces.is_strong(entry.key()).then(|| entry.key().to_vec()));
+                if keyspaces.is_strong(entry.key()) {
+                    stale.push(entry.key().to_vec());
+                }
             },
         );
-        stale.iter().for_each(|key| self.data.remove(self.write_of(Cause::Replica, key)));
+        for key in &stale {
+            self.data.remove(self.write_of(Cause::Replica, key));
+        }
         self.background.stale_copies.is_some()
     }
 }

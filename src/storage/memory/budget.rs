@@ -28,7 +28,8 @@ impl Store {
     }
 
     pub(super) fn report_memory(&mut self) {
-        let (bytes, eviction) = (self.memory_bytes(), self.policy.mode());
+        let bytes = self.memory_bytes();
+        let eviction = self.policy.mode();
         let can_free = eviction.evicts() || eviction == Eviction::Disk && !self.cold.is_full;
         let own = MemoryUse {
             bytes,
@@ -69,7 +70,8 @@ impl Store {
 
     /// Returns true if an entry may be replaced by one of `bytes`, if that is protected or the policy is volatile.
     pub(in crate::storage) fn has_protected_room(&self, table: usize, key: Key<'_>, bytes: usize) -> bool {
-        let (present, room) = (self.entry_bytes(table, key), self.unevictable_room());
+        let present = self.entry_bytes(table, key);
+        let room = self.unevictable_room();
         // The room already includes an entry that may be evicted.
         bytes <= if self.is_evictable(table, key) { present.max(room) } else { present + room }
     }

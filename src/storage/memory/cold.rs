@@ -119,7 +119,9 @@ impl Store {
             return Vec::new();
         }
         self.sync_memory_if_changed();
-        let (max, mut offloaded, mut bytes) = (self.memory.offload_bytes_min(), Vec::new(), 0);
+        let max = self.memory.offload_bytes_min();
+        let mut offloaded = Vec::new();
+        let mut bytes = 0;
         let was_full = std::mem::take(&mut self.cold.is_full);
         let mut searches = if can_offload && !was_full { SEARCHES_MAX } else { 0 };
         if self.policy.mode() != Eviction::Disk || self.memory.limit() == 0 || self.memory_bytes() <= max {
@@ -131,7 +133,8 @@ impl Store {
             if can_offload && (!self.cold.search_paused || is_far_above(self)) { 0 } else { CANDIDATES_MAX };
         while self.memory_bytes() > max && offloaded.len() < OFFLOAD_BATCH_MAX && bytes < OFFLOAD_BYTES_MAX {
             if examined == CANDIDATES_MAX && searches > 0 && is_far_above(self) {
-                (examined, searches) = (0, searches - 1);
+                examined = 0;
+                searches -= 1;
             }
             let Some(oldest) = self.oldest().filter(|_| examined < CANDIDATES_MAX) else {
                 self.cold.search_paused = true;

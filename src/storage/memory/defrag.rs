@@ -48,17 +48,27 @@ impl DefragPass {
             }
             match store.data.tables.defragment([self.table, self.segment, self.line], &mut self.pages) {
                 Some(true) => self.line += 1,
-                Some(false) => (self.segment, self.line) = (self.segment + 1, 0),
-                None => (self.table, self.segment, self.line) = (self.table + 1, 0, 0),
+                Some(false) => {
+                    self.segment += 1;
+                    self.line = 0;
+                }
+                None => {
+                    self.table += 1;
+                    self.segment = 0;
+                    self.line = 0;
+                }
             }
         }
         DefragStep::Pending
     }
 
     fn end_walk(&mut self, memory_bytes: usize) -> DefragStep {
-        let (wasted_bytes, gain_min) = (self.pages.wasted_bytes(), memory_bytes / 100 * GAIN_PERCENT_MIN);
+        let wasted_bytes = self.pages.wasted_bytes();
+        let gain_min = memory_bytes / 100 * GAIN_PERCENT_MIN;
         if !self.pages.is_moving && wasted_bytes > gain_min {
-            (self.pages.is_moving, self.wasted_bytes, self.table) = (true, wasted_bytes, 0);
+            self.pages.is_moving = true;
+            self.wasted_bytes = wasted_bytes;
+            self.table = 0;
             DefragStep::Pending
         } else if self.wasted_bytes > wasted_bytes + gain_min {
             DefragStep::Freed

@@ -20,7 +20,8 @@ impl Store {
     /// Renews the allowance of the read log, or stops logging.
     pub(crate) fn open_read_log(&mut self, enabled: bool) {
         self.reads.is_open = enabled && self.policy.is_cache();
-        (self.reads.keys_left, self.reads.bytes_left) = (LOGGED_KEYS_MAX, LOGGED_BYTES_MAX);
+        self.reads.keys_left = LOGGED_KEYS_MAX;
+        self.reads.bytes_left = LOGGED_BYTES_MAX;
     }
 
     /// Logs a read of an entry whose stamp has not been updated yet.
@@ -68,7 +69,8 @@ impl Store {
     pub(crate) fn set_ages(&mut self, partition: Partition, mut ages: Vec<u64>) {
         ages.sort_unstable();
         let (Some(first), Some(last)) = (ages.first(), ages.last()) else { return };
-        let (index, now) = (self.index(partition), self.data.uses.youngest());
+        let index = self.index(partition);
+        let now = self.data.uses.youngest();
         let table = &self.data.tables[index];
         let segments = table.segments_from(*first).take_while(|(_, start, _)| start <= last);
         let found = segments.flat_map(|(segment, ..)| segment.iter()).filter_map(|entry| {

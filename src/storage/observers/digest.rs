@@ -89,7 +89,11 @@ impl Digests {
 
     pub(crate) fn clear(&mut self, table: usize, keys: Keys) {
         match keys {
-            Keys::Users => self.users[table].iter_mut().for_each(|digest| **digest = Digest::default()),
+            Keys::Users => {
+                if let Some(digest) = &mut self.users[table] {
+                    **digest = Digest::default();
+                }
+            }
             Keys::System => self.system[table] = None,
         }
     }
@@ -125,7 +129,9 @@ impl Digests {
     pub(crate) fn of_all(&mut self, tables: &[Table], table: usize) -> Digest {
         let mut digest = self.of_users(tables, table).clone();
         if let Some(system) = &self.system[table] {
-            digest.leaves.iter_mut().zip(system.leaves).for_each(|(leaf, more)| *leaf = leaf.wrapping_add(more));
+            for (leaf, more) in digest.leaves.iter_mut().zip(system.leaves) {
+                *leaf = leaf.wrapping_add(more);
+            }
         }
         digest
     }
@@ -161,7 +167,8 @@ mod tests {
     #[test]
     fn changes_cancel_out_in_any_order() {
         let version = |time| Some(Version { time, origin: 1 });
-        let (mut a, mut b) = (Digest::default(), Digest::default());
+        let mut a = Digest::default();
+        let mut b = Digest::default();
         a.change(b"a", None, version(1));
         a.change(b"b", None, version(2));
         a.change(b"a", version(1), version(3));

@@ -141,7 +141,8 @@ impl Hooks {
             keys.push((Bytes::copy_from_slice(entry.key()), entry.version()));
         }
         if self.matches(entry.key()) {
-            let (key, version) = (Bytes::copy_from_slice(entry.key()), entry.version());
+            let key = Bytes::copy_from_slice(entry.key());
+            let version = entry.version();
             self.new_expiries.push(Expiry {
                 key,
                 version,

@@ -32,6 +32,8 @@ impl Invalidated {
     }
 
     pub(in crate::storage) fn partition(&mut self, partition: Partition) {
-        self.flushed.extend(self.is_enabled.then_some(partition));
+        if self.is_enabled {
+            self.flushed.push(partition);
+        }
     }
 }

@@ -156,7 +156,8 @@ impl JobIndex {
 
     fn change(&mut self, collection: &str, lane: Lane, route: &str, change: impl FnOnce(&mut Queue) -> bool) {
         let entry = self.queues.entry(Arc::new(QueueName { collection: collection.into(), lane, route: route.into() }));
-        let (name, queue) = (entry.key().clone(), entry.or_default());
+        let name = entry.key().clone();
+        let queue = entry.or_default();
         let old = queue.first().map(|(time, _)| *time);
         change(queue);
         let new = queue.first().map(|(time, _)| *time);

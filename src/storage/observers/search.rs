@@ -34,7 +34,9 @@ pub(in crate::storage) struct Maintained {
 
 impl Maintained {
     pub(crate) fn new(definition: Arc<Definition>, seed: u64) -> Self {
-        let (index, queue, unread) = (search::Index::new(definition, seed), Vec::new(), BTreeSet::new());
+        let index = search::Index::new(definition, seed);
+        let queue = Vec::new();
+        let unread = BTreeSet::new();
         Self { index, walk: Some(WALK_START), queue, unread, complete_fields: 0, is_behind: false }
     }
 
@@ -113,7 +115,8 @@ impl SearchIndexes {
         change(maintained);
         self.bytes += maintained.index.bytes();
         if !maintained.is_building() && maintained.unread.is_empty() {
-            (maintained.complete_fields, maintained.queue) = (maintained.index.definition.field_count(), Vec::new());
+            maintained.complete_fields = maintained.index.definition.field_count();
+            maintained.queue = Vec::new();
         }
     }
 
@@ -156,7 +159,8 @@ impl SearchIndexes {
         self.routes.sort();
         self.lengths = self.routes.iter().map(|(prefix, _)| prefix.len()).collect();
         let head_bytes = self.lengths.first().map_or(0, |shortest| (*shortest).min(8)) as u32;
-        (self.head_mask, self.filter) = (!u64::MAX.unbounded_shl(8 * head_bytes), Default::default());
+        self.head_mask = !u64::MAX.unbounded_shl(8 * head_bytes);
+        self.filter = Default::default();
         for bit in Vec::from_iter(self.routes.iter().map(|(prefix, _)| self.filter_bit(prefix))) {
             self.filter[bit / 64] |= 1 << (bit % 64);
         }
@@ -169,11 +173,15 @@ impl SearchIndexes {
             let routes = &self.routes[self.routes.partition_point(|(other, _)| **other < *prefix)..];
             positions.extend(routes.iter().take_while(|(other, _)| **other == *prefix).map(|(_, position)| *position));
         }
-        positions.into_iter().for_each(|position| self.change(position, change));
+        for position in positions {
+            self.change(position, change);
+        }
     }
 
     pub(crate) fn maintain_graphs(&mut self, linker: &Linker) {
-        self.all.iter_mut().for_each(|maintained| maintained.index.maintain_graphs(linker));
+        for maintained in &mut self.all {
+            maintained.index.maintain_graphs(linker);
+        }
     }
 
     /// Frees part of the dropped indexes. Returns false if there are none.
@@ -199,7 +207,8 @@ impl Index for SearchIndexes {
     }
 
     fn insert(&mut self, cause: Cause, table: usize, new: PackedRef<'_>) {
-        let (key, now) = (new.key(), self.now);
+        let key = new.key();
+        let now = self.now;
         if new.collection_type().is_some() {
             self.change_covering(key, &mut |maintained| {
                 if cause != Cause::Representation {
@@ -213,6 +222,8 @@ impl Index for SearchIndexes {
     }
 
     fn clear(&mut self, table: usize, _: Keys) {
-        (0..self.all.len()).for_each(|position| self.change(position, &mut |it| it.index.clear(table)));
+        for position in 0..self.all.len() {
+            self.change(position, &mut |it| it.index.clear(table));
+        }
     }
 }

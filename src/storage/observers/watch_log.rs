@@ -84,7 +84,8 @@ impl WatchLog {
 
     /// Logs only the name of a stored key.
     pub(crate) fn push_key(&mut self, key: &[u8]) {
-        let (kind, key) = (EventKind::Del, database::split(key).1);
+        let kind = EventKind::Del;
+        let key = database::split(key).1;
         self.push(&KeyEvent {
             kind,
             key,
@@ -103,7 +104,8 @@ impl WatchLog {
         let mut rest = Some(&change.key[..]);
         while let Some(prefix) = rest.and_then(|rest| self.longest_prefix(rest)) {
             if let Some(interest) = self.interests.get_mut(prefix).filter(|interest| interest.since <= sequence) {
-                (interest.since, interest.gap) = (sequence + 1, Gap::Overflow);
+                interest.since = sequence + 1;
+                interest.gap = Gap::Overflow;
             }
             rest = prefix.split_last().map(|(_, shorter)| shorter);
         }
@@ -117,7 +119,8 @@ impl WatchLog {
     pub(crate) fn record_gap(&mut self, gap: Gap) {
         self.next += 1;
         for interest in self.interests.values_mut() {
-            (interest.since, interest.gap) = (self.next, gap);
+            interest.since = self.next;
+            interest.gap = gap;
         }
     }
 
@@ -134,7 +137,8 @@ impl WatchLog {
     /// Empties a Raft group's log. Returns its changes, and a gap if it has dropped any.
     pub(in crate::storage) fn take_changes(&mut self) -> (Vec<Change>, Option<Gap>) {
         let gap = (self.next > self.changes.len() as u64).then_some(Gap::Overflow);
-        (self.next, self.bytes) = (0, 0);
+        self.next = 0;
+        self.bytes = 0;
         (self.changes.drain(..).map(|(_, change)| change).collect(), gap)
     }
 
@@ -146,7 +150,8 @@ impl WatchLog {
         self.prefixes_changed |= self.interests.extract_if(.., |_, interest| interest.until <= now).count() > 0;
         self.next_expiry = self.interests.values().map(|interest| interest.until).min().unwrap_or(now + INTEREST_MS);
         if self.interests.is_empty() {
-            (self.changes, self.bytes) = (VecDeque::new(), 0);
+            self.changes = VecDeque::new();
+            self.bytes = 0;
         }
     }
 
@@ -172,7 +177,8 @@ impl WatchLog {
         let from = from.unwrap_or(self.next);
         let start = from.clamp(since, self.next);
         let mut page = Page { origin, gap: (start != from).then_some(gap), start, changes: Vec::new(), end: self.next };
-        let (first, mut bytes) = (self.changes.partition_point(|(sequence, _)| *sequence < start), 0);
+        let first = self.changes.partition_point(|(sequence, _)| *sequence < start);
+        let mut bytes = 0;
         for (sequence, change) in self.changes.range(first..).filter(|(_, change)| change.key.starts_with(prefix)) {
             if bytes >= PAGE_BYTES {
                 page.end = *sequence;
@@ -194,13 +200,16 @@ mod tests {
     use crate::protocol::hook::EventKind;
 
     fn write(log: &mut WatchLog, key: &str, time_ms: UnixMs) {
-        let (kind, key, version) = (EventKind::Set, key.as_bytes(), Version::ZERO);
+        let kind = EventKind::Set;
+        let key = key.as_bytes();
+        let version = Version::ZERO;
         log.push(&KeyEvent { kind, key, version, time_ms, value: Some(b"v"), collection: None, expires_ms: None });
     }
 
     #[test]
     fn an_unread_prefix_is_dropped_and_its_cursors_expire() {
-        let (mut log, prefix) = (WatchLog::default(), Bytes::from("a"));
+        let mut log = WatchLog::default();
+        let prefix = Bytes::from("a");
         write(&mut log, "a", 0);
         assert_eq!(log.bytes, 0);
         log.read(0, &prefix, None, 0);
@@ -214,7 +223,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_reader_gets_every_change_or_a_gap(steps in prop::collection::vec((0..20, "[ab]{0,3}"), 0..200)) {
-            let (mut log, mut now) = (WatchLog::default(), 0);
+            let mut log = WatchLog::default();
+            let mut now = 0;
             let mut readers: BTreeMap<String, (Option<u64>, Vec<UnixMs>)> = BTreeMap::new();
             for (action, key) in steps {
                 now += INTEREST_MS / 50;
@@ -224,7 +234,9 @@ mod tests {
                     5..12 => {
                         write(&mut log, &key, now);
                         let matching = readers.iter_mut().filter(|(prefix, _)| key.starts_with(*prefix));
-                        matching.for_each(|(_, (_, unread))| unread.push(now));
+                        for (_, (_, unread)) in matching {
+                            unread.push(now);
+                        }
                     }
                     _ => {
                         let (from, unread) = readers.remove(&key).unwrap_or_default();

@@ -38,7 +38,8 @@ impl Store {
 
     /// Returns the encoded [`Change`]s since the last call.
     pub fn take_journal(&mut self) -> Vec<u8> {
-        let (mut batch, mut bytes) = (ChangeBatch::default(), Vec::new());
+        let mut batch = ChangeBatch::default();
+        let mut bytes = Vec::new();
         self.drain_journal(&mut batch);
         batch.encode(&mut bytes);
         bytes
@@ -58,7 +59,8 @@ impl Store {
     /// Applies changes from a Raft log or snapshot. Nothing expires, and no tombstones are kept.
     pub(crate) fn replay_committed(&mut self, mut changes: &[u8]) -> Option<()> {
         self.data.journal.mode = Mode::Replaying;
-        let (mut chunk, mut buffer) = (Vec::new(), [KeyLocation::default(); PREFETCH_BATCH]);
+        let mut chunk = Vec::new();
+        let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
         loop {
             chunk.extend(std::iter::from_fn(|| Change::take(&mut changes)).take(PREFETCH_BATCH));
             if chunk.is_empty() {
@@ -119,7 +121,8 @@ impl Store {
             Change::Part { key, entry, checksum } => self.replay_part(key, entry, checksum, now),
             Change::Entry { key, entry } => self.replay_entry(key, entry, None, now),
             Change::Cold { key, version, deadline, marks, bytes } => {
-                let (stub, value) = (stub(bytes as usize), b"".as_slice());
+                let stub = stub(bytes as usize);
+                let value = b"".as_slice();
                 let entry = EntryRef { version, body: BodyRef::Live { value, deadline, marks } };
                 self.cold.any = true;
                 self.data.journal.cold_bases.referenced(version);

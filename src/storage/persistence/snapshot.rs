@@ -70,7 +70,9 @@ impl SnapshotCursor {
     /// Appends the next part of the current collection.
     pub(in crate::storage) fn write_part(&mut self, out: &mut Vec<u8>) {
         let Some(current) = self.collections.last() else { return };
-        let (view, mut part, mut rest) = (current.collection.view(), Vec::new(), None);
+        let view = current.collection.view();
+        let mut part = Vec::new();
+        let mut rest = None;
         for edit in view.edits_from(self.position.0, self.position.1) {
             if out.len() + part.len() >= PAGE_BYTES {
                 rest = Some((edit.section, edit.index));
@@ -89,7 +91,9 @@ impl SnapshotCursor {
 
 /// Appends a stored entry as a change. A large collection is returned instead, because encoding it may take long.
 pub(super) fn encode_entry(stored: PackedRef<'_>, out: &mut Vec<u8>) -> Option<CollectionEntry> {
-    let (key, entry, version) = (stored.key(), stored.entry(), stored.version());
+    let key = stored.key();
+    let entry = stored.entry();
+    let version = stored.version();
     if let Some(collection) = stored.large_collection() {
         return Some(CollectionEntry {
             key: key.into(),
@@ -116,7 +120,9 @@ impl Store {
     pub fn snapshot_page(&self, from: (Partition, u64), out: &mut Vec<u8>) -> Option<(Partition, u64)> {
         let mut cursor = SnapshotCursor::at(from);
         self.snapshot_entries(&mut cursor, out);
-        cursor.collections.iter().for_each(|collection| collection.encode(out));
+        for collection in &cursor.collections {
+            collection.encode(out);
+        }
         cursor.next
     }
 
@@ -180,7 +186,9 @@ impl Store {
         if let (Some(operations), Some((partition, place))) = (&mut self.data.journal.operations, &mut cursor.next) {
             let Operations { copied_to, swapped } = std::mem::take(operations);
             for key in copied_to.into_iter().filter(|key| Partition::of(key) <= *partition) {
-                cursor.copied_to.extend((!cursor.copied_to.contains(&key)).then_some(key));
+                if !cursor.copied_to.contains(&key) {
+                    cursor.copied_to.push(key);
+                }
             }
             cursor.has_swapped |= !swapped.is_empty();
             if swapped.contains(partition) {

@@ -76,7 +76,9 @@ impl Store {
             return self.leaf_digests(partition, scope, ranges);
         }
         let mut sums = vec![0u64; ranges.count()];
-        let (mut entries, mut scanned, mut summed) = (0, 0, 0);
+        let mut entries = 0;
+        let mut scanned = 0;
+        let mut summed = 0;
         for (segment, first, last) in self.table(partition).segments_from(0) {
             if ranges.overlaps(first, last) {
                 scanned += segment.len_all();
@@ -167,7 +169,8 @@ impl Store {
         let page = table.page(first_hash_at(from), u64::MAX, count);
         let mut needed = page.held.iter().filter(|held| !is_collectable(held.packed, held.live, table.gc.up_to, now));
         // All keys share one allocation.
-        let (mut buffer, mut lengths) = (Vec::new(), Vec::with_capacity(page.held.len()));
+        let mut buffer = Vec::new();
+        let mut lengths = Vec::with_capacity(page.held.len());
         while buffer.len() < SLICE_BYTES_TARGET
             && let Some(held) = needed.next()
         {
@@ -207,7 +210,8 @@ impl Store {
         now: UnixMs,
     ) -> Listed<'_> {
         let mut entries = Vec::new();
-        let (mut scanned, mut end) = (0, to);
+        let mut scanned = 0;
+        let mut end = to;
         let within = |hash: u64| hash >= from && to.is_none_or(|to| hash < to) && ranges.find(hash).is_some();
         for (segment, first, last) in self.table(partition).segments_from(from) {
             if to.is_some_and(|to| first >= to) {

@@ -48,7 +48,9 @@ impl Store {
             if let Some(mut set) = SiblingSet::of(entry.as_ref()) {
                 // The floor must not cover the winning cluster's writes.
                 set.seen.floor = Version::ZERO;
-                set.siblings.keys().for_each(|dot| set.seen.add(*dot));
+                for dot in set.siblings.keys() {
+                    set.seen.add(*dot);
+                }
                 entry = set.to_entry(entry.version);
             }
             match stored_as {

@@ -118,7 +118,8 @@ impl Store {
         }
         let table = &self.data.tables[place.table];
         let Some(entry) = table.at((place.segment, place.slot)) else { return false };
-        let (version, has_horizon) = (entry.version(), !self.policy.is_volatile() || entry.is_volatile());
+        let version = entry.version();
+        let has_horizon = !self.policy.is_volatile() || entry.is_volatile();
         if version <= table.gc.up_to || has_horizon && version <= table.gc.evicted {
             return false;
         }

@@ -35,7 +35,9 @@ impl From<Entry> for Snapshot {
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        self.collection.take().into_iter().for_each(release::free_collection);
+        if let Some(item) = self.collection.take() {
+            release::free_collection(item);
+        }
         if let Body::Live { value, .. } = &mut self.entry.body {
             release::free(std::mem::take(value));
         }
@@ -46,7 +48,8 @@ impl Snapshot {
     /// Encodes the [`Chunk`] at `cursor`, and returns true with the last one.
     pub(crate) fn chunk(&self, cursor: Cursor) -> Option<(Vec<u8>, bool)> {
         let Body::Live { value: ref string, deadline, marks } = self.entry.body else { return None };
-        let (mut edits, mut next) = (Vec::new(), None);
+        let mut edits = Vec::new();
+        let mut next = None;
         let (value, marks, checksum) = if let Some(collection) = self.collection.as_ref().map(Collection::view) {
             for edit in collection.edits_from(usize::from(u8::try_from(cursor.section).ok()?), cursor.index) {
                 if edits.len() >= COLLECTION_CHUNK_BYTES {
@@ -133,7 +136,8 @@ impl Store {
 
     /// The entries of a prefix of `keys`, for repair and hints. Values larger than a chunk become references.
     pub(crate) fn entries_to_send(&self, keys: &[Bytes]) -> Vec<Option<Entry>> {
-        let (mut entries, mut encoded_bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut encoded_bytes = 0;
         for key in keys {
             let live = self.stored(key);
             entries.push(match live.map(|live| (live, live.large_collection())) {
@@ -162,7 +166,8 @@ mod tests {
     use crate::storage::table::is_well_formed;
 
     fn copy(snapshot: &Snapshot, checksum_error: u64) -> Option<Snapshot> {
-        let (mut assembler, mut next) = (Assembler::default(), Some(Cursor::default()));
+        let mut assembler = Assembler::default();
+        let mut next = Some(Cursor::default());
         while let Some(cursor) = next {
             let (bytes, _) = snapshot.chunk(cursor).unwrap();
             let mut chunk: Chunk<'_> = decode_payload(&bytes).unwrap();

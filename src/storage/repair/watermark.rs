@@ -103,8 +103,8 @@ impl Store {
     pub(in crate::storage) fn collect(&mut self) -> bool {
         let mut remaining = COLLECTED_PER_TICK;
         for (table, partition) in self.partitions().enumerate() {
-            let (GcState { up_to, collects, .. }, is_early) =
-                (self.data.tables[table].gc, injected_bug!(EarlyTombstone));
+            let GcState { up_to, collects, .. } = self.data.tables[table].gc;
+            let is_early = injected_bug!(EarlyTombstone);
             if !collects && !is_early || self.data.hooks.needs_tombstones(partition) {
                 continue;
             }

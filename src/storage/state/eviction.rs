@@ -213,7 +213,8 @@ impl Evictor {
             self.list_segments(tables, victims);
         }
         self.draws_left -= 1;
-        let (mut seen, mut skipped) = (0, 0);
+        let mut seen = 0;
+        let mut skipped = 0;
         for n in 0..LINES_MAX {
             if n >= LINES_DRAWN && (seen >= SAMPLE || seen > 0 && skipped >= SKIPPED_LINES_MAX) {
                 break;
@@ -223,7 +224,8 @@ impl Evictor {
             let Some(sampled) = tables.get(table).and_then(|table| table.segment(segment)) else { continue };
             if victims.is_volatile {
                 let Some(distance) = lines_to_expiry(sampled, line) else { continue };
-                (line, skipped) = ((line + distance) % sampled.live().lines(), skipped + distance);
+                line = (line + distance) % sampled.live().lines();
+                skipped += distance;
             }
             // Reading a key costs a cache miss.
             let victims = Victims { rules: victims.rules.filter(|_| sampled.usage().protected > 0), ..victims };
@@ -301,7 +303,8 @@ impl Evictor {
             ((table + 1) % tables.len(), 0)
         };
         if self.aging == (0, 0) {
-            (self.round, self.passed) = (self.passed, 0);
+            self.round = self.passed;
+            self.passed = 0;
         }
         (table, segment)
     }

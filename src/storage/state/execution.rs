@@ -39,7 +39,8 @@ pub(in crate::storage) struct Execution {
 impl Execution {
     pub(crate) fn new(seed: u64) -> Self {
         let (skip, reply_buffer, history_bytes, is_history_full, kept) = Default::default();
-        let (register, rng) = (Register::Empty, SmallRng::seed_from_u64(seed));
+        let register = Register::Empty;
+        let rng = SmallRng::seed_from_u64(seed);
         Self { skip, register, reply_buffer, rng, history_bytes, is_history_full, kept }
     }
 

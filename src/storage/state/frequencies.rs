@@ -68,7 +68,11 @@ impl Frequencies {
         }
         match free {
             Some(at) => bucket[at] = Count { tag, accesses: 1 },
-            None => bucket.iter_mut().for_each(|count| count.accesses -= 1),
+            None => {
+                for count in bucket.iter_mut() {
+                    count.accesses -= 1;
+                }
+            }
         }
     }
 
@@ -102,7 +106,9 @@ mod tests {
     fn the_counter_grows_as_in_redis_and_decays() {
         for (accesses, expected, later) in [(1, 5, 5), (2, 6, 5), (100, 9, 8), (1_000, 19, 15), (400_000, 255, 205)] {
             let mut frequencies = Frequencies::new(true);
-            (0..accesses).for_each(|_| frequencies.record(u64::MAX, 0));
+            for _ in 0..accesses {
+                frequencies.record(u64::MAX, 0);
+            }
             assert_eq!(frequencies.logarithmic(u64::MAX, 0), Some(expected), "{accesses}");
             assert_eq!(frequencies.logarithmic(u64::MAX, HALF_LIFE_MS), Some(later), "{accesses}");
             frequencies.record(u64::MAX, 100 * HALF_LIFE_MS);
@@ -114,7 +120,8 @@ mod tests {
 
     #[test]
     fn hot_keys_keep_their_order_among_many_cold_ones() {
-        let (mut frequencies, hash) = (Frequencies::new(true), |key: u64| xxh3_64(&key.to_le_bytes()));
+        let mut frequencies = Frequencies::new(true);
+        let hash = |key: u64| xxh3_64(&key.to_le_bytes());
         for n in 1..100_000 {
             frequencies.record(hash(n + 1_000), 0);
             for interval in [10, 100, 1_000].into_iter().filter(|interval| n % interval == 0) {

@@ -78,11 +78,14 @@ impl Memory {
     }
 
     pub(crate) fn share(&mut self, node: Arc<NodeMemory>, sharers: usize) {
-        (self.account, self.sharers) = (Some(Account::new(node)), sharers);
+        self.account = Some(Account::new(node));
+        self.sharers = sharers;
     }
 
     pub(crate) fn report(&mut self, own: MemoryUse) {
-        self.account.iter_mut().for_each(|account| self.others = account.report(own));
+        if let Some(account) = &mut self.account {
+            self.others = account.report(own);
+        }
     }
 
     #[inline]
@@ -91,7 +94,9 @@ impl Memory {
     }
 
     pub(crate) fn acknowledge_excess(&self) {
-        self.account.iter().for_each(|account| account.node.acknowledge_excess());
+        if let Some(account) = &self.account {
+            account.node.acknowledge_excess();
+        }
     }
 
     #[inline]
@@ -163,7 +168,8 @@ impl Memory {
     /// Adopts the rules of `policy`. If they are new, all of the store's `tables` must be counted again.
     pub(crate) fn follow(&mut self, policy: &StorePolicy, tables: usize) {
         if let Some(protection) = policy.changed_protection(&self.protection) {
-            (self.protection, self.uncounted_tables) = (protection, tables);
+            self.protection = protection;
+            self.uncounted_tables = tables;
         }
     }
 }

@@ -40,7 +40,8 @@ impl StorePolicy {
     }
 
     pub(in crate::storage) fn set_budget(&mut self, budget: usize, eviction: Policy) {
-        (self.budget, self.eviction) = (budget, self.eviction.changed_to(eviction));
+        self.budget = budget;
+        self.eviction = self.eviction.changed_to(eviction);
     }
 
     pub(in crate::storage) fn set_replicated(&mut self, enabled: bool) {

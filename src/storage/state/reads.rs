@@ -33,13 +33,15 @@ pub(in crate::storage) enum ExpiredKeys {
 
 impl ReadLog {
     pub(in crate::storage) fn set_on_follower(&mut self, is_on_follower: bool) {
-        (self.is_on_follower, self.is_untouched) = (is_on_follower, is_on_follower);
+        self.is_on_follower = is_on_follower;
+        self.is_untouched = is_on_follower;
         self.expired = if is_on_follower { ExpiredKeys::Keep } else { ExpiredKeys::Remove };
     }
 
     /// Empties the log.
     pub(crate) fn take(&mut self) -> Vec<Bytes> {
-        let (bytes, mut start) = (Bytes::from(std::mem::take(&mut self.bytes)), 0);
+        let bytes = Bytes::from(std::mem::take(&mut self.bytes));
+        let mut start = 0;
         self.ends.drain(..).map(|end| bytes.slice(std::mem::replace(&mut start, end)..end)).collect()
     }
 
@@ -49,7 +51,8 @@ impl ReadLog {
         }
         self.bytes.extend_from_slice(key);
         self.ends.push(self.bytes.len());
-        (self.keys_left, self.bytes_left) = (self.keys_left - 1, self.bytes_left.saturating_sub(key.len()));
+        self.keys_left -= 1;
+        self.bytes_left = self.bytes_left.saturating_sub(key.len());
         self.is_open = self.keys_left > 0 && self.bytes_left > 0;
     }
 }

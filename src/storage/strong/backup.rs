@@ -40,9 +40,12 @@ impl StateMachine {
 
     /// Executes operations without events, hooks or history, even if the group's rule is not active yet.
     pub(super) fn import(&mut self, ops: &[Op], now: UnixMs) -> ReplyBuf {
-        let (mut replies, events) = (ReplyBuf::new(Wire::Resp2), self.store.data.events.position());
+        let mut replies = ReplyBuf::new(Wire::Resp2);
+        let events = self.store.data.events.position();
         if self.admit(ops, &mut replies) {
-            ops.iter().for_each(|op| self.store.execute_nested(op, now, &mut replies, &mut |_, _| {}));
+            for op in ops {
+                self.store.execute_nested(op, now, &mut replies, &mut |_, _| {});
+            }
         }
         self.store.data.events.roll_back(events);
         replies
@@ -58,7 +61,8 @@ impl StateMachine {
         if !self.has_room(encoded.len()) {
             return Err(OUT_OF_MEMORY);
         }
-        let (mut missing, mut keys) = (Vec::new(), 0);
+        let mut missing = Vec::new();
+        let mut keys = 0;
         while !encoded.is_empty() {
             let Some(Change::Entry { key, entry }) = Change::take(&mut encoded) else { return Err(INVALID) };
             let BodyRef::Live { value, deadline, marks } = entry.body else { return Err(INVALID) };

@@ -69,7 +69,8 @@ impl ShardCopy {
     }
 
     fn next_page(&mut self, store: &Store) -> Vec<u8> {
-        let (mut page, mut examined) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut examined = 0;
         while page.len() < PAGE_BYTES && examined < PAGE_KEYS && !self.is_done() {
             if !self.collections.is_done() {
                 let mut part = Vec::new();
@@ -138,7 +139,8 @@ impl StateMachine {
         if std::mem::take(&mut undo.interrupts_copies) {
             self.copies.clear();
         }
-        let (mut kept, is_needed) = (HashSet::default(), !self.copies.0.is_empty());
+        let mut kept = HashSet::default();
+        let is_needed = !self.copies.0.is_empty();
         for old in undo.newly_saved().take_while(|_| is_needed) {
             // A write that failed has left its entry, and a collection that was emptied is saved twice.
             if self.store.version(old.key()) == old.version() || !kept.insert((old.key(), old.version())) {
@@ -170,7 +172,8 @@ mod tests {
     use crate::storage::strong::tests::{contents, execute, machine};
 
     fn random_write(machine: &mut StateMachine, rng: &mut SmallRng, now: UnixMs) {
-        let (n, value) = (rng.random_range(0..40), "v".repeat(rng.random_range(1..60_000)));
+        let n = rng.random_range(0..40);
+        let value = "v".repeat(rng.random_range(1..60_000));
         let line = match rng.random_range(0..200) {
             0 => "FLUSHDB".to_owned(),
             1 => "SWAPDB 0 1".to_owned(),
@@ -187,10 +190,14 @@ mod tests {
     #[test]
     fn a_copy_has_each_entry_of_its_first_moment_once_and_a_follower_agrees_with_the_leader() {
         for seed in 0..if cfg!(unoptimized) { 2 } else { 20 } {
-            let (mut leader, mut follower, mut rng) = (machine(), machine(), SmallRng::seed_from_u64(seed));
+            let mut leader = machine();
+            let mut follower = machine();
+            let mut rng = SmallRng::seed_from_u64(seed);
             leader.set_eviction(Eviction::Lru.into());
             leader.memory_bytes_max = Some(6 << 20);
-            let (mut expected, mut copied, mut page) = (BTreeMap::new(), BTreeMap::new(), 0);
+            let mut expected = BTreeMap::new();
+            let mut copied = BTreeMap::new();
+            let mut page = 0;
             let mut image = machine().store;
             leader.begin_batch();
             for now in 1.. {
@@ -211,8 +218,9 @@ mod tests {
                 image.replay_committed(&read.snapshot).expect("whole changes");
                 if !image.awaits_parts() {
                     let part = contents(&std::mem::replace(&mut image, machine().store));
-                    part.into_iter()
-                        .for_each(|(key, entry)| assert!(copied.insert(key, entry).is_none(), "seed {seed}"));
+                    for (key, entry) in part {
+                        assert!(copied.insert(key, entry).is_none(), "seed {seed}");
+                    }
                 }
                 page += 1;
                 if read.is_last {

@@ -83,8 +83,10 @@ impl StateMachine {
             self.store.report_new_expiries(now);
             self.collect_changes();
         }
-        let (invalidated, log) = (std::mem::take(self.store.invalidated()), self.store.watch_log());
-        let ((changes, overflow), has_flushed) = (log.take_changes(), !invalidated.flushed.is_empty());
+        let invalidated = std::mem::take(self.store.invalidated());
+        let log = self.store.watch_log();
+        let (changes, overflow) = log.take_changes();
+        let has_flushed = !invalidated.flushed.is_empty();
         BatchEvents {
             changes,
             gap: overflow.or((has_flushed && log.is_active()).then_some(Gap::Flush)),

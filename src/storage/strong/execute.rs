@@ -77,7 +77,8 @@ impl StateMachine {
 
     pub(super) fn limit_time(&mut self, may_change_thread: bool, deadline: UnixMs) {
         let scripts = &mut self.store.scripts;
-        (scripts.may_change_thread, scripts.deadline) = (may_change_thread, Some(deadline));
+        scripts.may_change_thread = may_change_thread;
+        scripts.deadline = Some(deadline);
     }
 
     /// Returns true if the call has failed after some of its changes, so that its batch must be discarded.
@@ -103,7 +104,9 @@ impl StateMachine {
         let replies = match &call.task {
             Task::Ops { ops, wire, .. } if let Some(error) = &aborted => {
                 let mut replies = ReplyBuf::new(*wire);
-                ops.iter().for_each(|_| replies.push_error(error.as_bytes()));
+                for _ in ops {
+                    replies.push_error(error.as_bytes());
+                }
                 replies
             }
             _ if let Some(error) = aborted => return Some(GroupResponse::Failed(error)),
@@ -156,7 +159,8 @@ impl StateMachine {
                 }
             }
         };
-        let (is_logged, has_collected) = (call.task.writes(), std::mem::take(&mut self.has_collected));
+        let is_logged = call.task.writes();
+        let has_collected = std::mem::take(&mut self.has_collected);
         let shortened = (is_logged && call.kept_replies.is_none() && replies.remaining() > LOGGED_REPLY_BYTES_MAX)
             .then(|| EncodedReplies::new(&replies, LOGGED_REPLY_BYTES_MAX));
         let encoded = match replies.remaining() {

@@ -36,11 +36,16 @@ impl DuePolicy for Oldest {
 
 impl StateMachine {
     pub(super) fn execute_hook_task(&mut self, task: &HookTask, now: UnixMs) -> ReplyBuf {
-        let (mut jobs, mut replies) = (Vec::new(), ReplyBuf::new(Wire::Resp3));
+        let mut jobs = Vec::new();
+        let mut replies = ReplyBuf::new(Wire::Resp3);
         match task {
             HookTask::SetTable(table) => self.store_hooks(table, now),
             HookTask::ReadOutbox => jobs = self.outbox_page(),
-            HookTask::RemoveJobs(keys) => keys.iter().for_each(|key| self.store.delete(key, now)),
+            HookTask::RemoveJobs(keys) => {
+                for key in keys {
+                    self.store.delete(key, now);
+                }
+            }
         }
         replies.reply(ReplyRef::Bulk(&encode(&jobs)));
         replies

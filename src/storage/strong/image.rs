@@ -109,7 +109,8 @@ impl ShardImage {
     pub fn values(&self, selects: &dyn Fn(&[u8]) -> bool) -> Vec<(Bytes, Result<Entry, &'static str>)> {
         let segments = self.store.data.tables.iter().flat_map(|table| table.segments());
         let value = |stored: PackedRef<'_>| {
-            let (mut entry, payload) = (self.entry(stored.key())?, self.payload(stored));
+            let mut entry = self.entry(stored.key())?;
+            let payload = self.payload(stored);
             let prepared = payload.map(|payload| prepare_for_restore(&mut entry, payload));
             Some((Bytes::copy_from_slice(stored.key()), prepared.map(|()| entry)))
         };
@@ -129,7 +130,8 @@ impl ShardImage {
 
     /// A key's entry, with wall times.
     fn entry(&self, key: &[u8]) -> Option<Entry> {
-        let (mut entry, wall) = (self.store.whole_entry(key)?, self.store.wall);
+        let mut entry = self.store.whole_entry(key)?;
+        let wall = self.store.wall;
         if let Body::Live { value, deadline, .. } = &mut entry.body {
             *deadline = deadline.map(|at| wall.to_wall(at));
             *value = job::shift_record(key, value, wall.0).map_or_else(|| value.clone(), Bytes::from);
@@ -155,7 +157,8 @@ impl ShardImage {
         // The parts of a collection that is too large for one payload. Each is a block of its own.
         let mut parts: Option<(PackedRef<'_>, Box<dyn Iterator<Item = Bytes>>)> = None;
         let mut next_block = move || {
-            let (mut block, mut count) = (Vec::new(), 0);
+            let mut block = Vec::new();
+            let mut count = 0;
             while block.len() < BLOCK_BYTES && count < BLOCK_ENTRIES {
                 if let Some((stored, payloads)) = &mut parts {
                     if count > 0 {

@@ -31,7 +31,8 @@ impl ShardImage {
     pub(crate) fn blocks_of_keys<'a>(&'a self, keys: &'a [Bytes], now: UnixMs) -> impl Iterator<Item = Block> {
         let loaded = keys.iter().filter_map(|key| self.store.stored(key)).filter(|stored| !stored.is_cold());
         let (causal, others): (Vec<_>, Vec<_>) = loaded.partition(|stored| stored.last_sibling_expiry().is_some());
-        let (mut block, mut count) = (Vec::new(), 0);
+        let mut block = Vec::new();
+        let mut count = 0;
         for key in causal.into_iter().map(PackedRef::key) {
             for (version, Item { value, deadline, marks }) in self.store.sibling_set(key, now).siblings {
                 let deadline = deadline.map(|at| self.store.wall.to_wall(at));

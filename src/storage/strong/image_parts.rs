@@ -33,7 +33,8 @@ impl PassedParts {
                 (Change::Entry { entry, .. }, _)
                     if let Some(Delta { change: DeltaChange::Outline(lens), .. }) = Delta::of(entry) =>
                 {
-                    (self.outline, self.is_first) = (Some(lens), true);
+                    self.outline = Some(lens);
+                    self.is_first = true;
                 }
                 (Change::Part { key, entry, checksum }, Some(lens)) => {
                     let EntryRef { version, body: BodyRef::Live { value, deadline, marks } } = entry else {
@@ -42,9 +43,11 @@ impl PassedParts {
                     let Encoding::Collection(kind) = marks.encoding() else { return None };
                     self.edits.extend_from_slice(value);
                     if checksum.is_some() || self.edits.len() >= PART_BYTES {
-                        let (is_first, edits) = (std::mem::take(&mut self.is_first), &std::mem::take(&mut self.edits));
+                        let is_first = std::mem::take(&mut self.is_first);
+                        let edits = &std::mem::take(&mut self.edits);
                         let payload = Part { is_first, checksum, edits, wall }.pack(kind);
-                        let (key, expires_at) = (Bytes::copy_from_slice(key), deadline.map(|at| wall.to_wall(at)));
+                        let key = Bytes::copy_from_slice(key);
+                        let expires_at = deadline.map(|at| wall.to_wall(at));
                         self.ready.push_back(CollectionPart {
                             key,
                             version,

@@ -22,7 +22,8 @@ impl StateMachine {
     pub(super) fn execute_on_all_keys(&mut self, database: Option<u8>, task: &KeysTask, now: UnixMs) -> ReplyBuf {
         let rule = self.store.policy.keyspaces().get(self.group.keyspace).cloned();
         let only = database.or(rule.as_ref().filter(|rule| !rule.is_built_in()).map(|rule| rule.database));
-        let (database, mut reply) = (only.unwrap_or(0), ReplyBuf::default());
+        let database = only.unwrap_or(0);
+        let mut reply = ReplyBuf::default();
         reply.write(&match task {
             KeysTask::Count => encode_payload(&self.store.count_all(database).keys),
             KeysTask::List(pattern) => encode_payload(&self.store.all_keys(pattern, now)),

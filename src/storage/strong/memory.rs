@@ -41,7 +41,9 @@ impl StateMachine {
     /// Checks that operations fit together. If they do not, answers each with an error.
     pub(super) fn admit(&mut self, ops: &[Op], replies: &mut ReplyBuf) -> bool {
         if self.store.is_disk_full && ops.iter().any(adds_data) {
-            ops.iter().for_each(|_| replies.reply(ReplyRef::Error(DISK_FULL.into())));
+            for _ in ops {
+                replies.reply(ReplyRef::Error(DISK_FULL.into()));
+            }
             return false;
         }
         // A script on its own can be undone, so one that frees memory still runs. History grows after that check.
@@ -51,7 +53,9 @@ impl StateMachine {
         self.store.scripts.memory_bytes_max = self.memory_bytes_max.filter(|_| is_undoable).map(|max| max + evictable);
         let admitted = if self.memory_bytes_max.is_none() || is_undoable { Ok(()) } else { self.make_room_for(ops) };
         if let Err(error) = admitted {
-            ops.iter().for_each(|_| replies.reply(ReplyRef::Error(error.into())));
+            for _ in ops {
+                replies.reply(ReplyRef::Error(error.into()));
+            }
         }
         admitted.is_ok()
     }

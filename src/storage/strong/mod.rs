@@ -82,7 +82,9 @@ impl StateMachine {
         store.data.hooks.unlogged_expiries = Some(Vec::new());
         store.recovery.is_raft_log = true;
         // An empty table's digest is built at no cost, and is then kept up to date.
-        (0..store.data.tables.len()).for_each(|table| _ = store.data.digests.of_users(&store.data.tables, table));
+        for table in 0..store.data.tables.len() {
+            store.data.digests.of_users(&store.data.tables, table);
+        }
         Self {
             store,
             group,
@@ -182,7 +184,9 @@ impl StateMachine {
         }
         self.copies.clear();
         let Effects { calls, changes } = decode_payload(entry).ok()?;
-        calls.into_iter().for_each(|call| self.sessions.record(call));
+        for call in calls {
+            self.sessions.record(call);
+        }
         Some(entry.len() - changes.len())
     }
 

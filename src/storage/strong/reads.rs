@@ -52,15 +52,17 @@ impl StateMachine {
         let replies = self.execute_reads(ops, wire, now);
         self.store.reads.expired = ExpiredKeys::Remove;
         if replies.is_none() {
-            counts.into_iter().for_each(|(counter, count)| self.store.counters.set(counter, count));
+            for (counter, count) in counts {
+                self.store.counters.set(counter, count);
+            }
             self.store.take_events();
         }
         replies
     }
 
     fn execute_reads(&mut self, ops: &[Op], wire: Wire, now: UnixMs) -> Option<ReplyBuf> {
-        let (mut replies, mut buffer) =
-            (ReplyBuf::with_room(wire, ops.len()), [KeyLocation::default(); PREFETCH_BATCH]);
+        let mut replies = ReplyBuf::with_room(wire, ops.len());
+        let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
         for ops in ops.chunks(PREFETCH_BATCH) {
             if replies.replies() > 0 && self.has_blocked_too_long() {
                 return None;

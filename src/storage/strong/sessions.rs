@@ -45,7 +45,8 @@ impl Sessions {
     pub(super) fn record(&mut self, call: FinishedCall) {
         self.calls += 1;
         let session = self.by_router.entry(call.id.router).or_default();
-        (session.last_call, session.sweeps) = (self.calls, 0);
+        session.last_call = self.calls;
+        session.sweeps = 0;
         session.finished_below = session.finished_below.max(call.finished_below);
         session.replies.insert(call.id.sequence, Some(call.replies));
         while let Some(oldest) = session.replies.first_entry().filter(|oldest| *oldest.key() < session.finished_below) {
@@ -66,7 +67,9 @@ impl Sessions {
         for session in self.by_router.values_mut() {
             session.sweeps = session.sweeps.saturating_add(1);
             if session.sweeps == SWEEPS_MAX {
-                session.replies.values_mut().for_each(|replies| *replies = None);
+                for replies in session.replies.values_mut() {
+                    *replies = None;
+                }
             }
         }
     }

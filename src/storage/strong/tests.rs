@@ -87,14 +87,17 @@ fn random_command(rng: &mut SmallRng) -> (u8, String) {
 #[test]
 fn a_snapshot_and_its_log_reproduce_renames_copies_and_swaps() {
     for seed in 0..if cfg!(unoptimized) { 6 } else { 300 } {
-        let (mut rng, [mut leader, mut follower, mut restored]) =
-            (SmallRng::seed_from_u64(seed), [(); 3].map(|()| machine()));
-        let (mut log, mut cursor) = (Vec::new(), None::<SnapshotCursor>);
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let [mut leader, mut follower, mut restored] = [(); 3].map(|()| machine());
+        let mut log = Vec::new();
+        let mut cursor = None::<SnapshotCursor>;
         for now in 1.. {
             let lines = Vec::from_iter((0..rng.random_range(1..3)).map(|_| random_command(&mut rng)));
             let entry = commit(&mut leader, &lines, now);
             follower.apply(&entry).unwrap();
-            log.extend(cursor.is_some().then_some(entry));
+            if cursor.is_some() {
+                log.push(entry);
+            }
             let writer = if seed % 2 == 0 { &mut leader } else { &mut follower };
             match &mut cursor {
                 None if now < 50 => {}
@@ -111,7 +114,9 @@ fn a_snapshot_and_its_log_reproduce_renames_copies_and_swaps() {
                 Some(_) => {}
             }
         }
-        log.iter().for_each(|entry| restored.apply(entry).unwrap());
+        for entry in &log {
+            restored.apply(entry).unwrap();
+        }
         for replica in [&mut follower, &mut restored] {
             assert!(
                 contents(&replica.store) == contents(&leader.store) && replica.digest() == leader.digest(),
@@ -125,7 +130,8 @@ fn a_snapshot_and_its_log_reproduce_renames_copies_and_swaps() {
 fn a_huge_value_is_logged_by_its_source_only_if_every_member_can_read_that() {
     for allowed in [Formats::V6, Formats::ALL] {
         for line in ["RENAME a b", "COPY a b", "MOVE a 1", "SWAPDB 0 1"] {
-            let (mut leader, mut follower) = (machine(), machine());
+            let mut leader = machine();
+            let mut follower = machine();
             leader.store.policy.allowed_formats = allowed;
             follower
                 .apply(&commit(&mut leader, &[(0, format!("RPUSH a {}", "v".repeat(HUGE_VALUE_BYTES)))], 1))
@@ -163,11 +169,13 @@ fn a_transaction_that_pauses_in_a_swap_is_admitted_once() {
 
 #[test]
 fn a_read_on_a_follower_hides_an_expired_key_and_keeps_it() {
-    let (mut follower, now) = (machine(), 1_000_000);
+    let mut follower = machine();
+    let now = 1_000_000;
     execute(&mut follower, &[(0, "SET k v PX 10".into())], now);
     follower.take_effects();
     follower.end_batch(1);
-    let (digest, get) = (follower.digest(), call(&follower, &[(0, "GET k".into())], now + 1));
+    let digest = follower.digest();
+    let get = call(&follower, &[(0, "GET k".into())], now + 1);
     for (at, expected) in [(now + 20, "$-1\r\n"), (now + 5, "$1\r\nv\r\n")] {
         let Some(GroupResponse::Replies(replies)) = follower.read(&get, at, now + 20, false) else {
             panic!("no reply")

@@ -58,7 +58,9 @@ impl StateMachine {
 
     fn undo(&mut self, batch: Uncommitted) -> Option<()> {
         self.copies.clear();
-        batch.calls.into_iter().for_each(|id| self.sessions.forget(id));
+        for id in batch.calls {
+            self.sessions.forget(id);
+        }
         self.store.data.undo_batch(batch.changes)
     }
 }

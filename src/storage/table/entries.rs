@@ -183,7 +183,9 @@ impl Entries {
         self.lines.iter().enumerate().flat_map(|(n, line)| {
             // Callers usually read the entries, so prefetch them.
             if let Some(next) = self.lines.get(n + WALK_AHEAD) {
-                next.0.iter().for_each(Slot::prefetch);
+                for item in &next.0 {
+                    item.prefetch();
+                }
             }
             line.0.iter().filter(|slot| slot.is_full())
         })
@@ -248,7 +250,9 @@ impl Entries {
         let mut lines = self.lines;
         (0..lines.len()).flat_map(move |n| {
             if let Some(next) = lines.get(n + WALK_AHEAD) {
-                next.0.iter().for_each(Slot::prefetch);
+                for item in &next.0 {
+                    item.prefetch();
+                }
             }
             std::mem::replace(&mut lines[n], Line::new()).0.into_iter().filter(Slot::is_full)
         })
@@ -275,7 +279,9 @@ impl Entries {
         let mut taken = Vec::new();
         for at in 0..self.lines.len() {
             if let Some(next) = self.lines.get(at + WALK_AHEAD) {
-                next.0.iter().filter(|slot| wanted(slot)).for_each(Slot::prefetch);
+                for item in next.0.iter().filter(|slot| wanted(slot)) {
+                    item.prefetch();
+                }
             }
             for n in 0..LINE_SLOTS {
                 let slot = &self.lines[at].0[n];
@@ -310,9 +316,13 @@ impl Entries {
             });
         }
         if let Some(next) = self.lines.get(line + WALK_AHEAD) {
-            next.0.iter().for_each(Slot::prefetch);
+            for item in &next.0 {
+                item.prefetch();
+            }
         }
-        self.lines[line].0.iter_mut().for_each(|slot| slot.defragment(pages));
+        for slot in &mut self.lines[line].0 {
+            slot.defragment(pages);
+        }
         true
     }
 
@@ -387,19 +397,25 @@ mod tests {
             let hash = KeyHash::new(seed);
             // Keys that all begin their search in the same few lines.
             let of = |key: &'_ [u8]| if collide { hash.of(key).hash >> 60 } else { hash.of(key).hash };
-            let (mut table, mut model) = (Entries::default(), BTreeMap::new());
+            let mut table = Entries::default();
+            let mut model = BTreeMap::new();
             for (time, (number, what)) in (0..).zip(steps) {
                 let bytes = number.to_be_bytes().to_vec();
                 let key = Key { bytes: &bytes, hash: of(&bytes) };
                 let place = table.find(key);
                 prop_assert_eq!(place.is_some(), model.contains_key(&bytes));
                 if what < removed_of_100 {
-                    prop_assert_eq!(place.and_then(|place| table.take(place)).is_some(), model.remove(&bytes).is_some());
+                    prop_assert_eq!(
+                        place.and_then(|place| table.take(place)).is_some(),
+                        model.remove(&bytes).is_some()
+                    );
                     // A rebuild would use the real hash, not the colliding one.
                     if !collide {
                         table.fit(&hash);
                     }
-                } else if place.is_none() && !(collide && table.len() + table.erased >= capacity(table.lines.len()).max(1)) {
+                } else if place.is_none()
+                    && !(collide && table.len() + table.erased >= capacity(table.lines.len()).max(1))
+                {
                     table.insert(&hash, key, entry(&bytes, time), Stamp::default());
                     model.insert(bytes, time);
                 }
@@ -421,12 +437,14 @@ mod tests {
     fn a_table_takes_little_more_than_its_entries_need() {
         let hash = KeyHash::new(3);
         let mut table = Entries::default();
-        let (mut before, mut grown) = (0, 0);
+        let mut before = 0;
+        let mut grown = 0;
         for number in 0..3_584usize {
             let key = number.to_be_bytes();
             table.insert(&hash, hash.of(&key), entry(&key, 0), Stamp::default());
             if table.bytes() != before {
-                (before, grown) = (table.bytes(), grown + 1);
+                before = table.bytes();
+                grown += 1;
             }
             assert!(number < 100 || table.bytes() < table.len() * 12, "{} {}", table.len(), table.bytes());
         }

@@ -67,7 +67,8 @@ fn key_of(number: u8) -> Vec<u8> {
 
 impl Run {
     fn put(&mut self, key: &[u8], body: ContentBody<'_>) {
-        let (version, access) = (self.version, Access::at(Stamp::default().after(self.version.time as u16)));
+        let version = self.version;
+        let access = Access::at(Stamp::default().after(self.version.time as u16));
         let put = self.table.put(self.table.key(key), access, body, |_| version, &mut self.usage);
         assert_eq!(put.old, self.model.insert(key.into(), Expected::new(version, body)).map(|old| old.entry.version));
     }
@@ -79,7 +80,9 @@ impl Run {
         let cas = NonZeroU64::new(if has(1) { 7 } else { 0 });
         let marks = ItemMetadata { flags: has(2).into(), is_stale: has(3), is_promised: has(4), cas };
         let len = if size < 252 { usize::from(size) } else { LARGE_VALUE_BYTES + usize::from(size) - 254 };
-        let (bytes, stub, mut list) = (Bytes::from(vec![form; len]), stub(len), Collection::new(CollectionType::List));
+        let bytes = Bytes::from(vec![form; len]);
+        let stub = stub(len);
+        let mut list = Collection::new(CollectionType::List);
         let value = match form >> 5 {
             0..=2 => Value::Copied(&bytes),
             3..=5 => Value::Owned(&bytes),
@@ -94,18 +97,22 @@ impl Run {
 
     /// Runs an operation that changes a value in place.
     fn change_value(&mut self, operation: u8, bytes: &[u8], argument: u8) -> Option<()> {
-        let (key, version) = (self.table.key(bytes), self.version);
-        let (at, expected) = (self.table.locate(key)?, self.model.get_mut(bytes)?);
+        let key = self.table.key(bytes);
+        let version = self.version;
+        let at = self.table.locate(key)?;
+        let expected = self.model.get_mut(bytes)?;
         match operation {
             0 => {
                 let deadline = (argument > 0).then_some(argument.into());
                 self.table.restamp(key, version, deadline, &mut self.usage);
-                (expected.entry.version, *expected.deadline()?) = (version, deadline);
+                expected.entry.version = version;
+                *expected.deadline()? = deadline;
             }
             1 => _ = self.table.segment_mut(at.0)?.mark_hit(at.1),
             2 if expected.checksum.is_some() => self.table.edit_collection(at, &mut self.usage, |list| {
                 list.edit(None).push(0, &[argument], b"");
-                (expected.entry.version, expected.checksum) = (version, Some(list.view().checksum()));
+                expected.entry.version = version;
+                expected.checksum = Some(list.view().checksum());
                 Some(version)
             }),
             2 => {
@@ -137,7 +144,8 @@ impl Run {
 
     fn step(&mut self, [operation, number, form, size]: [u8; STEP_BYTES]) {
         self.version.time += 1;
-        let (bytes, version) = (key_of(number), self.version);
+        let bytes = key_of(number);
+        let version = self.version;
         let key = self.table.key(&bytes);
         match operation % 16 {
             operation @ 0..=3 => _ = self.change_value(operation, &bytes, size),
@@ -167,10 +175,12 @@ impl Run {
 
     /// Lists the table in pages, and then removes every key, which must leave no memory in use.
     fn finish(mut self) {
-        let (mut listed, mut next) = (0, Some(0));
+        let mut listed = 0;
+        let mut next = Some(0);
         while let Some(from) = next {
             let page = self.table.page(from, u64::MAX, self.model.len() / 3 + 1);
-            (listed, next) = (listed + page.held.len(), page.next);
+            listed += page.held.len();
+            next = page.next;
         }
         assert_eq!(listed, self.model.len());
         for (key, expected) in self.model {
@@ -184,15 +194,20 @@ impl Run {
 /// The input is a byte of options and a sequence of steps.
 pub(crate) fn fuzz_table(input: &[u8]) {
     let Some((options, steps)) = input.split_first() else { return };
-    let (table, version) = (Table::new(&KeyHash::new((*options).into())), Version { time: 1, origin: 1 });
+    let table = Table::new(&KeyHash::new((*options).into()));
+    let version = Version { time: 1, origin: 1 };
     let mut run = Run { table, usage: Usage::default(), model: BTreeMap::new(), version };
     let protection = Protection { keyspaces: None, is_volatile: options & 2 != 0, marks_volatile: options & 1 != 0 };
     run.table.protect(&protection, &mut run.usage);
     // Filling a segment until it splits is slow, so only one input does.
     if input == [u8::MAX] {
-        (0..=SEGMENT_KEYS_MAX).for_each(|number| run.put_value(number.to_string().as_bytes(), number as u8 % 8, 1));
+        for number in 0..=SEGMENT_KEYS_MAX {
+            run.put_value(number.to_string().as_bytes(), number as u8 % 8, 1);
+        }
         run.defragment();
     }
-    steps.as_chunks().0.iter().take(STEPS_MAX).for_each(|step| run.step(*step));
+    for step in steps.as_chunks().0.iter().take(STEPS_MAX) {
+        run.step(*step);
+    }
     run.finish();
 }

@@ -96,7 +96,8 @@ pub(super) struct GcState {
 impl GcState {
     /// Records that entries up to `version` may have been evicted.
     pub(super) fn note_evicted(&mut self, version: Version) {
-        (self.evicted, self.write_fence) = (self.evicted.max(version), self.write_fence.max(version));
+        self.evicted = self.evicted.max(version);
+        self.write_fence = self.write_fence.max(version);
     }
 
     /// The write fence for a key. Evictions do not raise that of a key that is never evicted.
@@ -397,7 +398,8 @@ impl Table {
     pub(super) fn take_segments(&mut self) -> Vec<Segment> {
         self.live = 0;
         if self.system.is_none() {
-            (self.directory, self.depth) = (vec![0], 0);
+            self.directory = vec![0];
+            self.depth = 0;
             return std::mem::replace(&mut self.segments, [Segment::new(&self.hash, 0)].into()).into_vec();
         }
         let take = |segment: &mut Segment| {
@@ -410,7 +412,9 @@ impl Table {
 
     /// See [`Segment::protect`].
     pub(super) fn protect(&mut self, protection: &Protection, usage: &mut Usage) {
-        (0..self.segments.len()).for_each(|segment| self.change(segment, usage, |s| s.protect(protection)));
+        for segment in 0..self.segments.len() {
+            self.change(segment, usage, |s| s.protect(protection));
+        }
     }
 
     fn change<R>(&mut self, segment: usize, usage: &mut Usage, change: impl FnOnce(&mut Segment) -> R) -> R {

@@ -203,11 +203,15 @@ impl Segment {
         let is_flushed =
             |entry: PackedRef<'_>| database::split(entry.key()).0 == database && entry.version() <= up_to(entry.key());
         let mut removed = self.tombstone_entries.extract(usize::MAX, Slot::is_full, is_flushed);
-        removed.iter().for_each(|tombstone| self.account_tombstone_removal(tombstone.get()));
+        for tombstone in &removed {
+            self.account_tombstone_removal(tombstone.get());
+        }
         self.tombstone_entries.fit(&self.hash);
         if self.count(database).keys > 0 {
             let values = self.live.extract(usize::MAX, Slot::is_full, is_flushed);
-            values.iter().for_each(|packed| self.account_removal(packed.get()));
+            for packed in &values {
+                self.account_removal(packed.get());
+            }
             self.fit();
             removed.extend(values);
         }
@@ -354,12 +358,16 @@ impl Segment {
         if let Some(slot) = self.live.find(key).and_then(|place| self.live.slot_mut(place)) {
             let old = version_in(slot);
             let version = stamp(old);
-            slot.get().into_iter().for_each(|entry| self.databases.remove_fields(entry));
+            if let Some(entry) = slot.get() {
+                self.databases.remove_fields(entry);
+            }
             update_slot(&mut self.usage, &mut self.databases, &self.protection, slot, |slot| {
                 slot.overwrite(&Content { version, body })
             });
-            if self.earliest_field < UnixMs::MAX {
-                slot.get().into_iter().for_each(|entry| self.databases.add_fields(entry));
+            if self.earliest_field < UnixMs::MAX
+                && let Some(entry) = slot.get()
+            {
+                self.databases.add_fields(entry);
             }
             return Put { old: Some(old), version, stamp_changed: slot.stamp_with(used.repeat_access(slot.stamp())) };
         }
@@ -402,7 +410,9 @@ impl Segment {
     ) {
         let Some(slot) = self.live.slot_mut(place) else { return };
         let is_protected = slot.get().is_some_and(|entry| self.protection.covers(entry));
-        slot.get().into_iter().for_each(|entry| self.databases.remove_fields(entry));
+        if let Some(entry) = slot.get() {
+            self.databases.remove_fields(entry);
+        }
         slot.edit_collection(|collection| {
             let before = collection.memory();
             let version = edit(collection);
@@ -417,8 +427,10 @@ impl Segment {
             }
             version
         });
-        if self.earliest_field < UnixMs::MAX {
-            slot.get().into_iter().for_each(|entry| self.databases.add_fields(entry));
+        if self.earliest_field < UnixMs::MAX
+            && let Some(entry) = slot.get()
+        {
+            self.databases.add_fields(entry);
         }
     }
 
@@ -496,8 +508,10 @@ impl Segment {
         let bit = 1u64 << (u64::BITS - 1 - u32::from(self.depth));
         let mut low = Self::new(&self.hash, self.depth + 1);
         let mut high = Self::new(&self.hash, self.depth + 1);
-        (low.earliest_field, high.earliest_field) = (self.earliest_field, self.earliest_field);
-        (low.earliest, high.earliest) = (self.earliest, self.earliest);
+        low.earliest_field = self.earliest_field;
+        high.earliest_field = self.earliest_field;
+        low.earliest = self.earliest;
+        high.earliest = self.earliest;
         // About half goes to each side.
         for side in [&mut low, &mut high] {
             side.live = Entries::with_capacity(self.live.len() / 2);
@@ -506,7 +520,8 @@ impl Segment {
         let mut sort = |full: Slot, live: bool| {
             let Some(entry) = full.get() else { return };
             let side = if place(entry.key()) & bit == 0 { &mut low } else { &mut high };
-            let (key_hash, memory) = (self.hash.of(entry.key()).hash, entry.memory());
+            let key_hash = self.hash.of(entry.key()).hash;
+            let memory = entry.memory();
             if live {
                 side.usage.live_bytes += memory;
                 side.databases.add(entry);
@@ -517,8 +532,12 @@ impl Segment {
                 side.tombstone_entries.adopt(&self.hash, key_hash, full);
             }
         };
-        std::mem::take(&mut self.live).into_slots().for_each(|full| sort(full, true));
-        std::mem::take(&mut self.tombstone_entries).into_slots().for_each(|full| sort(full, false));
+        for full in std::mem::take(&mut self.live).into_slots() {
+            sort(full, true);
+        }
+        for full in std::mem::take(&mut self.tombstone_entries).into_slots() {
+            sort(full, false);
+        }
         low.system = self.system.take();
         high.system = low.system.as_mut().map(|part| Box::new(part.split(place)));
         low.protect(&self.protection);
@@ -538,7 +557,9 @@ impl Segment {
         if expired.len() < limit {
             self.earliest = earliest;
         }
-        expired.iter().for_each(|packed| self.account_removal(packed.get()));
+        for packed in &expired {
+            self.account_removal(packed.get());
+        }
         self.fit();
         expired
     }
@@ -549,7 +570,9 @@ impl Segment {
             return Vec::new();
         }
         let collected = self.tombstone_entries.extract(limit, Slot::is_full, is_due);
-        collected.iter().for_each(|tombstone| self.account_tombstone_removal(tombstone.get()));
+        for tombstone in &collected {
+            self.account_tombstone_removal(tombstone.get());
+        }
         self.tombstone_entries.fit(&self.hash);
         collected
     }
@@ -636,12 +659,14 @@ fn update_slot(
         change(slot);
     } else {
         let is_protected = |slot: &Slot| slot.get().is_some_and(|entry| protection.covers(entry));
-        let (was_protected, was_volatile) = (is_protected(slot), slot.get().is_some_and(PackedRef::is_volatile));
+        let was_protected = is_protected(slot);
+        let was_volatile = slot.get().is_some_and(PackedRef::is_volatile);
         change(slot);
         if was_volatile {
             slot.mark_volatile();
         }
-        let (old, new) = (usize::from(was_protected), usize::from(is_protected(slot)));
+        let old = usize::from(was_protected);
+        let new = usize::from(is_protected(slot));
         usage.protected = usage.protected - old + new;
         usage.protected_bytes = usage.protected_bytes - old * before.0 + new * weigh(slot).0;
     }

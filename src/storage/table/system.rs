@@ -62,7 +62,8 @@ impl Table {
         usage: &mut Usage,
         change: impl FnOnce(&mut Segment) -> R,
     ) -> R {
-        let (system, segment) = (self.system.get_or_insert_default(), &mut self.segments[segment]);
+        let system = self.system.get_or_insert_default();
+        let segment = &mut self.segments[segment];
         let part = segment.system.get_or_insert_with(|| Box::new(Segment::new(&self.hash, segment.depth)));
         usage.system_bytes -= part.usage().bytes();
         let result = change(part);

@@ -82,7 +82,8 @@ impl AccessClock {
         let ticks = if self.is_lfu { LFU_TICKS_PER_TURNOVER } else { LRU_TICKS_PER_TURNOVER };
         let over = self.uses * ticks >= live;
         if over {
-            (self.now, self.uses) = (self.now.after(1), 0);
+            self.now = self.now.after(1);
+            self.uses = 0;
         }
         over
     }
@@ -116,7 +117,8 @@ fn ahead(behind: u16) -> u16 {
         // The stamp is already in the future.
         return AHEAD_MAX;
     }
-    let (halvings, rest) = (behind / HALF_LIFE, behind % HALF_LIFE);
+    let halvings = behind / HALF_LIFE;
+    let rest = behind % HALF_LIFE;
     (HALF_LIFE - rest / 2).checked_shr(u32::from(halvings)).unwrap_or(0)
 }
 
@@ -148,7 +150,8 @@ mod tests {
             let youngest = now.after(AHEAD_MAX);
             let of = |age: u16| youngest.after(Stamp::COUNT - age);
             let age = |stamp: Stamp| stamp.age(youngest);
-            let (old, young) = (ages.0.max(ages.1), ages.0.min(ages.1));
+            let old = ages.0.max(ages.1);
+            let young = ages.0.min(ages.1);
             let repeat_access = |age| used.repeat_access(of(age));
             prop_assert!(age(repeat_access(old)) <= old.max(AHEAD_MAX));
             prop_assert!(age(repeat_access(young)) <= age(repeat_access(old)));

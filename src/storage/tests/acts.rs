@@ -103,7 +103,8 @@ fn counters_count_as_in_redis() {
 #[test]
 fn expiry_matches_redis() {
     let expire = |ms, when| OpKind::Expire { at: ExpiryTime::In(ms), when };
-    let (any, gt) = (ExpireWhen::default(), ExpireWhen { later: true, ..ExpireWhen::default() });
+    let any = ExpireWhen::default();
+    let gt = ExpireWhen { later: true, ..ExpireWhen::default() };
     check(&[
         (expire(1_000, any), "", "0"),
         (plain_set(), "v", "+OK"),
@@ -262,7 +263,9 @@ proptest! {
 
     #[test]
     fn store_and_replica_match_model(steps in steps(), turns: bool, replicated: bool) {
-        let (mut store, mut replica, mut model) = (store(), store_of(2, 0, true), Model::default());
+        let mut store = store();
+        let mut replica = store_of(2, 0, true);
+        let mut model = Model::default();
         store.set_replicated(replicated);
         replica.set_replicated(true);
         for p in store.partitions().filter(|_| replicated) {

@@ -118,7 +118,8 @@ fn large_write_evicts_incrementally() {
     for n in 0..40_000 {
         put(&mut store, &format!("k{n}"), "v", T0);
     }
-    let (budget, held) = (4 << 20, store.len());
+    let budget = 4 << 20;
+    let held = store.len();
     for large in ["a", "b", "c"] {
         put(&mut store, large, &"v".repeat(1 << 20), T0);
         assert!(store.memory_bytes() <= budget + (1 << 20), "one value above the budget, no more");

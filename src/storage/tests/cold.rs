@@ -68,7 +68,9 @@ proptest! {
 
     #[test]
     fn replies_match_in_memory_store(steps in prop::collection::vec((0..KEYS, act(), 0u64..3), 1..400)) {
-        let (mut tiered, mut whole, mut now) = (Tiered::new(), store(), T0);
+        let mut tiered = Tiered::new();
+        let mut whole = store();
+        let mut now = T0;
         for (n, (key, (act, len), ms)) in steps.into_iter().enumerate() {
             now += ms;
             let value: String = format!("{n} ").chars().cycle().take(len).collect();
@@ -79,7 +81,8 @@ proptest! {
         prop_assert_eq!(tiered.store.len(), whole.len());
 
         // Restoring a snapshot gives an equivalent store.
-        let (mut snapshot, mut next) = (Vec::new(), Some(tiered.store.snapshot_start()));
+        let mut snapshot = Vec::new();
+        let mut next = Some(tiered.store.snapshot_start());
         while let Some(from) = next {
             next = tiered.store.snapshot_page(from, &mut snapshot);
         }
@@ -122,7 +125,8 @@ fn write_is_refused_when_nothing_can_be_offloaded() {
 
 #[test]
 fn writes_are_accepted_while_stubs_far_outnumber_values() {
-    let (mut store, value) = (store_with(1, 1 << 20, Eviction::Disk), "v".repeat(10_000));
+    let mut store = store_with(1, 1 << 20, Eviction::Disk);
+    let value = "v".repeat(10_000);
     for n in 0..5_000 {
         assert_eq!(run(&mut store, &op(&format!("{n}"), plain_set(), &value), T0).0, "+OK", "{n}");
         if n % 20 == 0 {

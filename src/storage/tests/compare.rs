@@ -33,7 +33,8 @@ fn step(
     comparison.requests += 1;
     match job {
         Job::Sums(ranges) => {
-            let (ours, theirs) = (a.range_digests(p, scope, &ranges, T0), b.range_digests(p, scope, &ranges, T0));
+            let ours = a.range_digests(p, scope, &ranges, T0);
+            let theirs = b.range_digests(p, scope, &ranges, T0);
             let (compared, apart) = divergent_indices(&ours.sums, &theirs.sums);
             comparison.bytes += ours.sums.len() + 2 * ranges.count() + 2 * apart.len();
             let each = ours.entries * SUM_BYTES / ours.sums.len();
@@ -56,7 +57,8 @@ fn step(
 
 /// Compares and repairs two replicas, up to a limit on requests.
 fn compare(a: &mut Store, b: &mut Store, p: Partition, scope: Scope, requests_max: usize) -> Comparison {
-    let (mut comparison, mut walk) = (Comparison::default(), Walk::new(scope));
+    let mut comparison = Comparison::default();
+    let mut walk = Walk::new(scope);
     while let Some(job) = walk.next_job().filter(|_| comparison.requests < requests_max) {
         let differing = step(a, b, p, scope, job, &mut walk, &mut comparison);
         for Differing { key, ours, theirs } in &differing {
@@ -87,7 +89,8 @@ fn key(n: u32) -> String {
 
 /// Two replicas with the same `count` keys of one partition.
 fn equals(count: u32) -> (Store, Store, Partition) {
-    let (mut a, mut b) = (store(), store_of(2, 0, true));
+    let mut a = store();
+    let mut b = store_of(2, 0, true);
     b.set_replicated(true);
     for store in [&mut a, &mut b] {
         for n in 0..count {
@@ -128,10 +131,13 @@ proptest! {
         interrupted_after in prop::collection::vec(0..20usize, 0..4),
         salt: u32,
     ) {
-        let (mut a, mut b) = (store(), store_of(2, 0, true));
+        let mut a = store();
+        let mut b = store_of(2, 0, true);
         b.set_replicated(true);
         for (store, count) in [(&mut a, count_a), (&mut b, count_b)] {
-            (0..count).for_each(|n| { store.apply(key(n).as_bytes(), &value(1), T0); });
+            for n in 0..count {
+                store.apply(key(n).as_bytes(), &value(1), T0);
+            }
         }
         for Change { on_a, key: n, time, deletes } in &changes {
             let entry = if *deletes { Entry { body: Body::Tombstone, ..value(*time) } } else { value(*time) };
@@ -139,7 +145,8 @@ proptest! {
         }
         let p = Partition::of(b"t");
         let versions = |store: &Store| (0..800).map(|n| store.version(key(n).as_bytes())).collect::<Vec<_>>();
-        let (before_a, before_b) = (versions(&a), versions(&b));
+        let before_a = versions(&a);
+        let before_b = versions(&b);
         let truth = before_a.iter().zip(&before_b).map(|(a, b)| *a.max(b)).collect::<Vec<_>>();
         let mut found = 0;
         for requests in interrupted_after {

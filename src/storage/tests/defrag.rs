@@ -20,7 +20,9 @@ proptest! {
         steps in prop::collection::vec((0..8u8, 0..60u8, 0..17u32), 300),
     ) {
         let mut stores = [(); 2].map(|()| store_of(1, 8 * LARGE_VALUE_BYTES, true));
-        stores.iter_mut().for_each(|store| store.set_replicated(true));
+        for store in &mut stores {
+            store.set_replicated(true);
+        }
         let mut pass = DefragPass::default();
         for (kind, key, size_log) in steps {
             let act = match kind {

@@ -43,7 +43,8 @@ fn call(store: &mut Store, command: &str, now: UnixMs) -> Option<Entry> {
 }
 
 fn random_command(rng: &mut SmallRng, key: &str) -> String {
-    let (number, len) = (rng.random_range(1..300u32), [1, 40, 900, 50_000][rng.random_range(0..4usize)]);
+    let number = rng.random_range(1..300u32);
+    let len = [1, 40, 900, 50_000][rng.random_range(0..4usize)];
     let text = (number % 10).to_string().repeat(len);
     match (rng.random_range(0..24u32), &key[3..]) {
         (0, _) => format!("DEL {key}"),
@@ -110,8 +111,13 @@ fn page(store: &mut Store, cursor: &mut SnapshotCursor, bytes: usize) -> Vec<u8>
 fn replay_of_a_log_and_a_concurrent_snapshot_reproduces_the_store() {
     for seed in 0..60 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (mut store, mut cold, mut now) = (logged_store(), ColdValues::new(), T0);
-        let (mut log, mut snapshot, mut since, mut cursor) = (Vec::new(), Vec::new(), 0, SnapshotCursor::default());
+        let mut store = logged_store();
+        let mut cold = ColdValues::new();
+        let mut now = T0;
+        let mut log = Vec::new();
+        let mut snapshot = Vec::new();
+        let mut since = 0;
+        let mut cursor = SnapshotCursor::default();
         for step in 0..100 {
             for _ in 0..rng.random_range(1..4u32) {
                 let key = KEYS[rng.random_range(0..KEYS.len())];
@@ -124,7 +130,8 @@ fn replay_of_a_log_and_a_concurrent_snapshot_reproduces_the_store() {
             }
             log.extend(store.take_journal());
             if step == 50 {
-                (since, cursor) = (log.len(), store.begin_snapshot(1));
+                since = log.len();
+                cursor = store.begin_snapshot(1);
             }
             snapshot.extend(page(&mut store, &mut cursor, if step < 70 { 100 } else { PAGE_BYTES }));
             if rng.random_ratio(1, 10) {
@@ -146,7 +153,8 @@ fn replay_of_a_log_and_a_concurrent_snapshot_reproduces_the_store() {
 
 #[test]
 fn a_small_change_to_a_large_string_is_a_small_delta_that_applies_in_place() {
-    let (mut primary, mut replica) = (logged_store(), store_of(2, 0, true));
+    let mut primary = logged_store();
+    let mut replica = store_of(2, 0, true);
     replica.apply(b"k", &call(&mut primary, "SETRANGE k 500000 x", T0).unwrap(), T0);
     replica.apply(b"k", &call(&mut primary, "APPEND k x", T0).unwrap(), T0);
     primary.take_journal();
@@ -168,7 +176,8 @@ fn a_small_change_to_a_large_string_is_a_small_delta_that_applies_in_place() {
 
 #[test]
 fn the_delta_of_a_new_string_omits_its_padding_and_replaces_any_value() {
-    let (mut primary, mut replica) = (logged_store(), store_of(2, 0, true));
+    let mut primary = logged_store();
+    let mut replica = store_of(2, 0, true);
     call(&mut replica, "RPUSH k stale", T0);
     let entry = call(&mut primary, "SETBIT k 4000000 1", T0 + 1).unwrap();
     assert_eq!(replica.apply(b"k", &entry, T0 + 1), Applied::Newer);
@@ -200,11 +209,13 @@ fn a_value_that_cannot_be_rebuilt_counts_as_evicted() {
 
 #[test]
 fn a_collection_survives_defragmentation_and_is_packed_again_when_it_shrinks() {
-    let (mut store, cold) = (store(), ColdValues::new());
+    let mut store = store();
+    let cold = ColdValues::new();
     call(&mut store, "RPUSH {a}l element", T0);
     let small = store.memory_bytes();
     call(&mut store, &format!("RPUSH {{a}}l{}", " element".repeat(10_000)), T0);
-    let (before, mut pass) = (contents(&mut store, &cold, T0), DefragPass::default());
+    let before = contents(&mut store, &cold, T0);
+    let mut pass = DefragPass::default();
     while pass.step(&mut store) == DefragStep::Pending {}
     assert!(contents(&mut store, &cold, T0) == before);
     call(&mut store, "LTRIM {a}l 0 0", T0);

@@ -46,7 +46,9 @@ fn reads_and_writes_raise_the_frequency_under_lfu() {
     for key in ["cold", "read"].into_iter().chain(["written"; 101]) {
         put(&mut store, key, "v", T0);
     }
-    (0..1_000).for_each(|_| drop(get(&mut store, "read", T0)));
+    for _ in 0..1_000 {
+        get(&mut store, "read", T0);
+    }
     for (key, expected) in [("cold", "5"), ("cold", "5"), ("written", "9"), ("read", "19")] {
         assert_eq!(run(&mut store, &op(key, describe(Aspect::Frequency), ""), T0).0, expected, "{key}");
     }

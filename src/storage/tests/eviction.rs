@@ -103,13 +103,13 @@ fn hit_rates(capacity: usize, name: fn(usize) -> String, uses: impl Iterator<Ite
     let uses: Vec<usize> = uses.collect();
     let (warm, counted) = uses.split_at(uses.len() / 2);
     let mut cache = Cache::new(capacity, name);
-    warm.iter().for_each(|key| {
+    for key in warm {
         cache.hit(*key);
-    });
+    }
     let mut exact = Exact::new(cache.store.len());
-    warm.iter().for_each(|key| {
+    for key in warm {
         exact.hit(*key);
-    });
+    }
     let ours = counted.iter().filter(|key| cache.hit(**key)).count();
     let best = counted.iter().filter(|key| exact.hit(**key)).count();
     check_accounts(&mut cache.store);
@@ -122,7 +122,8 @@ fn hit_rates(capacity: usize, name: fn(usize) -> String, uses: impl Iterator<Ite
 fn skewed_load_approximates_exact_lru() {
     for (capacity, keys, exponent) in [(2_000, 20_000, 0.8), (2_000, 20_000, 1.1), (500, 2_000, 0.99), (60, 500, 0.9)] {
         for name in [spread, tagged] {
-            let (sums, mut rng) = (zipf_sums(keys, exponent), Xorshift(9));
+            let sums = zipf_sums(keys, exponent);
+            let mut rng = Xorshift(9);
             let (ours, exact) = hit_rates(capacity, name, (0..120_000).map(|_| rng.zipf(&sums)));
             assert!((exact - ours).abs() < 3.0, "{capacity} of {keys}, {exponent}: {ours} against {exact}");
         }
@@ -132,7 +133,8 @@ fn skewed_load_approximates_exact_lru() {
 #[test]
 fn drifting_load_approximates_exact_lru() {
     // Popularity drifts, so formerly hot keys must be evicted.
-    let (sums, mut rng) = (zipf_sums(4_000, 0.9), Xorshift(5));
+    let sums = zipf_sums(4_000, 0.9);
+    let mut rng = Xorshift(5);
     let uses = (0..120_000).map(|n| n / 20 + rng.zipf(&sums));
     let (ours, exact) = hit_rates(1_500, spread, uses);
     assert!((exact - ours).abs() < 3.0, "{ours} against {exact}");
@@ -144,9 +146,9 @@ fn by_order(capacity: usize, uses: impl Iterator<Item = usize>) -> (f64, f64) {
     let (warm, counted) = uses.split_at(uses.len() / 2);
     let of = |eviction| {
         let mut cache = Cache::of(eviction, capacity, spread);
-        warm.iter().for_each(|key| {
+        for key in warm {
             cache.hit(*key);
-        });
+        }
         let hits = counted.iter().filter(|key| cache.hit(**key)).count();
         check_accounts(&mut cache.store);
         1_000.0 * hits as f64 / counted.len() as f64
@@ -157,7 +159,8 @@ fn by_order(capacity: usize, uses: impl Iterator<Item = usize>) -> (f64, f64) {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn lfu_beats_lru_on_skew_scans_and_loops() {
-    let (sums, mut rng) = (zipf_sums(50_000, 1.0), Xorshift(9));
+    let sums = zipf_sums(50_000, 1.0);
+    let mut rng = Xorshift(9);
     let (lru, lfu) = by_order(500, (0..200_000).map(|_| rng.zipf(&sums)));
     assert!(lfu > lru + 40.0, "skewed: {lfu} against {lru}");
     let (lru, lfu) = by_order(2_000, (0..200_000).map(|n| if n % 4 == 0 { 50_000 + n } else { rng.zipf(&sums) }));
@@ -169,7 +172,8 @@ fn lfu_beats_lru_on_skew_scans_and_loops() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn lfu_adapts_to_new_hot_keys() {
-    let (sums, mut rng) = (zipf_sums(4_000, 0.9), Xorshift(5));
+    let sums = zipf_sums(4_000, 0.9);
+    let mut rng = Xorshift(5);
     let (lru, lfu) = by_order(1_500, (0..120_000).map(|n| n / 60_000 * 4_000 + rng.zipf(&sums)));
     assert!(lfu > lru - 30.0, "{lfu} against {lru}");
 }
@@ -180,9 +184,9 @@ fn policy_changes_at_runtime() {
     for eviction in [Eviction::Lru, Eviction::Lfu, Eviction::Lru] {
         cache.store.set_budget(cache.store.policy.budget(), eviction);
         for _ in 0..3 {
-            (0..500).for_each(|key| {
+            for key in 0..500 {
                 cache.hit(key);
-            });
+            }
         }
         // Keys that are both recent and frequent must survive these inserts.
         for new in 0..400 {
@@ -190,9 +194,9 @@ fn policy_changes_at_runtime() {
         }
         let there = (0..500).filter(|key| cache.store.peek(spread(*key).as_bytes()).is_some()).count();
         assert!(there > 450, "{eviction:?}: {there}");
-        (20_000..30_000).for_each(|key| {
+        for key in 20_000..30_000 {
             cache.hit(key);
-        });
+        }
     }
     check_accounts(&mut cache.store);
 }
@@ -214,7 +218,9 @@ fn recently_read_keys_survive_inserts() {
     }
     let there =
         |keys: std::ops::Range<usize>| keys.filter(|key| cache.store.peek(spread(*key).as_bytes()).is_some()).count();
-    let (unread, read, new) = (there(0..1_500), there(1_500..3_000), there(3_000..4_200));
+    let unread = there(0..1_500);
+    let read = there(1_500..3_000);
+    let new = there(3_000..4_200);
     assert!(unread < 330 && read > 1_480 && new > 1_190, "{unread} {read} {new}");
 }
 
@@ -248,13 +254,13 @@ fn write_older_than_eviction_is_rejected() {
         body: Body::Live { value: vec![b'v'; 100].into(), deadline: None, marks: ItemMetadata::default() },
     };
     let mut full = store_of(2, 0, true);
-    (0..1_000u64).for_each(|n| {
+    for n in 0..1_000u64 {
         full.apply(tagged(n as usize).as_bytes(), &entry(n + 10), T0);
-    });
+    }
     let mut store = store_of(2, full.memory_bytes(), true);
-    (0..2_000u64).for_each(|n| {
+    for n in 0..2_000u64 {
         store.apply(tagged(n as usize).as_bytes(), &entry(n + 10), T0);
-    });
+    }
     let partition = Partition::of(tagged(0).as_bytes());
     let evicted = store.evicted(partition);
     assert!(evicted > entry(500).version && evicted < entry(1_500).version, "{evicted:?}");
@@ -270,7 +276,8 @@ fn write_older_than_eviction_is_rejected() {
 #[test]
 fn eviction_is_deterministic() {
     let left = || {
-        let (mut cache, mut rng) = (Cache::new(300, spread), Xorshift(3));
+        let mut cache = Cache::new(300, spread);
+        let mut rng = Xorshift(3);
         for _ in 0..5_000 {
             cache.hit(rng.below(1_000) as usize);
         }

@@ -64,7 +64,8 @@ impl Pair {
             options.append_to(&mut value);
         }
         let op = Op { key: Bytes::from_static(b"k"), act: OpKind::Item(act), value: value.into() };
-        let (mut seen, mut reported) = (Vec::new(), Vec::new());
+        let mut seen = Vec::new();
+        let mut reported = Vec::new();
         self.store.execute(&op, self.now, &mut seen, &mut |_, entry| reported.push(entry.to_entry()));
         assert!(seen.len() == 1 && reported.len() <= usize::from(act.writes()), "one answer, at most one change");
         if let Some(entry) = reported.pop() {

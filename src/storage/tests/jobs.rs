@@ -92,18 +92,25 @@ fn change(store: &mut Store, model: &mut Model, rng: &mut SmallRng, now: UnixMs)
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn index_matches_a_model_through_splits_flushes_and_expiry() {
     for seed in 0..3 {
-        let (mut rng, mut store, mut model, mut now) = (SmallRng::seed_from_u64(seed), store(), Model::new(), T0);
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut store = store();
+        let mut model = Model::new();
+        let mut now = T0;
         let partition = Partition::of(b"t");
         store.partition_digest(partition);
         for round in 0..6 {
-            (0..2_000).for_each(|_| change(&mut store, &mut model, &mut rng, now));
+            for _ in 0..2_000 {
+                change(&mut store, &mut model, &mut rng, now);
+            }
             match round % 3 {
                 0 => store.advance_watermark(partition, Version::earliest_at(now), now),
                 1 => _ = store.flush(partition, now),
                 _ => {}
             }
             now += 60_000;
-            (0..20).for_each(|_| _ = store.tick(now));
+            for _ in 0..20 {
+                store.tick(now);
+            }
             model.retain(|_, job| job.expires_at().is_none_or(|at| at > now));
             check_accounts(&mut store);
             check_due(&store, &model, &Capacity(rng.random_range(1..600)), now);
@@ -119,9 +126,13 @@ fn index_matches_a_model_through_splits_flushes_and_expiry() {
         assert!(store.table(partition).segments().len() > 1);
         store.flush(partition, now);
         assert_eq!(store.scan(partition, 0, 10, None, now), KeyPage { keys: vec![], next: None, looked: 0 });
-        model.into_keys().for_each(|key| _ = run(&mut store, &SystemOp::CancelJob.on(key), now));
+        for key in model.into_keys() {
+            run(&mut store, &SystemOp::CancelJob.on(key), now);
+        }
         assert_eq!(store.data.jobs.bytes(store.index(partition)), 0);
-        store.partitions().for_each(|partition| store.drop_partition(partition));
+        for partition in store.partitions() {
+            store.drop_partition(partition);
+        }
         store.memory.free(usize::MAX);
         assert_eq!(store.memory_bytes(), 0);
     }
@@ -130,10 +141,13 @@ fn index_matches_a_model_through_splits_flushes_and_expiry() {
 #[test]
 fn tombstones_of_jobs_request_a_collection() {
     for evict in [false, true] {
-        let (mut store, partition) = (store_of(1, 100_000, evict), Partition::of(b"t"));
+        let mut store = store_of(1, 100_000, evict);
+        let partition = Partition::of(b"t");
         store.set_replicated(true);
         let tombstone = Entry { version: Version::earliest_at(T0), body: Body::Tombstone };
-        (0..500).for_each(|n| _ = store.apply(&job::key("{t}", &n.to_string()), &tombstone, T0));
+        for n in 0..500 {
+            store.apply(&job::key("{t}", &n.to_string()), &tombstone, T0);
+        }
         assert!(store.needing_gc().eq([partition]));
         store.advance_watermark(partition, Version::earliest_at(T0 + 1).to_horizon(), T0);
         store.tick(T0);
@@ -152,7 +166,8 @@ fn set_hook(store: &mut Store, prefix: &str, now: UnixMs) -> Entry {
 
 #[test]
 fn hooks_of_the_winning_bootstrap_replace_later_ones() {
-    let (winners, mut loser) = (set_hook(&mut store(), "w", T0), store());
+    let winners = set_hook(&mut store(), "w", T0);
+    let mut loser = store();
     set_hook(&mut loser, "l", T0 + 9);
     loser.demote(hook::PRIMARY, T0 + 9);
     assert!(loser.is_observed(b"l"));
@@ -162,7 +177,8 @@ fn hooks_of_the_winning_bootstrap_replace_later_ones() {
 
 /// Lets the key `k` expire on a node that is behind, runs `repair`, and returns the jobs that the node then creates.
 fn jobs_after_catching_up(repair: impl FnOnce(&mut Store)) -> Vec<Vec<u8>> {
-    let (mut store, mut jobs) = (store(), Vec::new());
+    let mut store = store();
+    let mut jobs = Vec::new();
     set_hook(&mut store, "k", T0);
     run(&mut store, &op("k", set(Expiry::Until(ExpiryTime::In(9)), When::Always, SetReply::Done), "v"), T0);
     store.tick(T0 + 100);
@@ -190,7 +206,8 @@ fn returning_replica_reports_only_expiries_that_no_other_has_handled() {
 
 #[test]
 fn replica_reports_a_value_that_expired_in_transit() {
-    let (mut replica, mut jobs) = (store(), 0);
+    let mut replica = store();
+    let mut jobs = 0;
     set_hook(&mut replica, "k", T0);
     let write = op("k", set(Expiry::Until(ExpiryTime::In(9)), When::Always, SetReply::Done), "v");
     replica.apply(b"k", &run(&mut store(), &write, T0).1.unwrap(), T0 + 100);
@@ -200,7 +217,8 @@ fn replica_reports_a_value_that_expired_in_transit() {
 
 #[test]
 fn transient_write_that_arrives_after_its_delivery_is_deleted() {
-    let (mut origin, mut replica) = (store(), store());
+    let mut origin = store();
+    let mut replica = store();
     let write = op("t", set(Expiry::Keep, When::Always, SetReply::Done), "v");
     let [delivered, later] = [(); 2].map(|()| run(&mut origin, &write, T0).1.unwrap());
     let tombstone = run(&mut replica, &SystemOp::DeleteTransient(delivered.version).on(write.key), T0 + 9).1.unwrap();

@@ -75,7 +75,8 @@ struct LoggedStore {
 
 impl LoggedStore {
     fn apply(&mut self, event: &Event) {
-        let (store, now) = (&mut self.store, self.now);
+        let store = &mut self.store;
+        let now = self.now;
         let partition = |key: u8| Partition::of(name(key).as_bytes());
         let at = |age: u64| Version { time: (now - age) << 16, origin: 3 };
         match *event {
@@ -106,7 +107,8 @@ impl LoggedStore {
             Event::Snapshot => self.snapshot_page(),
         }
         for partition in (0..KEYS).map(partition) {
-            let (gc, settled) = (self.store.table(partition).gc, self.settled.entry(partition).or_default());
+            let gc = self.store.table(partition).gc;
+            let settled = self.settled.entry(partition).or_default();
             *settled = gc.up_to.max(gc.evicted).max(*settled);
         }
     }
@@ -185,8 +187,18 @@ proptest! {
         let mut store = store_of(1, budget, true);
         store.set_replicated(replicated);
         store.enable_journal();
-        let (log, snapshot) = (Vec::new(), Vec::new());
-        let mut logged = LoggedStore { store, now: T0, log, since: 0, snapshot, next: None, complete: false, settled: BTreeMap::new() };
+        let log = Vec::new();
+        let snapshot = Vec::new();
+        let mut logged = LoggedStore {
+            store,
+            now: T0,
+            log,
+            since: 0,
+            snapshot,
+            next: None,
+            complete: false,
+            settled: BTreeMap::new(),
+        };
         for event in &events {
             logged.apply(event);
         }
@@ -205,7 +217,9 @@ proptest! {
 fn evictions_after_replay_are_logged() {
     let mut large = store_of(1, 0, true);
     large.enable_journal();
-    (0..100).for_each(|n| drop(put(&mut large, &format!("k{n}"), &"v".repeat(500), T0)));
+    for n in 0..100 {
+        put(&mut large, &format!("k{n}"), &"v".repeat(500), T0);
+    }
     let log = large.take_journal();
     let mut small = replayed(20_000, &[&log], T0);
     small.enable_journal();
@@ -225,7 +239,9 @@ fn replayed_tombstones_do_not_evict_live_keys() {
     let mut store = store_of(1, BUDGET, true);
     store.set_replicated(true);
     store.enable_journal();
-    (0..300).for_each(|n| drop(put(&mut store, &format!("lasting{n}"), &"v".repeat(100), T0)));
+    for n in 0..300 {
+        put(&mut store, &format!("lasting{n}"), &"v".repeat(100), T0);
+    }
     let mut log = store.take_journal();
     for n in 0..5_000 {
         let name = format!("lock{n}");

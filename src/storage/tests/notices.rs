@@ -21,7 +21,8 @@ fn reported(store: &mut Store) -> String {
 
 #[test]
 fn events_match_redis() {
-    let (soon, past) = (Expiry::Until(ExpiryTime::In(1_000)), Expiry::Until(ExpiryTime::At(1)));
+    let soon = Expiry::Until(ExpiryTime::In(1_000));
+    let past = Expiry::Until(ExpiryTime::At(1));
     let expire = |at| OpKind::Expire { at, when: ExpireWhen::default() };
     let with = |expiry, answer| set(expiry, When::Always, answer);
     let clear = Expiry::Clear;

@@ -12,14 +12,16 @@ fn add(store: &mut Store, message: &[u8]) -> String {
 }
 
 fn restore(store: &mut Store, payload: &[u8]) -> String {
-    let (options, mut replies) = ((Expiry::Clear, When::Always, SetReply::Restored), Replies::default());
+    let options = (Expiry::Clear, When::Always, SetReply::Restored);
+    let mut replies = Replies::default();
     store.execute(&restore::op("k".into(), options, payload), T0, &mut replies, &mut |_, _| {});
     replies.0.remove(0)
 }
 
 #[test]
 fn a_large_stream_with_producers_is_usable_and_can_be_restored_in_parts() {
-    let (mut source, mut target) = (store_of(1, 0, false), store_of(2, 0, false));
+    let mut source = store_of(1, 0, false);
+    let mut target = store_of(2, 0, false);
     let ids = [b"1", b"2"].map(|message| add(&mut source, message));
     assert!(ids.iter().all(|id| id.contains(&T0.to_string())), "{ids:?}");
     for part in dump::pack_parts(source.stored(b"k").and_then(collection_of).unwrap(), Default::default()) {

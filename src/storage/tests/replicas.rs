@@ -33,7 +33,8 @@ proptest! {
         order in any::<prop::sample::Index>(),
         later in 0u64..20,
     ) {
-        let (mut a, mut b) = (store(), store_of(2, 0, true));
+        let mut a = store();
+        let mut b = store_of(2, 0, true);
         b.set_replicated(true);
         digests(&mut a);
         for (key, entry) in &entries {
@@ -91,7 +92,8 @@ fn writes_and_deletes_exceed_seen_versions() {
 
 #[test]
 fn an_expired_value_arrives_as_a_tombstone_and_differs_from_no_replica() {
-    let (mut early, mut late) = (store(), store());
+    let mut early = store();
+    let mut late = store();
     let expiring = entry(1, 1, Some(5), Some(T0 + 10));
     early.apply(b"k", &expiring, T0);
     assert_eq!(late.apply(b"k", &expiring, T0 + 10), Applied::Newer);
@@ -125,7 +127,8 @@ fn a_restamp_rises_above_a_ballot_unless_the_key_moved() {
 
 #[test]
 fn flush_deletes_existing_and_late_entries() {
-    let (mut store, mut replica) = (store(), store());
+    let mut replica = store();
+    let mut store = store();
     let p = Partition::of(b"k");
     let old = put(&mut store, "k", "v", T0);
     replica.apply(b"k", &old, T0);
@@ -195,7 +198,9 @@ proptest! {
         for key in &staying {
             put(&mut store, key, "v", T0);
         }
-        let (mut found, mut position, mut step) = (BTreeSet::new(), 0, seed);
+        let mut found = BTreeSet::new();
+        let mut position = 0;
+        let mut step = seed;
         loop {
             let page = store.scan(p, position, 10, Some(b"*stay*"), T0);
             found.extend(page.keys.iter().map(|key| String::from_utf8(key.to_vec()).unwrap()));
@@ -230,7 +235,8 @@ fn keys_and_random_keys_are_live_ones() {
         assert_eq!(store.random_key(any, draw, T0 + 5).unwrap(), "b");
     }
     assert!((0..10).any(|draw| store.random_key(any, draw, T0).unwrap() == "gone"));
-    let (b, gone) = (Partition::of(b"b"), Partition::of(b"gone"));
+    let b = Partition::of(b"b");
+    let gone = Partition::of(b"gone");
     assert!((0..10).all(|draw| store.random_key(|p| p == b, draw, T0).unwrap() == "b"));
     assert_eq!(store.random_key(|p| p != b && p != gone, 0, T0), None);
 }

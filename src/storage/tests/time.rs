@@ -9,7 +9,8 @@ fn put_for(store: &mut Store, key: &str, ms: i64, now: UnixMs) {
 
 /// Runs due ticks up to `until`. Returns the longest expiry delay and the most keys expired in one tick.
 fn run_ticks(store: &mut Store, from: UnixMs, until: UnixMs) -> (u64, usize) {
-    let (mut now, mut worst) = (from, (0, 0));
+    let mut now = from;
+    let mut worst = (0, 0);
     loop {
         let tick = store.tick(now);
         worst = (worst.0.max(tick.late_ms_max), worst.1.max(tick.expired));

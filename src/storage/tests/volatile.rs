@@ -39,7 +39,8 @@ fn churn(store: &mut Store, pages: std::ops::Range<usize>, bytes: usize) {
 
 #[test]
 fn a_fetched_value_without_a_ttl_is_not_superseded_by_evictions() {
-    let (mut source, mut returned) = (replica(1, NAMES[0]), replica(2, NAMES[0]));
+    let mut source = replica(1, NAMES[0]);
+    let mut returned = replica(2, NAMES[0]);
     run(&mut source, &op("{p}queue", plain_set(), "v"), T0);
     run(&mut source, &op("{p}page", set_for(HOUR_MS), "v"), T0);
     run(&mut source, &op("{p}later", plain_set(), "v"), T0 + 1);
@@ -80,8 +81,10 @@ proptest! {
     /// The replica misses some writes, and both stores evict and trim their tombstones.
     #[test]
     fn keys_without_a_ttl_are_never_lost_and_replaced_values_never_return(steps in steps()) {
-        let (mut coordinator, mut other) = (replica(1, NAMES[0]), replica(2, NAMES[0]));
-        let (mut latest, mut pages) = (HashMap::new(), 0);
+        let mut coordinator = replica(1, NAMES[0]);
+        let mut other = replica(2, NAMES[0]);
+        let mut latest = HashMap::new();
+        let mut pages = 0;
         for (now, (step, key, is_delivered)) in (T0..).zip(steps) {
             let key = format!("{{p}}{key}");
             let kind = match step {
@@ -153,10 +156,14 @@ fn volatile_ttl_evicts_the_keys_that_expire_first() {
 #[test]
 fn the_hot_keys_stay_when_one_key_in_a_thousand_has_a_ttl() {
     let mut store = cache(1, 1 << 30, "volatile-lru");
-    (0..40_000).for_each(|n| drop(put(&mut store, &n.to_string(), "v", T0)));
+    for n in 0..40_000 {
+        put(&mut store, &n.to_string(), "v", T0);
+    }
     let page =
         |store: &mut Store, n: usize| run(store, &op(&format!("page{n}"), set_for(HOUR_MS), &"x".repeat(950)), T0).0;
-    (0..40).for_each(|n| drop(page(&mut store, n)));
+    for n in 0..40 {
+        page(&mut store, n);
+    }
     store.set_policy(store.memory_bytes(), Policy::named("volatile-lru").unwrap());
     for n in 40..400 {
         assert_ne!(get(&mut store, "page0", T0), "nil", "{n}");
@@ -170,16 +177,21 @@ fn the_hot_keys_stay_when_one_key_in_a_thousand_has_a_ttl() {
 fn recovery_over_the_limit_evicts_only_keys_with_a_ttl() {
     let mut before = store_of(1, 0, false);
     before.enable_journal();
-    (0..100).for_each(|n| drop(put(&mut before, &n.to_string(), &"x".repeat(1_000), T0)));
+    for n in 0..100 {
+        put(&mut before, &n.to_string(), &"x".repeat(1_000), T0);
+    }
     churn(&mut before, 0..100, 1_000);
-    let (log, mut store) = (before.take_journal(), cache(2, 64 << 10, "volatile-lru"));
+    let log = before.take_journal();
+    let mut store = cache(2, 64 << 10, "volatile-lru");
     let mut changes = &log[..];
     store.begin_replay();
     while let Some(change) = Change::take(&mut changes) {
         store.replay(&change, T0);
     }
     store.enable_journal();
-    (0..10).for_each(|_| _ = store.tick(T0));
+    for _ in 0..10 {
+        store.tick(T0);
+    }
     assert_eq!((store.len(), store.with_deadline()), (100, 0));
     assert!(run(&mut store, &op("new", plain_set(), "v"), T0).0.starts_with("-OOM"));
 }

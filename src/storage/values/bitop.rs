@@ -14,11 +14,21 @@ pub fn combine(op: BitOp, accumulated: Option<Vec<u8>>, value: &[u8]) -> Vec<u8>
     let pairs = both.iter_mut().zip(value);
     match op {
         BitOp::And => {
-            pairs.for_each(|(byte, other)| *byte &= other);
+            for (byte, other) in pairs {
+                *byte &= other;
+            }
             rest.fill(0);
         }
-        BitOp::Or => pairs.for_each(|(byte, other)| *byte |= other),
-        BitOp::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
+        BitOp::Or => {
+            for (byte, other) in pairs {
+                *byte |= other;
+            }
+        }
+        BitOp::Xor => {
+            for (byte, other) in pairs {
+                *byte ^= other;
+            }
+        }
         // `NOT` is unary. Given several values, it uses the last.
         BitOp::Not => return combine(op, None, value),
     }

@@ -25,8 +25,8 @@ impl Store {
         if let Some(collection) = self.stored(key).and_then(PackedRef::large_collection)
             && let Body::Live { value, marks, .. } = &mut entry.body
         {
-            (*value, *marks) =
-                (collection.view().encode().into(), Encoding::Collection(collection.view().kind).metadata());
+            *value = collection.view().encode().into();
+            *marks = Encoding::Collection(collection.view().kind).metadata();
         }
         Some(entry)
     }
@@ -62,7 +62,8 @@ impl Store {
         at: At,
         edit: impl FnOnce(&mut Collection) -> Option<Edited<'a>>,
     ) {
-        let (table, key) = (write.table, write.key);
+        let table = write.table;
+        let key = write.key;
         let Some(entry) = self.data.tables[table].at(at) else { return };
         if entry.large_collection().is_some() {
             self.data.edit_collection(write, at, edit);
@@ -79,7 +80,10 @@ impl Store {
     /// dropped, so that it is fetched again.
     pub(in crate::storage) fn apply_delta(&mut self, write: Write<'_>, entry: EntryRef<'_>) -> Option<()> {
         let BodyRef::Live { value, deadline, .. } = entry.body else { return None };
-        let (delta, table, key, version) = (Delta::decode(value)?, write.table, write.key, entry.version);
+        let delta = Delta::decode(value)?;
+        let table = write.table;
+        let key = write.key;
+        let version = entry.version;
         if let DeltaChange::Copy { from } = delta.change {
             return self.apply_copy(write, from, delta.base, entry);
         }
@@ -94,7 +98,8 @@ impl Store {
         } else if self.evicting() {
             self.touch(table, at);
         }
-        let (mut is_valid, mut uses_format_7) = (false, false);
+        let mut is_valid = false;
+        let mut uses_format_7 = false;
         match delta.change {
             DeltaChange::Restamp => {
                 self.data.restamp(write, version, deadline);

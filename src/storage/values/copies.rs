@@ -81,7 +81,8 @@ impl Store {
         }
         .map(|bytes| bytes as u64);
         // Keys without a TTL do not make room for each other.
-        let (evicts, has_full_disk) = (self.policy.mode().evicts() && !self.policy.is_volatile(), self.is_disk_full);
+        let evicts = self.policy.mode().evicts() && !self.policy.is_volatile();
+        let has_full_disk = self.is_disk_full;
         Capacity { bytes, protected_bytes, evicts, has_failed_disk, has_full_disk }
     }
 
@@ -109,7 +110,8 @@ impl Workspace {
     pub(crate) fn begin(&mut self, keyspaces: Arc<Keyspaces>, wall: WallOffset, spare_bytes: usize) {
         self.0.memory.given_spare_bytes = Some(spare_bytes);
         self.0.policy.set_keyspaces(keyspaces);
-        (self.0.hlc, self.0.wall) = (Hlc::new(1, 0), wall);
+        self.0.hlc = Hlc::new(1, 0);
+        self.0.wall = wall;
     }
 
     pub(crate) fn insert(&mut self, copy: &ValueCopy) {
@@ -131,7 +133,8 @@ impl Workspace {
             let keys = generic::stored_keys(&step.op).take_while(|_| step.op.act.writes());
             keys.map(|key| store.memory_of(&key) as i64).sum()
         };
-        let (before, mut wrote) = (size(&self.0), false);
+        let before = size(&self.0);
+        let mut wrote = false;
         self.0.execute_step(step, replies, &mut |_, _| wrote = true);
         wrote.then(|| size(&self.0) - before)
     }

@@ -43,7 +43,8 @@ impl Store {
         source: &ValueCopy,
         mutated: Mutated<'_>,
     ) {
-        let (source, version) = (source.0.get(), self.hlc.stamp(now, self.version(key.bytes)));
+        let source = source.0.get();
+        let version = self.hlc.stamp(now, self.version(key.bytes));
         let delta = Delta { base: source.version(), change: DeltaChange::Copy { from: source.key() } }.encode();
         let record = delta_record(&delta, source.deadline());
         // Replay of a leaderless log may not have the source: each partition is replayed on its own.
@@ -75,6 +76,8 @@ impl Store {
 
     fn note_logged_copy(&mut self, key: &[u8]) {
         self.data.formats.insert(Formats::V7);
-        self.data.journal.operations.iter_mut().for_each(|operations| operations.copied_to.push(key.into()));
+        if let Some(operations) = &mut self.data.journal.operations {
+            operations.copied_to.push(key.into());
+        }
     }
 }

@@ -63,7 +63,8 @@ impl<'a> Lcs<'a> {
     fn fill_row(&mut self, row: usize) {
         let words = words(self.b.len());
         let up = &mut self.up[row * words..(row + 1) * words];
-        let (mut diagonal, mut left) = (0, 0);
+        let mut diagonal = 0;
+        let mut left = 0;
         for (column, (byte, length)) in self.b.iter().zip(&mut self.row[1..]).enumerate() {
             let above = *length;
             if self.a[row] == *byte {
@@ -72,7 +73,8 @@ impl<'a> Lcs<'a> {
                 up[column / 64] |= 1 << (column % 64);
                 left = above;
             }
-            (*length, diagonal) = (left, above);
+            *length = left;
+            diagonal = above;
         }
     }
 
@@ -83,15 +85,19 @@ impl<'a> Lcs<'a> {
 
     /// Returns the subsequence and its matches, last match first, as Redis does. The table must be complete.
     pub fn trace(&self) -> (Vec<u8>, Vec<Match>) {
-        let (mut i, mut j) = (self.a.len(), self.b.len());
-        let (mut text, mut matches) = (Vec::with_capacity(self.bytes()), Vec::new());
+        let mut i = self.a.len();
+        let mut j = self.b.len();
+        let mut text = Vec::with_capacity(self.bytes());
+        let mut matches = Vec::new();
         let mut piece: Option<Match> = None;
         while i > 0 && j > 0 {
             if self.a[i - 1] == self.b[j - 1] {
-                (i, j) = (i - 1, j - 1);
+                i -= 1;
+                j -= 1;
                 text.push(self.a[i]);
                 let grown = piece.get_or_insert(Match { a: (i, i), b: (j, j) });
-                (grown.a.0, grown.b.0) = (i, j);
+                grown.a.0 = i;
+                grown.b.0 = j;
             } else {
                 matches.extend(piece.take());
                 if self.is_up(i - 1, j - 1) { i -= 1 } else { j -= 1 }
@@ -198,8 +204,11 @@ mod tests {
             let mut table = vec![vec![0usize; b.len() + 1]; a.len() + 1];
             for i in 1..=a.len() {
                 for j in 1..=b.len() {
-                    table[i][j] =
-                        if a[i - 1] == b[j - 1] { table[i - 1][j - 1] + 1 } else { table[i - 1][j].max(table[i][j - 1]) };
+                    table[i][j] = if a[i - 1] == b[j - 1] {
+                        table[i - 1][j - 1] + 1
+                    } else {
+                        table[i - 1][j].max(table[i][j - 1])
+                    };
                 }
             }
             prop_assert_eq!(lcs.bytes(), table[a.len()][b.len()]);

@@ -37,7 +37,8 @@ impl Store {
 
     /// Stores a value that already has a version, whether or not it fits.
     pub(super) fn insert_versioned(&mut self, write: Write<'_>, body: ContentBody<'_>, version: Version) {
-        let (table, key) = (write.table, write.key);
+        let table = write.table;
+        let key = write.key;
         let stamp_changed = self.data.insert(write, Content { version, body });
         self.finish_insert(table, key, stamp_changed);
     }
@@ -77,7 +78,8 @@ impl Store {
         if self.data.tables[table].version(key) != Some(ours) {
             return false;
         }
-        let (write, version) = (Write::command(table, key, mutated), self.hlc.stamp(now, ours));
+        let write = Write::command(table, key, mutated);
+        let version = self.hlc.stamp(now, ours);
         match self.data.tables[table].peek(key) {
             Some(old) => {
                 self.restamp_value(write, version, old.deadline(), old.collection_type().is_some().then_some(ours))

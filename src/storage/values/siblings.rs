@@ -56,7 +56,8 @@ impl Store {
         let page: Vec<Bytes> = rest.by_ref().take(CHECKED_PER_TICK).collect();
         *next = rest.next().unwrap_or_default();
         for stored in page {
-            let ((table, key), version) = (self.find(&stored), self.version(&stored));
+            let (table, key) = self.find(&stored);
+            let version = self.version(&stored);
             match self.data.tables[table].peek(key).and_then(|entry| entry.last_sibling_expiry()) {
                 None | Some(UnixMs::MAX) => {}
                 Some(at) if at > now || version > self.causal_floor(&stored) => continue,

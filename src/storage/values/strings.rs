@@ -115,7 +115,8 @@ impl Store {
     }
 
     fn patch_versioned(&mut self, write: Write<'_>, patch: &[Splice<'_>], header: Header) {
-        let (table, key) = (write.table, write.key);
+        let table = write.table;
+        let key = write.key;
         let stamp_changed = self.data.patch(write, patch, header);
         self.finish_insert(table, key, stamp_changed);
     }

@@ -167,12 +167,17 @@ impl Data {
         edit: impl FnOnce(&mut Collection) -> Option<Edited<'a>>,
     ) {
         let Some(old) = self.tables[write.table].at(at) else { return };
-        let (old_version, old_deadline, saved) = (old.version(), old.deadline(), self.undo.position());
-        let (mut edited, mut repacked, mut is_empty) = (None, None, false);
+        let old_version = old.version();
+        let old_deadline = old.deadline();
+        let saved = self.undo.position();
+        let mut edited = None;
+        let mut repacked = None;
+        let mut is_empty = false;
         self.before(&write, None);
         self.tables.list[write.table].edit_collection(at, &mut self.tables.usage, |collection| {
             edited = edit(collection);
-            (repacked, is_empty) = (collection.repacked(), edited.is_none() && collection.view().is_empty());
+            repacked = collection.repacked();
+            is_empty = edited.is_none() && collection.view().is_empty();
             edited.as_ref().map(|edited| edited.version)
         });
         let (version, deadline) = edited.as_ref().map_or((old_version, old_deadline), |it| (it.version, it.deadline));
@@ -194,7 +199,8 @@ impl Data {
     /// Deletes a key, with or without a tombstone of this version.
     pub(super) fn delete(&mut self, write: Write<'_>, version: Version, keeps_tombstone: bool) {
         self.before(&write, None);
-        let (table, usage) = (&mut self.tables.list[write.table], &mut self.tables.usage);
+        let table = &mut self.tables.list[write.table];
+        let usage = &mut self.tables.usage;
         let versions = if keeps_tombstone {
             (table.insert_tombstone(write.key, version, usage), Some(version))
         } else {
@@ -222,7 +228,9 @@ impl Data {
         self.undo.save(Origin { cause, table, watched }, key.bytes, old, patch);
         if self.is_indexed(is_system(key.bytes), key.bytes) {
             self.update_index(table, is_system(key.bytes), &mut |index, table_itself| {
-                table_itself.peek(key).into_iter().for_each(|old| index.remove(cause, table, old));
+                if let Some(old) = table_itself.peek(key) {
+                    index.remove(cause, table, old);
+                }
             });
         }
     }
@@ -283,7 +291,9 @@ impl Data {
     fn index_new(&mut self, &Write { cause, table, key, is_system, .. }: &Write<'_>) {
         if self.is_indexed(is_system, key.bytes) {
             self.update_index(table, is_system, &mut move |index, table_itself| {
-                table_itself.peek(key).into_iter().for_each(|new| index.insert(cause, table, new));
+                if let Some(new) = table_itself.peek(key) {
+                    index.insert(cause, table, new);
+                }
             });
         }
     }
@@ -310,7 +320,9 @@ impl Data {
             self.tables.usage.system_bytes += self.jobs.bytes(table);
         } else {
             #[cfg(test)]
-            self.mirror.iter_mut().for_each(|index| update(&mut **index, &self.tables[table]));
+            if let Some(index) = &mut self.mirror {
+                update(&mut **index, &self.tables[table]);
+            }
             update(&mut self.search, &self.tables[table]);
             self.count_search_bytes();
         }

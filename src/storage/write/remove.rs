@@ -109,7 +109,8 @@ impl Data {
     /// Tells the observers of entries that have left their table.
     fn removed(&mut self, cause: Cause, table: usize, entries: &[Packed], is_replicated: bool) {
         for old in entries.iter().map(Packed::get) {
-            let (key, version) = (old.key(), old.version());
+            let key = old.key();
+            let version = old.version();
             self.undo.save(Origin { cause, table, watched: None }, key, Some(old), None);
             if self.is_indexed(is_system(key), key) && !old.is_tombstone() {
                 self.update_index(table, is_system(key), &mut |index, _| index.remove(cause, table, old));

@@ -72,7 +72,8 @@ impl Tables {
         from: PairPosition,
         pages: &mut PageUsage,
     ) -> Option<PairPosition> {
-        let (table, mut next) = (&mut self.list[table], None);
+        let table = &mut self.list[table];
+        let mut next = None;
         table.peek(key)?.large_collection()?;
         table.edit_collection(table.locate(key)?, &mut self.usage, |collection| {
             next = pages.visit_collection(collection, from);

@@ -77,7 +77,8 @@ impl UndoLog {
 
     /// Stops saving entries until [`Self::resume`], for a change that is too large to undo or to keep from backups.
     pub(crate) fn suspend(&mut self) -> Option<Version> {
-        (self.is_incomplete, self.interrupts_copies) = (true, true);
+        self.is_incomplete = true;
+        self.interrupts_copies = true;
         self.since.take()
     }
 
@@ -142,7 +143,8 @@ impl UndoLog {
                     && old.version() >= self.copied_below
                     && let Some(inverse) = patch.and_then(|patch| patch::inverse(old.value(), patch)) =>
             {
-                let (key, bytes) = (Bytes::copy_from_slice(key), inverse.len());
+                let key = Bytes::copy_from_slice(key);
+                let bytes = inverse.len();
                 self.patched.insert(key.clone());
                 (Saved::Patched(Box::new((key, inverse, Header::of(old)))), bytes)
             }

@@ -40,7 +40,8 @@ pub(crate) fn is_set(blocks: Section<'_>, bit: u64) -> bool {
 pub(crate) fn keep_clear(blocks: Section<'_>, numbers: &mut [u64], shift: u32) -> usize {
     // With more numbers than blocks, it is faster to visit each block once.
     let Some(tree) = blocks.tree.filter(|_| numbers.len() < blocks.len()) else { return numbers.len() };
-    let (mut kept, mut found) = (0, [Candidates::default(); LOOKUPS_AT_ONCE]);
+    let mut kept = 0;
+    let mut found = [Candidates::default(); LOOKUPS_AT_ONCE];
     for start in (0..numbers.len()).step_by(LOOKUPS_AT_ONCE) {
         let mut trees = [tree; LOOKUPS_AT_ONCE];
         descend_together(&mut trees, &numbers[start..], shift);
@@ -59,10 +60,14 @@ pub(crate) fn keep_clear(blocks: Section<'_>, numbers: &mut [u64], shift: u32) -
 impl Editor<'_> {
     /// Sets the bits `numbers[n] >> shift`, which must ascend, and calls `on_change` with each number whose bit was clear.
     pub(crate) fn set_bits(&mut self, section: usize, numbers: &[u64], shift: u32, on_change: &mut dyn FnMut(u64)) {
-        let (mut log, mut list, mut previous) = (self.log.take(), Vec::new(), 0);
+        let mut log = self.log.take();
+        let mut list = Vec::new();
+        let mut previous = 0;
         let is_listed = log.is_some() && self.allows_format_7 && numbers.len() >= LISTED_BITS_MIN;
         for numbers in numbers.chunk_by(|a, b| (a >> shift) / BLOCK_BITS == (b >> shift) / BLOCK_BITS) {
-            let (first, mut block, mut changed) = (numbers[0] >> shift, [0; BLOCK_BYTES], 0..0);
+            let first = numbers[0] >> shift;
+            let mut block = [0; BLOCK_BYTES];
+            let mut changed = 0..0;
             let mut set = |stored: &mut [u8]| {
                 for number in numbers {
                     let (_, byte, mask) = address(number >> shift);
@@ -91,7 +96,9 @@ impl Editor<'_> {
             if let (Some(log), false) = (&mut log, is_listed || changed.is_empty()) {
                 // The patch that `replace` would log.
                 let kept = [key.len(), 0, 0, changed.start, BLOCK_BYTES - changed.end];
-                [SECTIONS_MAX + section, index].into_iter().chain(kept).for_each(|it| put_varint(log, it));
+                for it in [SECTIONS_MAX + section, index].into_iter().chain(kept) {
+                    put_varint(log, it);
+                }
                 put_bytes(log, &block[changed]);
             }
         }
@@ -105,7 +112,8 @@ impl Editor<'_> {
 
     /// Sets the bits of a logged list.
     pub(super) fn apply_bits(&mut self, section: usize, mut list: &[u8]) -> Option<()> {
-        let (mut bits, mut bit) = (Vec::new(), 0_u64);
+        let mut bits = Vec::new();
+        let mut bit = 0_u64;
         while !list.is_empty() {
             bit = bit.checked_add(take_varint(&mut list)? as u64)?;
             bits.push(bit);
@@ -129,13 +137,17 @@ mod tests {
     #[test]
     fn sparse_and_dense_bits_match_a_set_and_leave_clones_unchanged() {
         for (seed, blocks) in (0..).zip([3, 40, 1_500, 20_000, 1 << 30]) {
-            let (mut rng, mut expected, mut log) = (SmallRng::seed_from_u64(seed), BTreeSet::new(), Vec::new());
-            let (mut bits, mut clone) = (Collection::new(CollectionType::Bloom), None);
+            let mut rng = SmallRng::seed_from_u64(seed);
+            let mut expected = BTreeSet::new();
+            let mut log = Vec::new();
+            let mut bits = Collection::new(CollectionType::Bloom);
+            let mut clone = None;
             for round in 0..400 {
                 let mut numbers = Vec::from_iter((0..20).map(|_| rng.random_range(0..blocks * BLOCK_BITS)));
                 numbers.extend(expected.range(numbers[0]..).next());
                 assert!(numbers.iter().all(|bit| is_set(bits.view().section(1), *bit) == expected.contains(bit)));
-                let (new, mut changed) = (&BTreeSet::from_iter(numbers.iter().copied()) - &expected, BTreeSet::new());
+                let new = &BTreeSet::from_iter(numbers.iter().copied()) - &expected;
+                let mut changed = BTreeSet::new();
                 let count = keep_clear(bits.view().section(1), &mut numbers, 0);
                 numbers[..count].sort_unstable();
                 bits.edit(Some(&mut log)).set_bits(1, &numbers[..count], 0, &mut |bit| assert!(changed.insert(bit)));
@@ -145,7 +157,8 @@ mod tests {
                     clone = Some((bits.clone(), bits.view().encode()));
                 }
             }
-            let (mut replica, encoded) = (Collection::new(CollectionType::Bloom), bits.view().encode());
+            let mut replica = Collection::new(CollectionType::Bloom);
+            let encoded = bits.view().encode();
             replica.apply_encoded(&log).unwrap();
             assert!(replica.view().encode() == encoded, "seed {seed}");
             assert_eq!(bits.view().checksum(), CollectionRef::packed(CollectionType::Bloom, &encoded).checksum());

@@ -79,7 +79,8 @@ impl Collection {
     #[inline]
     pub(super) fn change_block(&mut self, section: usize, bit: u64, change: impl FnOnce(&mut [u8])) -> Option<usize> {
         let Content::Trees(trees) = &mut self.content else { return None };
-        let (mut tree, mut start) = (trees.sections.get_mut(section)?, 0);
+        let mut tree = trees.sections.get_mut(section)?;
+        let mut start = 0;
         let (pairs, first_bit) = loop {
             match &mut tree.node {
                 Node::Branch(children) => {

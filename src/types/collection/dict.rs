@@ -90,7 +90,8 @@ impl<'a> Dict<'a> {
             return (self.iter().collect(), 0);
         }
         let start = u32::try_from(cursor).map_or(self.len(), |cursor| self.section.search(&cursor.to_be_bytes()).0);
-        let (mut pairs, mut last) = (Vec::new(), 0);
+        let mut pairs = Vec::new();
+        let mut last = 0;
         for pair in self.section.range(start..self.len()) {
             let hash = pair.key.first_chunk().map_or(0, |hash| u32::from_be_bytes(*hash));
             if pairs.len() >= count && hash != last {

@@ -26,7 +26,9 @@ pub(crate) struct Edit<'a> {
 
 impl<'a> Edit<'a> {
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
-        [self.section, self.index, self.remove].into_iter().for_each(|number| put_varint(out, number));
+        for number in [self.section, self.index, self.remove] {
+            put_varint(out, number);
+        }
         put_bytes(out, self.insert);
     }
 
@@ -36,8 +38,10 @@ impl<'a> Edit<'a> {
     }
 
     pub(crate) fn take(input: &mut &'a [u8]) -> Option<Self> {
-        let (section, index, remove, insert) =
-            (take_varint(input)?, take_varint(input)?, take_varint(input)?, take_bytes(input)?);
+        let section = take_varint(input)?;
+        let index = take_varint(input)?;
+        let remove = take_varint(input)?;
+        let insert = take_bytes(input)?;
         Some(Self { section, index, remove, insert, inserted: pair::count(insert)?, offset: None })
     }
 }
@@ -46,7 +50,8 @@ impl<'a> Edit<'a> {
 /// the key and the value, the bytes kept at the start and at the end, and the new bytes between them.
 #[inline(never)]
 fn encode_patch(section: Section<'_>, mut edit: Edit<'_>, out: &mut Vec<u8>) {
-    let (old, new) = (section.get(edit.index).unwrap_or_default(), Pair::take(&mut edit.insert).unwrap_or_default());
+    let old = section.get(edit.index).unwrap_or_default();
+    let new = Pair::take(&mut edit.insert).unwrap_or_default();
     put_varint(out, SECTIONS_MAX + edit.section);
     put_varint(out, edit.index);
     for (old, new) in [(old.key, new.key), (old.value, new.value)] {
@@ -61,7 +66,8 @@ fn encode_patch(section: Section<'_>, mut edit: Edit<'_>, out: &mut Vec<u8>) {
 /// Takes one part of a patch, and applies it to `old`.
 fn take_patched(old: &[u8], input: &mut &[u8]) -> Option<SmallVec<[u8; 64]>> {
     let (start, rest) = old.split_at_checked(take_varint(input)?)?;
-    let (end, mut new) = (&rest[rest.len().checked_sub(take_varint(input)?)?..], SmallVec::from_slice(start));
+    let end = &rest[rest.len().checked_sub(take_varint(input)?)?..];
+    let mut new = SmallVec::from_slice(start);
     new.extend_from_slice(take_bytes(input)?);
     new.extend_from_slice(end);
     Some(new)
@@ -148,8 +154,10 @@ impl Editor<'_> {
 
     fn splice(&mut self, section: usize, Position { index, offset }: Position, remove: usize, pair: Option<Pair<'_>>) {
         let len = self.section(section).len();
-        let (index, remove) = (index.min(len), remove.min(len.saturating_sub(index)));
-        let (mut short, mut long) = ([0; SHORT_BYTES_MAX], Vec::new());
+        let remove = remove.min(len.saturating_sub(index));
+        let index = index.min(len);
+        let mut short = [0; SHORT_BYTES_MAX];
+        let mut long = Vec::new();
         let insert = match pair {
             Some(pair) => pair.encode_short(&mut short).unwrap_or_else(|| {
                 long.reserve_exact(pair.key.len() + pair.value.len() + 10);
@@ -184,7 +192,8 @@ impl Editor<'_> {
                 edits = rest;
                 let index = take_varint(&mut edits)?;
                 let old = self.section(section).get(index)?;
-                let (key, value) = (take_patched(old.key, &mut edits)?, take_patched(old.value, &mut edits)?);
+                let key = take_patched(old.key, &mut edits)?;
+                let value = take_patched(old.value, &mut edits)?;
                 self.replace(section, index, &key, &value);
                 continue;
             } else if let Some(section) = usize::from(*first).checked_sub(BITS_TAG).filter(|it| *it < SECTIONS_MAX) {

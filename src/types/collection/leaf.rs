@@ -23,7 +23,8 @@ impl Leaf {
     }
 
     fn with_capacity(parts: &[&[u8]], capacity: usize) -> Self {
-        let (mut buffer, mut len) = (std::iter::repeat_n(0, capacity).collect::<Arc<[u8]>>(), 0);
+        let mut buffer = std::iter::repeat_n(0, capacity).collect::<Arc<[u8]>>();
+        let mut len = 0;
         let bytes = Arc::get_mut(&mut buffer).expect("a new buffer is not shared");
         for part in parts {
             bytes[len..][..part.len()].copy_from_slice(part);
@@ -50,7 +51,8 @@ impl Leaf {
     /// Replaces a range of the bytes. Works in place unless the buffer is shared, too small or mostly empty.
     #[inline]
     pub(super) fn replace(&mut self, range: Range<usize>, with: &[u8]) {
-        let (len, capacity) = (self.len - range.len() + with.len(), self.buffer.len());
+        let len = self.len - range.len() + with.len();
+        let capacity = self.buffer.len();
         if (capacity / 4..=capacity).contains(&len)
             && let Some(bytes) = Arc::get_mut(&mut self.buffer)
         {

@@ -161,7 +161,8 @@ impl<'a> CollectionRef<'a> {
     pub(crate) fn edits_from(self, mut section: usize, mut index: usize) -> impl Iterator<Item = Edit<'a>> {
         std::iter::from_fn(move || {
             while index >= self.section(section).len {
-                (section, index) = (Some(section + 1).filter(|next| *next < SECTIONS_MAX)?, 0);
+                section = Some(section + 1).filter(|next| *next < SECTIONS_MAX)?;
+                index = 0;
             }
             let insert = self.section(section).packed_from(index);
             let edit = Edit { section, index, remove: 0, insert, inserted: pair::count(insert)?, offset: None };
@@ -275,7 +276,9 @@ impl Collection {
 }
 
 fn apply_packed(bytes: &mut Vec<u8>, edit: Edit<'_>) {
-    let (mut header, mut pairs, mut len) = (0, 0..0, 0);
+    let mut header = 0;
+    let mut pairs = 0..0;
+    let mut len = 0;
     for _ in 0..=edit.section {
         header = pairs.end;
         if header == bytes.len() {
@@ -284,7 +287,8 @@ fn apply_packed(bytes: &mut Vec<u8>, edit: Edit<'_>) {
         let mut rest = &bytes[header..];
         let section = take_section(&mut rest).unwrap_or_default();
         let end = bytes.len() - rest.len();
-        (pairs, len) = (end - section.packed.len()..end, section.len);
+        pairs = end - section.packed.len()..end;
+        len = section.len;
     }
     let range = pair::byte_range(&bytes[pairs.clone()], len, edit.index, None, edit.remove);
     let mut new_header = Vec::with_capacity(8);

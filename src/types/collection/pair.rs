@@ -43,7 +43,8 @@ pub(crate) fn take_varint(input: &mut &[u8]) -> Option<usize> {
 
 #[inline(never)]
 fn split_long_varint(mut input: &[u8]) -> Option<(usize, &[u8])> {
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     loop {
         let byte = *input.split_off_first()?;
         number |= usize::from(byte & 0x7f).checked_shl(shift)?;
@@ -126,7 +127,8 @@ pub(super) fn skip_below(mut pairs: &[u8], limit: u64) -> (usize, &[u8]) {
             _ => break,
         };
         let Some(rest) = pairs.get(end..) else { break };
-        (count, pairs) = (count + 1, rest);
+        count += 1;
+        pairs = rest;
     }
     (count, pairs)
 }
@@ -177,7 +179,8 @@ pub(super) fn byte_range(pairs: &[u8], len: usize, index: usize, offset: Option<
 /// Like `Vec::splice`, but copies in bulk and grows by allocator size classes instead of doubling.
 #[inline]
 pub(super) fn replace(bytes: &mut Vec<u8>, range: Range<usize>, with: &[u8]) {
-    let (old_len, new_len) = (bytes.len(), bytes.len() - range.len() + with.len());
+    let old_len = bytes.len();
+    let new_len = bytes.len() - range.len() + with.len();
     if new_len > bytes.capacity() {
         bytes.reserve_exact(crate::base::size::allocation(new_len) - old_len);
     }

@@ -52,7 +52,8 @@ impl<'a> Search<'a> {
 
     #[inline]
     fn enter(&mut self, children: &'a [Tree], at: usize) {
-        (self.tree, self.end) = (&children[at], children.get(at + 1).map(|next| next.prefix).or(self.end));
+        self.tree = &children[at];
+        self.end = children.get(at + 1).map(|next| next.prefix).or(self.end);
     }
 
     /// Descends one level, and prefetches what the next step reads. Returns false at a leaf.
@@ -89,7 +90,8 @@ impl Tree {
     /// The leaf in which `key` belongs and, with `COUNTS`, the index of its first pair.
     #[inline]
     pub(super) fn leaf_for<const COUNTS: bool>(&self, key: &[u8]) -> (&[u8], usize) {
-        let (mut search, mut start) = (Search::new(self, pair::prefix(key)), 0);
+        let mut search = Search::new(self, pair::prefix(key));
+        let mut start = 0;
         loop {
             let children = match &search.tree.node {
                 Node::Leaf(leaf) => {

@@ -94,7 +94,10 @@ impl<'a> Section<'a> {
             let mut after = rest;
             let Some(pair) = Pair::take(&mut after) else { break None };
             match pair::prefix(pair.key).cmp(&prefix).then_with(|| pair.key.cmp(key)) {
-                Ordering::Less => (rest, index) = (after, index + 1),
+                Ordering::Less => {
+                    rest = after;
+                    index += 1;
+                }
                 Ordering::Equal => break Some(pair.value),
                 Ordering::Greater => break None,
             }

@@ -17,10 +17,13 @@ fn keys(collection: &Collection) -> Vec<Vec<u8>> {
 fn positional_edits_match_a_vector_on_the_original_a_replica_and_a_snapshot() {
     for seed in 0..6 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (mut list, mut replica) = (Collection::new(CollectionType::List), Collection::new(CollectionType::List));
+        let mut list = Collection::new(CollectionType::List);
+        let mut replica = Collection::new(CollectionType::List);
         let mut model: Vec<Vec<u8>> = Vec::new();
         for round in 0..24 {
-            let (snapshot, before, mut log) = (list.clone(), model.clone(), Vec::new());
+            let snapshot = list.clone();
+            let before = model.clone();
+            let mut log = Vec::new();
             let mut editor = list.edit(Some(&mut log));
             for _ in 0..round * 40 {
                 let index = [0, model.len(), rng.random_range(0..=model.len())][rng.random_range(0..3)];
@@ -62,7 +65,8 @@ fn positional_edits_match_a_vector_on_the_original_a_replica_and_a_snapshot() {
 fn a_map_and_a_sorted_section_match_a_btree_map() {
     for (seed, universe) in (0..).zip([20, 200, 8_000]) {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (mut hash, mut model) = (Collection::new(CollectionType::Hash), BTreeMap::new());
+        let mut hash = Collection::new(CollectionType::Hash);
+        let mut model = BTreeMap::new();
         let mut editor = hash.edit(None);
         for _ in 0..10_000 {
             let key = format!("field:{}", rng.random_range(0..universe)).into_bytes();
@@ -80,7 +84,8 @@ fn a_map_and_a_sorted_section_match_a_btree_map() {
         }
         assert!(model.keys().enumerate().all(|(rank, key)| editor.section(2).search(key).0 == rank));
         // A scan that deletes what it finds still visits every key.
-        let (mut seen, mut cursor) = (BTreeSet::new(), Some(0));
+        let mut seen = BTreeSet::new();
+        let mut cursor = Some(0);
         while let Some(from) = cursor {
             let snapshot = editor.view().to_collection();
             let (pairs, next) = Dict::of(snapshot.view()).scan(from, 10);
@@ -101,8 +106,10 @@ fn a_deep_tree_finds_keys_of_any_distribution() {
         |n| n.to_string().into_bytes(),
     ];
     for (seed, key_of) in (0..).zip(shapes) {
-        let (mut rng, mut model) = (SmallRng::seed_from_u64(seed), BTreeMap::new());
-        let (mut set, mut replica) = (Collection::new(CollectionType::Set), Collection::new(CollectionType::Set));
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut model = BTreeMap::new();
+        let mut set = Collection::new(CollectionType::Set);
+        let mut replica = Collection::new(CollectionType::Set);
         let mut log = Vec::new();
         let mut editor = set.edit(Some(&mut log));
         for step in 0..60_000 {
@@ -139,7 +146,9 @@ fn arbitrary_bytes_are_refused_or_leave_a_well_formed_collection() {
 #[test]
 fn a_drop_frees_only_what_no_clone_shares() {
     let mut list = Collection::new(CollectionType::List);
-    (0..2_000).for_each(|index| list.edit(None).insert(2, index, &[7; 100], b""));
+    for index in 0..2_000 {
+        list.edit(None).insert(2, index, &[7; 100], b"");
+    }
     let snapshot = list.clone();
     list.edit(None).remove(2, 0..1);
     assert!(snapshot.frees_more_than(0) && !snapshot.frees_more_than(10_000));

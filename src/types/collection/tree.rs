@@ -67,13 +67,18 @@ fn leaf_bytes_max(bytes: usize, len: usize) -> usize {
 
 /// Cuts pairs into leaves of at most `bytes_max`, unless a single pair is larger.
 fn leaves(mut pairs: &[u8], bytes_max: usize) -> Vec<Tree> {
-    let (mut leaves, mut len, mut bytes) = (Vec::new(), 0, 0);
+    let mut leaves = Vec::new();
+    let mut len = 0;
+    let mut bytes = 0;
     for pair in pair::split(pairs) {
         if len == END_LEAF_PAIRS || len > 0 && bytes + pair.len() > bytes_max {
             leaves.push(Tree::leaf(&pairs[..bytes], len));
-            (pairs, len, bytes) = (&pairs[bytes..], 0, 0);
+            pairs = &pairs[bytes..];
+            len = 0;
+            bytes = 0;
         }
-        (len, bytes) = (len + 1, bytes + pair.len());
+        len += 1;
+        bytes += pair.len();
     }
     leaves.push(Tree::leaf(pairs, len));
     leaves
@@ -82,7 +87,8 @@ fn leaves(mut pairs: &[u8], bytes_max: usize) -> Vec<Tree> {
 /// Groups subtrees into as few branches as possible, of about equal size.
 fn branches(children: Vec<Tree>) -> Vec<Tree> {
     let count = children.len().div_ceil(CHILDREN_MAX);
-    let (size, mut children) = (children.len().div_ceil(count.max(1)), children.into_iter());
+    let size = children.len().div_ceil(count.max(1));
+    let mut children = children.into_iter();
     let branch = |children: Arc<[Tree]>| Tree {
         prefix: children[0].prefix,
         len: children.iter().map(|child| child.len).sum(),
@@ -94,7 +100,8 @@ fn branches(children: Vec<Tree>) -> Vec<Tree> {
 
 /// Moves the children out of a branch. Cloning them would miss the cache for each reference count.
 fn take_all(children: &mut [Tree]) -> Vec<Tree> {
-    let (mut taken, empty) = (Vec::with_capacity(children.len() + 1), Tree::default());
+    let mut taken = Vec::with_capacity(children.len() + 1);
+    let empty = Tree::default();
     taken.extend(children.iter_mut().map(|child| std::mem::replace(child, empty.clone())));
     taken
 }
@@ -102,13 +109,15 @@ fn take_all(children: &mut [Tree]) -> Vec<Tree> {
 /// The child that holds `index`, or the last child for an index at the end, and the index within it.
 #[inline]
 fn child_at(children: &[Tree], len: usize, index: usize) -> (usize, usize) {
-    let (mut at, mut start) = (0, 0);
+    let mut at = 0;
+    let mut start = 0;
     if index < len / 2 {
         while start + children[at].len <= index {
             (at, start) = (at + 1, start + children[at].len);
         }
     } else {
-        (at, start) = (children.len() - 1, len - children[children.len() - 1].len);
+        at = children.len() - 1;
+        start = len - children[children.len() - 1].len;
         while start > index {
             (at, start) = (at - 1, start - children[at - 1].len);
         }
@@ -138,14 +147,19 @@ impl Tree {
     pub(super) fn append_pairs(&self, out: &mut Vec<u8>) {
         match &self.node {
             Node::Leaf(leaf) => out.extend_from_slice(leaf.pairs()),
-            Node::Branch(children) => children.iter().for_each(|child| child.append_pairs(out)),
+            Node::Branch(children) => {
+                for child in children.iter() {
+                    child.append_pairs(out);
+                }
+            }
         }
     }
 
     /// The leaf that holds `index`, and the index of its first pair.
     #[inline]
     pub(super) fn leaf_at(&self, index: usize) -> (&[u8], usize) {
-        let (mut tree, mut within) = (self, index);
+        let mut tree = self;
+        let mut within = index;
         loop {
             match &tree.node {
                 Node::Leaf(leaf) => return (leaf.pairs(), index - within),
@@ -209,7 +223,8 @@ impl Tree {
                 *self = only.clone();
             }
             index += std::mem::take(&mut splice.inserted);
-            (splice.insert, splice.offset) = (&[], None);
+            splice.insert = &[];
+            splice.offset = None;
         }
     }
 
@@ -230,7 +245,8 @@ impl Tree {
         let range = pair::byte_range(leaf.pairs(), self.len, index, splice.offset, removed);
         (splice.on_removed)(&leaf.pairs()[range.clone()]);
         leaf.replace(range, splice.insert);
-        (splice.remove, self.len) = (splice.remove - removed, self.len - removed + splice.inserted);
+        splice.remove -= removed;
+        self.len = self.len - removed + splice.inserted;
         let pairs = leaf.pairs();
         if self.len > 1 && pairs.len() > LEAF_BYTES && splice.inserted > 0 && !splice.is_push {
             let bytes_max = leaf_bytes_max(pairs.len(), self.len);
@@ -249,7 +265,8 @@ impl Tree {
         let Node::Branch(children) = &mut self.node else { return None };
         let children = Arc::make_mut(children);
         let (at, within) = child_at(children, self.len, index);
-        let (len, memory) = (children[at].len, children[at].memory);
+        let len = children[at].len;
+        let memory = children[at].memory;
         if let Some(parts) = children[at].splice_leaf(within, splice) {
             return self.replace_children(at..at + 1, parts);
         } else if children[at].len < len
@@ -258,7 +275,8 @@ impl Tree {
         {
             return self.replace_children(at - 1..at + 1, merged);
         }
-        (self.len, self.memory) = (self.len - len + children[at].len, self.memory - memory + children[at].memory);
+        self.len = self.len - len + children[at].len;
+        self.memory = self.memory - memory + children[at].memory;
         if at == 0 {
             self.prefix = children[0].prefix;
         }

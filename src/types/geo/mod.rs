@@ -55,7 +55,8 @@ impl Point {
 
     /// The great-circle distance, by the haversine formula.
     pub(crate) fn meters_to(self, other: Self) -> f64 {
-        let (from, to) = (self.latitude.to_radians(), other.latitude.to_radians());
+        let from = self.latitude.to_radians();
+        let to = other.latitude.to_radians();
         let east = ((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0).sin();
         if east == 0.0 {
             return EARTH_RADIUS_METERS * (to - from).abs();
@@ -77,7 +78,8 @@ struct Cell {
 
 impl Cell {
     fn containing(point: Point, depth: u32) -> Self {
-        let (column, row) = (index(point.longitude, LONGITUDE_MAX, depth), index(point.latitude, LATITUDE_MAX, depth));
+        let column = index(point.longitude, LONGITUDE_MAX, depth);
+        let row = index(point.latitude, LATITUDE_MAX, depth);
         Self { column, row, depth }
     }
 

@@ -75,7 +75,8 @@ impl Area {
             Shape::Box { width, height } => (width / 2.0, height / 2.0),
         };
         let Point { longitude, latitude } = self.center;
-        let (radians, degree) = (|length: f64| length * self.unit_meters / EARTH_RADIUS_METERS, PI / 180.0);
+        let radians = |length: f64| length * self.unit_meters / EARTH_RADIUS_METERS;
+        let degree = PI / 180.0;
         let north = radians(north) / degree;
         // The area spans the most longitudes on the side of the nearer pole.
         let widest = if latitude < 0.0 { latitude - north } else { latitude + north };
@@ -92,12 +93,14 @@ impl Area {
             Shape::Circle { radius } => radius,
             Shape::Box { width, height } => ((width / 2.0) * (width / 2.0) + (height / 2.0) * (height / 2.0)).sqrt(),
         };
-        let (mut meters, mut doublings) = (radius * self.unit_meters, 0_u32);
+        let mut meters = radius * self.unit_meters;
+        let mut doublings = 0_u32;
         if meters == 0.0 {
             return SCORE_DEPTH;
         }
         while meters < HALF_EQUATOR_METERS {
-            (meters, doublings) = (2.0 * meters, doublings + 1);
+            meters *= 2.0;
+            doublings += 1;
         }
         // Cells get narrower towards the poles.
         let latitude = self.center.latitude.abs();
@@ -166,7 +169,8 @@ mod tests {
                 true => Shape::Circle { radius },
                 false => Shape::Box { width: 2.0 * radius, height: radius * rng.random_range(0.1..2.0) },
             };
-            let (area, degrees) = (Area { center, shape, unit_meters: 1.0 }, radius / 111_000.0);
+            let area = Area { center, shape, unit_meters: 1.0 };
+            let degrees = radius / 111_000.0;
             let set = points_around(rng, center, 2.0 * degrees, 200);
             let set = Ranking::of(set.view());
             let inside = set.iter().filter(|(score, _)| area.meters_if_inside(Point::of_score(*score)).is_some());

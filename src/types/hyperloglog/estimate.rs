@@ -25,10 +25,13 @@ pub(crate) fn cardinality(registers: &Registers) -> u64 {
         if block == [0; 8] {
             histogram[0] += 8;
         } else {
-            block.iter().for_each(|rank| histogram[usize::from(*rank)] += 1);
+            for rank in block {
+                histogram[usize::from(*rank)] += 1;
+            }
         }
     }
-    let (m, count) = (REGISTERS as f64, |rank: usize| f64::from(histogram[rank]));
+    let m = REGISTERS as f64;
+    let count = |rank: usize| f64::from(histogram[rank]);
     let saturated = m * tau(1.0 - count(RANK_BITS + 1) / m);
     let sum = (1..=RANK_BITS).rfold(saturated, |sum, rank| (sum + count(rank)) / 2.0) + m * sigma(count(0) / m);
     (std::f64::consts::LOG2_E / 2.0 * m * m / sum).round() as u64
@@ -39,7 +42,8 @@ const TERMS: usize = 64;
 
 /// The correction for the fraction `x` of registers that are zero. At 1 it is large enough to make the estimate 0.
 fn sigma(mut x: f64) -> f64 {
-    let (mut sum, mut weight) = (x, 1.0);
+    let mut sum = x;
+    let mut weight = 1.0;
     for _ in 0..TERMS {
         x *= x;
         sum += x * weight;
@@ -50,7 +54,8 @@ fn sigma(mut x: f64) -> f64 {
 
 /// The correction for saturated registers, given the fraction `x` of the others.
 fn tau(mut x: f64) -> f64 {
-    let (mut sum, mut weight) = (1.0 - x, 1.0);
+    let mut sum = 1.0 - x;
+    let mut weight = 1.0;
     for _ in 0..TERMS {
         x = x.sqrt();
         weight /= 2.0;

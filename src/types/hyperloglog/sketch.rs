@@ -117,15 +117,20 @@ impl<'a> Sketch<'a> {
     pub(crate) fn merge_into(&self, registers: &mut Registers) -> Result<(), ErrorText> {
         if self.is_dense() {
             for (four, bytes) in registers.chunks_exact_mut(4).zip(self.0[HEADER_BYTES..].chunks_exact(3)) {
-                four.iter_mut().zip(unpack(bytes)).for_each(|(register, rank)| *register = rank.max(*register));
+                for (register, rank) in four.iter_mut().zip(unpack(bytes)) {
+                    *register = rank.max(*register);
+                }
             }
             return Ok(());
         }
-        let (mut at, mut rest) = (HEADER_BYTES, &mut registers[..]);
+        let mut at = HEADER_BYTES;
+        let mut rest = &mut registers[..];
         while let Some(run) = run_at(&self.0, at) {
             let covered = rest.split_off_mut(..run.len).ok_or(CORRUPT)?;
             if run.rank > 0 {
-                covered.iter_mut().for_each(|register| *register = run.rank.max(*register));
+                for register in covered.iter_mut() {
+                    *register = run.rank.max(*register);
+                }
             }
             at = run.end;
         }
@@ -160,10 +165,13 @@ impl<'a> Sketch<'a> {
 
     /// Returns false, without a change, if the result is too large for the sparse format.
     fn raise_sparse(&mut self, mut index: usize, rank: u8) -> Result<bool, ErrorText> {
-        let (mut previous, mut at) = (HEADER_BYTES, HEADER_BYTES);
+        let mut previous = HEADER_BYTES;
+        let mut at = HEADER_BYTES;
         let mut run = run_at(&self.0, at).ok_or(CORRUPT)?;
         while index >= run.len {
-            (index, previous, at) = (index - run.len, at, run.end);
+            index -= run.len;
+            previous = at;
+            at = run.end;
             run = run_at(&self.0, at).ok_or(CORRUPT)?;
         }
         if run.rank < rank {

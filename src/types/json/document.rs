@@ -173,7 +173,8 @@ impl<'a> Document<'a> {
             let (position, member) = text::Members::of(object).enumerate().find(|(_, member)| member.name == name)?;
             return Some((position, member.value));
         };
-        let (names, hashed) = (self.0.section(NAMES), name_key(id, name));
+        let names = self.0.section(NAMES);
+        let hashed = name_key(id, name);
         for pair in names.range(names.search(&hashed).0..names.len()) {
             let mut key = Key::from_slice(id);
             key.extend_from_slice(pair.key.strip_prefix(&hashed[..])?);
@@ -214,11 +215,13 @@ impl<'a> Document<'a> {
         };
         let is_too_large = value.len() > ROOT_BYTES_MAX && matches!(value, [b'[' | b'{', ..]);
         let Some(id) = id_of(value) else { return (!is_too_large && is_canonical(value, depth)).then_some(()) };
-        let (range, is_object) = (range_of(self.pairs(), id), Kind::of(value) == Kind::Object);
+        let range = range_of(self.pairs(), id);
+        let is_object = Kind::of(value) == Kind::Object;
         (depth < DEPTH_MAX && !range.is_empty() && ids.insert(id)).then_some(())?;
         let mut next_sequence = 0;
         for (position, pair) in self.pairs().range(range).enumerate() {
-            let ((sequence, member), mut key) = (decode_member(pair.key, is_object), Key::from_slice(id));
+            let (sequence, member) = decode_member(pair.key, is_object);
+            let mut key = Key::from_slice(id);
             if is_object {
                 let is_named = Kind::of(member.name) == Kind::String && is_canonical(member.name, 0);
                 (is_named && sequence >= next_sequence && self.find(value, member.name)?.0 == position).then_some(())?;
@@ -240,9 +243,12 @@ const NUMBER_END: u64 = 1 << 62;
 
 /// Checks a document from an untrusted source.
 pub(crate) fn is_valid(collection: CollectionRef<'_>) -> bool {
-    let (document, mut counts, mut last_id) = (Document(collection), [0; 2], 0);
+    let document = Document(collection);
+    let mut counts = [0; 2];
+    let mut last_id = 0;
     for pair in document.pairs().iter() {
-        let (id, mut encoded) = (take_number(&mut &*pair.key).unwrap_or(NUMBER_END), Key::new());
+        let id = take_number(&mut &*pair.key).unwrap_or(NUMBER_END);
+        let mut encoded = Key::new();
         put_number(&mut encoded, id);
         if !(last_id..NUMBER_END).contains(&id) || !pair.key.starts_with(&encoded) {
             return false;

@@ -35,8 +35,11 @@ fn split(editor: &mut Editor<'_>, text: &mut &[u8], next_id: &mut u64) -> Key {
     put_number(&mut stored, *next_id);
     *next_id += 1;
     // The containers inside get higher IDs, so their pairs follow.
-    let (first, first_name) = (editor.section(MEMBERS).len(), editor.section(NAMES).len());
-    let (id, mut position, mut names) = (&stored[1..], 0, Vec::new());
+    let first = editor.section(MEMBERS).len();
+    let first_name = editor.section(NAMES).len();
+    let id = &stored[1..];
+    let mut position = 0;
+    let mut names = Vec::new();
     while text::take_separator(text) {
         let name = if is_object { text::take_name(text) } else { &[] };
         let is_large =
@@ -44,11 +47,15 @@ fn split(editor: &mut Editor<'_>, text: &mut &[u8], next_id: &mut u64) -> Key {
         let inner = is_large.then(|| split(editor, text, next_id));
         let value = if let Some(inner) = &inner { inner } else { text::take_value(text) };
         editor.insert(MEMBERS, first + position, &member_key(id, position as u64, Member { name, value }), b"");
-        names.extend(is_object.then(|| index_key(id, position as u64, name)));
+        if is_object {
+            names.push(index_key(id, position as u64, name));
+        }
         position += 1;
     }
     names.sort_unstable();
-    names.iter().enumerate().for_each(|(n, key)| editor.insert(NAMES, first_name + n, key, b""));
+    for (n, key) in names.iter().enumerate() {
+        editor.insert(NAMES, first_name + n, key, b"");
+    }
     stored
 }
 
@@ -68,8 +75,12 @@ fn free(editor: &mut Editor<'_>, value: &[u8]) {
     let Some(id) = id_of(value) else { return };
     let members = Document(editor.view()).members(value).filter(|member| id_of(member.value).is_some());
     let inner: Vec<Key> = members.map(|member| Key::from_slice(member.value)).collect();
-    [MEMBERS, NAMES].into_iter().for_each(|section| editor.remove(section, range_of(editor.section(section), id)));
-    inner.iter().for_each(|value| free(editor, value));
+    for section in [MEMBERS, NAMES] {
+        editor.remove(section, range_of(editor.section(section), id));
+    }
+    for value in &inner {
+        free(editor, value);
+    }
 }
 
 /// The pair that holds the value at a location.
@@ -85,7 +96,8 @@ struct Place<'a> {
 
 impl<'a> Place<'a> {
     fn of(document: Document<'a>, location: &[usize]) -> Self {
-        let (root, pairs) = (document.root(), document.0.section(MEMBERS));
+        let root = document.root();
+        let pairs = document.0.section(MEMBERS);
         let mut place = Self { section: ROOT, index: 0, key: root, stored: root, value: root };
         for position in location {
             let Some(id) = id_of(place.value) else {
@@ -109,7 +121,8 @@ pub(crate) fn value_at<'a>(document: Document<'a>, location: &[usize]) -> &'a [u
 /// Replaces the value at a location with canonical text.
 pub(crate) fn replace(editor: &mut Editor<'_>, location: &[usize], text: &[u8]) {
     let Place { section, index, key, stored, value } = Place::of(Document(editor.view()), location);
-    let (start, stored_start) = (value.as_ptr().addr() - key.as_ptr().addr(), key.len() - stored.len());
+    let start = value.as_ptr().addr() - key.as_ptr().addr();
+    let stored_start = key.len() - stored.len();
     let mut key = [&key[..start], text, &key[start + value.len()..]].concat();
     let old = id_of(value).map(|_| Key::from_slice(value));
     let bytes_max = if section == ROOT { ROOT_BYTES_MAX } else { TEXT_BYTES_MAX };
@@ -118,7 +131,9 @@ pub(crate) fn replace(editor: &mut Editor<'_>, location: &[usize], text: &[u8]) 
         key.extend_from_slice(&split);
     }
     editor.replace(section, index, &key, b"");
-    old.iter().for_each(|old| free(editor, old));
+    if let Some(old) = &old {
+        free(editor, old);
+    }
 }
 
 /// Replaces a range of the members of the container at a location. An object takes only new names, at its end.
@@ -134,28 +149,37 @@ pub(crate) fn splice(editor: &mut Editor<'_>, location: &[usize], range: Range<u
         let text = text::join(&[&old[..range.start], new, &old[range.end..]].concat(), is_object);
         return replace(editor, location, &text);
     };
-    let (pairs, all) = (editor.section(MEMBERS), range_of(editor.section(MEMBERS), &id));
+    let pairs = editor.section(MEMBERS);
+    let all = range_of(editor.section(MEMBERS), &id);
     if range.len() == all.len() {
         return replace(editor, location, &text::join(new, is_object));
     }
     let last = pairs.get(all.end - 1).map_or(0, |pair| decode_member(pair.key, is_object).0);
     let removed = all.start + range.start..all.start + range.end;
-    let (mut names, mut inner) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut inner = Vec::new();
     for (sequence, member) in pairs.range(removed.clone()).map(|pair| decode_member(pair.key, is_object)) {
-        names.extend(is_object.then(|| index_key(&id, sequence, member.name)));
+        if is_object {
+            names.push(index_key(&id, sequence, member.name));
+        }
         inner.extend(id_of(member.value).map(|_| Key::from_slice(member.value)));
     }
     editor.remove(MEMBERS, removed.clone());
-    names.iter().for_each(|key| _ = editor.delete(NAMES, key));
+    for key in &names {
+        editor.delete(NAMES, key);
+    }
     for (n, member) in new.iter().enumerate() {
-        let (split, sequence) = (store(editor, member.value, TEXT_BYTES_MAX), last + 1 + n as u64);
+        let split = store(editor, member.value, TEXT_BYTES_MAX);
+        let sequence = last + 1 + n as u64;
         let stored = Member { value: split.as_deref().unwrap_or(member.value), ..*member };
         editor.insert(MEMBERS, removed.start + n, &member_key(&id, sequence, stored), b"");
         if is_object {
             editor.put(NAMES, &index_key(&id, sequence, member.name), b"");
         }
     }
-    inner.iter().for_each(|value| free(editor, value));
+    for value in &inner {
+        free(editor, value);
+    }
 }
 
 /// Adds members at the end of the container at a location.

@@ -25,7 +25,8 @@ impl<'a> Selector<'a> {
             }
             Condition::Exists(term) => Ok(!self.evaluate(term, current)?.is_empty()),
             Condition::Compare(left, operator, right) => {
-                let (left, right) = (self.evaluate(left, current)?, self.evaluate(right, current)?);
+                let left = self.evaluate(left, current)?;
+                let right = self.evaluate(right, current)?;
                 let is_negated = matches!(operator, Operator::NotEqual);
                 for a in left {
                     for b in &right {
@@ -80,7 +81,8 @@ impl<'a> Selector<'a> {
         b: &[u8],
         is_strict: bool,
     ) -> Result<bool, ErrorText> {
-        let (document, kind) = (self.document, Kind::of(a));
+        let document = self.document;
+        let kind = Kind::of(a);
         self.charge(a.len().min(b.len()))?;
         if let Some((a, b)) = Number::of(a).zip(Number::of(b)) {
             let is_alike = matches!(a, Number::Integer(_)) == matches!(b, Number::Integer(_));

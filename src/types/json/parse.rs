@@ -55,7 +55,8 @@ impl Writer {
     /// A name that the last object repeats keeps its first place and gets its last value.
     fn remove_repeated_names(&mut self, start: usize) {
         let object = self.out.split_off(start);
-        let (mut members, mut places) = (Vec::<Member<'_>>::new(), BTreeMap::new());
+        let mut members = Vec::<Member<'_>>::new();
+        let mut places = BTreeMap::new();
         for member in Members::of(&object) {
             let place = *places.entry(member.name).or_insert(members.len());
             match members.get_mut(place) {
@@ -145,7 +146,8 @@ impl<'de> Visitor<'de> for &mut Writer {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
-        let (start, first_name) = (self.open(b'{').map_err(de::Error::custom)?, self.names.len());
+        let start = self.open(b'{').map_err(de::Error::custom)?;
+        let first_name = self.names.len();
         let mut name_start = self.out.len();
         while object.next_key_seed(&mut *self)?.is_some() {
             self.names.push(xxh3_64(&self.out[name_start..]));

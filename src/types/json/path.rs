@@ -114,7 +114,9 @@ impl<'a> Parser<'a> {
         let mut steps = Vec::from_iter(self.bare_step());
         loop {
             let descends = self.accept("..");
-            steps.extend(descends.then_some(Step::Descendants));
+            if descends {
+                steps.push(Step::Descendants);
+            }
             let has_dot = descends || self.accept(".");
             if self.accept("[") {
                 steps.push(self.bracketed_step()?);
@@ -149,7 +151,8 @@ impl<'a> Parser<'a> {
         }
         let first = self.index();
         if self.accept(":") {
-            let (start, end) = (first.unwrap_or(0), self.index().unwrap_or(i64::MAX));
+            let start = first.unwrap_or(0);
+            let end = self.index().unwrap_or(i64::MAX);
             let stride = if self.accept(":") { self.index().unwrap_or(1) } else { 1 };
             return Some(Step::Slice { start, end, stride: usize::try_from(stride).ok().filter(|it| *it > 0)? });
         }
@@ -163,7 +166,8 @@ impl<'a> Parser<'a> {
     /// Saturates. Takes nothing unless there is a number.
     fn index(&mut self) -> Option<i64> {
         let before = self.rest;
-        let (is_negative, digits) = (self.accept("-"), self.take_while(|it| it.is_ascii_digit()));
+        let is_negative = self.accept("-");
+        let digits = self.take_while(|it| it.is_ascii_digit());
         if digits.is_empty() {
             self.rest = before;
             return None;
@@ -175,7 +179,9 @@ impl<'a> Parser<'a> {
     /// Returns canonical text. A backslash may precede only the quote and another backslash.
     fn string(&mut self) -> Option<Vec<u8>> {
         self.skip_spaces();
-        let (mut chars, mut content, mut out) = (self.rest.chars(), String::new(), Vec::new());
+        let mut chars = self.rest.chars();
+        let mut content = String::new();
+        let mut out = Vec::new();
         let quote = chars.next().filter(|it| matches!(it, '"' | '\''))?;
         loop {
             content.push(match chars.next()? {
@@ -192,7 +198,8 @@ impl<'a> Parser<'a> {
     fn condition(&mut self) -> Option<Condition> {
         self.nesting += 1;
         (self.nesting <= NESTING_MAX).then_some(())?;
-        let (mut any, mut all) = (Vec::new(), Vec::new());
+        let mut any = Vec::new();
+        let mut all = Vec::new();
         loop {
             all.push(self.operand()?);
             if !self.accept("&&") {

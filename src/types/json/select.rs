@@ -77,7 +77,8 @@ impl<'a> Selector<'a> {
     pub(crate) fn locations(&mut self, steps: &[Step]) -> Result<Vec<Vec<usize>>, ErrorText> {
         let mut locations = Vec::new();
         for found in self.select_from(self.document.root(), steps, true)? {
-            let (mut location, mut link) = (Vec::new(), found.link);
+            let mut location = Vec::new();
+            let mut link = found.link;
             while let Some(&(container, position)) = self.parent_links.get(link) {
                 self.charge(0)?;
                 location.push(position);
@@ -106,7 +107,8 @@ impl<'a> Selector<'a> {
     }
 
     fn apply(&mut self, step: &Step, container: Match<'a>, found: &mut Found<'a>) -> Result<(), ErrorText> {
-        let (document, value) = (self.document, container.value);
+        let document = self.document;
+        let value = container.value;
         let is_array = Kind::of(value) == Kind::Array;
         self.charge(value.len())?;
         match step {
@@ -181,7 +183,9 @@ impl<'a> Selector<'a> {
             return Err(TOO_MANY.into());
         }
         found.matches.push(Match { value, link: if found.has_links { self.parent_links.len() } else { NO_LINK } });
-        self.parent_links.extend(found.has_links.then_some((container.link, position)));
+        if found.has_links {
+            self.parent_links.push((container.link, position));
+        }
         self.charge(0)
     }
 }

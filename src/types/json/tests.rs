@@ -31,8 +31,8 @@ impl Model {
                 (*["null", "true", "1", "2", "3", "2.0", "-0.5", "\"a\"", &long].choose(rng).unwrap()).into(),
             );
         }
-        let (is_object, len) =
-            (rng.random(), if depth == 1 && rng.random_bool(0.1) { 250 } else { rng.random_range(0..5) });
+        let is_object = rng.random();
+        let len = if depth == 1 && rng.random_bool(0.1) { 250 } else { rng.random_range(0..5) };
         let name = |n: usize| {
             if is_object { NAMES.get(n).map_or(format!("n{n}"), |name| (*name).into()) } else { String::new() }
         };
@@ -101,8 +101,11 @@ impl Model {
 type Positions = Box<dyn Fn(&Model) -> Vec<usize>>;
 
 fn random_step(rng: &mut SmallRng) -> (String, Positions) {
-    let (name, other) = (*NAMES.choose(rng).unwrap(), *NAMES.choose(rng).unwrap());
-    let (start, end, stride) = (rng.random_range(-5..5_i64), rng.random_range(-5..9_i64), rng.random_range(1..3));
+    let name = *NAMES.choose(rng).unwrap();
+    let other = *NAMES.choose(rng).unwrap();
+    let start = rng.random_range(-5..5_i64);
+    let end = rng.random_range(-5..9_i64);
+    let stride = rng.random_range(1..3);
     let position = move |value: &Model, name| value.members().iter().position(|(known, _)| known == name);
     let clamp =
         |index: i64, len: usize| (if index < 0 { index + len as i64 } else { index }).clamp(0, len as i64) as usize;
@@ -156,7 +159,9 @@ fn paths_select_what_the_model_does() {
     let mut selected = 0;
     for seed in 0..u64::from(cases(2_000)) {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (mut model, mut text, mut expected) = (Model::random(&mut rng, 4), "$".to_owned(), vec![Vec::new()]);
+        let mut model = Model::random(&mut rng, 4);
+        let mut text = "$".to_owned();
+        let mut expected = vec![Vec::new()];
         for _ in 0..rng.random_range(1..4) {
             let (step, positions) = random_step(&mut rng);
             if rng.random_bool(0.4) {
@@ -169,7 +174,8 @@ fn paths_select_what_the_model_does() {
             };
             expected = expected.iter().flat_map(&mut inside).collect();
         }
-        let (collection, steps) = (edit::build(model.text().as_bytes()), path::parse(text.as_bytes()).ok().unwrap());
+        let collection = edit::build(model.text().as_bytes());
+        let steps = path::parse(text.as_bytes()).ok().unwrap();
         let document = Document(collection.view());
         assert_eq!(Selector::new(document).locations(&steps).ok().unwrap(), expected, "seed {seed}: {text}");
         for (found, location) in Selector::new(document).values(&steps).ok().unwrap().iter().zip(&expected) {
@@ -190,13 +196,15 @@ fn edits_and_their_deltas_follow_the_model() {
         for step in 0..30 {
             let mut location = model.descendants(&[]).choose(&mut rng).unwrap().clone();
             location.truncate(rng.random_range(0..6));
-            let (new, mut log) = (Model::random(&mut rng, 2), Vec::new());
-            let (text, editor) = (new.text(), &mut collection.edit(Some(&mut log)));
+            let new = Model::random(&mut rng, 2);
+            let mut log = Vec::new();
+            let text = new.text();
+            let editor = &mut collection.edit(Some(&mut log));
             match (model.at(&location), rng.random_range(0..6)) {
                 (Model::Container { is_object, members }, 2..) => {
                     let [a, b] = [(); 2].map(|()| rng.random_range(0..=members.len()));
-                    let (name, adds) =
-                        (if *is_object { format!("s{step}") } else { String::new() }, rng.random_bool(0.7));
+                    let name = if *is_object { format!("s{step}") } else { String::new() };
+                    let adds = rng.random_bool(0.7);
                     let range = if *is_object && adds { members.len()..members.len() } else { a.min(b)..a.max(b) };
                     let quoted = if *is_object { format!("\"{name}\"") } else { String::new() };
                     let added =
@@ -248,7 +256,8 @@ fn a_large_document_is_compact_and_a_small_change_has_a_small_delta() {
         (format!("{{\"rows\":[{}]}}", join(5_000, &|n| format!("{{\"id\":{n},\"tags\":[\"a\"]}}"))), "$.rows[99].id"),
         (format!("[{}]", join(300, &|_| format!("[{}]", join(300, &|_| "7".into())))), "$[250][-1]"),
     ] {
-        let (mut collection, mut log) = (edit::build(text.as_bytes()), Vec::new());
+        let mut collection = edit::build(text.as_bytes());
+        let mut log = Vec::new();
         assert!(collection.memory() <= 3 * text.len(), "{path}: {} for {}", collection.memory(), text.len());
         let steps = path::parse(path.as_bytes()).ok().unwrap();
         let location = Selector::new(Document(collection.view())).locations(&steps).ok().unwrap().remove(0);

@@ -25,7 +25,8 @@ pub(super) fn value_len(text: &[u8]) -> Option<usize> {
     if !matches!(text.first()?, b'"' | b'[' | b'{') {
         return Some(text.iter().position(|byte| matches!(byte, b',' | b']' | b'}')).unwrap_or(text.len()));
     }
-    let (mut at, mut depth) = (0, 0_usize);
+    let mut at = 0;
+    let mut depth = 0_usize;
     loop {
         match text.get(at)? {
             b'"' => at += string_len(&text[at..])? - 1,
@@ -138,7 +139,8 @@ impl Spacing<'_> {
         if self.indent.is_empty() && self.newline.is_empty() && self.space.is_empty() {
             return Some(text.into());
         }
-        let (mut out, mut depth) = (Vec::new(), 0);
+        let mut out = Vec::new();
+        let mut depth = 0;
         while !text.is_empty() {
             let len = match text {
                 [b'"', ..] => string_len(text)?,
@@ -146,13 +148,16 @@ impl Spacing<'_> {
                 _ => 1,
             };
             let token = text.split_off(..len)?;
-            let (opens, closes) = (matches!(token, b"[" | b"{"), matches!(token, b"]" | b"}"));
+            let opens = matches!(token, b"[" | b"{");
+            let closes = matches!(token, b"]" | b"}");
             depth = depth + usize::from(opens) - usize::from(closes);
             (out.len() + depth * self.indent.len() <= bytes_max).then_some(())?;
             out.extend_from_slice(if closes { b"" } else { token });
             if opens || closes || token == b"," {
                 out.extend_from_slice(self.newline);
-                (0..depth).for_each(|_| out.extend_from_slice(self.indent));
+                for _ in 0..depth {
+                    out.extend_from_slice(self.indent);
+                }
             } else if token == b":" {
                 out.extend_from_slice(self.space);
             }

@@ -69,7 +69,9 @@ pub(super) fn take_number(input: &mut &[u8]) -> Option<u64> {
 /// leading one bits select a length of 1, 2, 4, 6 or 9 bytes.
 pub(super) fn pack<const N: usize>(numbers: [u64; N]) -> Buffer {
     let mut out = Buffer::new();
-    numbers.into_iter().for_each(|number| put_number(&mut out, number));
+    for number in numbers {
+        put_number(&mut out, number);
+    }
     out
 }
 
@@ -104,7 +106,8 @@ pub(crate) fn fields<'a>(stream: CollectionRef<'a>, entry: &'a [u8]) -> impl Ite
 
 /// Appends an entry. An entry that is added to an empty stream determines the shared field names.
 pub(crate) fn append(stream: &mut Editor<'_>, id: Id, fields: &[&[u8]]) {
-    let (fields, mut value) = (fields.iter().copied(), Buffer::new());
+    let fields = fields.iter().copied();
+    let mut value = Buffer::new();
     let mut is_shared = shared_names(stream.view()).eq(fields.clone().step_by(2));
     if !is_shared && stream.section(ENTRIES).is_empty() {
         put_strings(&mut value, fields.clone().step_by(2));
@@ -290,10 +293,9 @@ pub(super) fn shift_times(stream: &mut Editor<'_>, by_ms: i64) {
         let pairs = Vec::from_iter(stream.section(section).iter().map(|it| (it.key.to_vec(), unpack::<3>(it.value))));
         for (key, mut numbers) in pairs {
             // 0 means never, and an order of release is not a time.
-            numbers[times.clone()]
-                .iter_mut()
-                .filter(|at| **at >= RELEASE_ORDER_END)
-                .for_each(|at| *at = at.saturating_add_signed(by_ms));
+            for at in numbers[times.clone()].iter_mut().filter(|at| **at >= RELEASE_ORDER_END) {
+                *at = at.saturating_add_signed(by_ms);
+            }
             stream.put(section, &key, &pack(numbers));
         }
     }

@@ -95,13 +95,15 @@ pub(crate) fn remember(stream: &mut Editor<'_>, producer: &[u8], message: &[u8],
     for _ in 0..EXPIRED_PER_APPEND_MAX {
         let section = stream.section(PRODUCERS);
         let Some(oldest) = section.get(owned_by(section, BY_TIME).start) else { break };
-        let (old, owner) = (decode_id(oldest.key.get(1..).unwrap_or_default()), oldest.value.to_vec());
+        let old = decode_id(oldest.key.get(1..).unwrap_or_default());
+        let owner = oldest.value.to_vec();
         if !settings.has_expired(old, now) {
             break;
         }
         forget(stream, &owner, old);
     }
-    let (section, prefix) = (stream.section(PRODUCERS), key(BY_PRODUCER, producer, b""));
+    let section = stream.section(PRODUCERS);
+    let prefix = key(BY_PRODUCER, producer, b"");
     // No encoded number starts with this byte.
     let own = section.search(&prefix).0..section.search(&key(BY_PRODUCER, producer, &[0xff])).0;
     if let Some(oldest) = section.get(own.start).filter(|_| own.len() as u64 >= settings.ids_max.max(1)) {
@@ -120,8 +122,10 @@ pub(crate) fn put(stream: &mut Editor<'_>, producer: &[u8], message: &[u8], id: 
 
 /// The numbers of producers and of message IDs that have not expired.
 pub(crate) fn tracked(stream: CollectionRef<'_>, now: UnixMs) -> (usize, usize) {
-    let (section, settings) = (stream.section(PRODUCERS), Settings::load(stream));
-    let (mut producers, mut ids) = (std::collections::BTreeSet::new(), 0);
+    let section = stream.section(PRODUCERS);
+    let settings = Settings::load(stream);
+    let mut producers = std::collections::BTreeSet::new();
+    let mut ids = 0;
     for pair in section.range(owned_by(section, BY_TIME)) {
         if !settings.has_expired(decode_id(pair.key.get(1..).unwrap_or_default()), now) {
             producers.insert(pair.value);

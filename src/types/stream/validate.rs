@@ -29,14 +29,17 @@ fn is_packed<const N: usize>(bytes: &[u8]) -> bool {
 }
 
 fn groups_are_consistent(stream: CollectionRef<'_>) -> bool {
-    let (last_number, mut numbers) = (Header::load(stream).last_number, BTreeSet::new());
+    let last_number = Header::load(stream).last_number;
+    let mut numbers = BTreeSet::new();
     let mut is_unique = |number| (1..=last_number).contains(&number) && numbers.insert(number);
-    let (mut consumers, mut pending) = (0, 0);
+    let mut consumers = 0;
+    let mut pending = 0;
     let all_agree = stream.section(GROUPS).iter().map(Group::decode).all(|group| {
         is_unique(group.number)
             && group.consumers(stream).all(|Consumer { name, number, .. }| {
                 let mut owned = group.pending(stream, Some(number), Id::ZERO);
-                (consumers, pending) = (consumers + 1, pending + owned.len());
+                consumers += 1;
+                pending += owned.len();
                 is_unique(number)
                     && stream.section(CONSUMER_NAMES).search(&pack([number])).1 == Some(name)
                     && owned.all(|entry| entry.consumer == number)
@@ -54,7 +57,8 @@ mod tests {
 
     #[test]
     fn a_stream_is_invalid_without_any_section_but_its_entries() {
-        let (mut whole, id) = (Collection::new(CollectionType::Stream), Id::new(1, 1));
+        let mut whole = Collection::new(CollectionType::Stream);
+        let id = Id::new(1, 1);
         {
             let stream = &mut whole.edit(None);
             let group = Group { name: b"g", number: assign_number(stream), last_id: id, entries_read: None };

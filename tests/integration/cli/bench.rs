@@ -34,7 +34,11 @@ fn counts(report: &Json) -> (u64, u64, u64) {
 fn serve(mut each: impl FnMut(TcpStream) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("a local address").to_string();
-    std::thread::spawn(move || listener.incoming().flatten().for_each(&mut each));
+    std::thread::spawn(move || {
+        for item in listener.incoming().flatten() {
+            each(item);
+        }
+    });
     address
 }
 

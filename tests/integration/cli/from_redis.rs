@@ -19,7 +19,9 @@ fn run(root: &Path, line: &str) -> (i32, String) {
 
 fn folder(files: &[(&str, &str)]) -> tempfile::TempDir {
     let root = tempfile::tempdir().expect("a folder");
-    files.iter().for_each(|(name, text)| fs::write(root.path().join(name), text).expect("the file is written"));
+    for (name, text) in files.iter() {
+        fs::write(root.path().join(name), text).expect("the file is written");
+    }
     root
 }
 

@@ -158,7 +158,9 @@ fn many_tasks_share_few_connections() {
                 })
             })
             .collect();
-        join_all(tasks).await.into_iter().for_each(|task| task.expect("no task fails"));
+        for task in join_all(tasks).await {
+            task.expect("no task fails");
+        }
         for node in &nodes {
             let Value::Verbatim(list) = client.command(["CLIENT", "LIST"]).await.unwrap() else { panic!("no list") };
             let list = String::from_utf8_lossy(&list).into_owned();

@@ -54,7 +54,11 @@ fn a_cache_reaches_the_last_value_and_is_cleared_by_a_failure() {
     let mut client = tracker(&nodes[0], "");
     for key in ["a", "b", "c", "d"] {
         let mut writer = Client::of(&nodes[1].main);
-        let writes = std::thread::spawn(move || (1..=200).for_each(|n| drop(writer.ask(&format!("SET {key} {n}")))));
+        let writes = std::thread::spawn(move || {
+            for n in 1..=200 {
+                writer.ask(&format!("SET {key} {n}"));
+            }
+        });
         while read(&mut client, &format!("GET {key}")) != "200" {
             assert!(client.reply().starts_with("[invalidate"));
         }

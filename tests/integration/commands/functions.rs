@@ -86,7 +86,9 @@ fn every_primary_accepts_a_change_that_a_cluster_client_sends_to_all() {
         ("FUNCTION DELETE l".into(), "+OK", "-ERR Library not found"),
     ] {
         for expected in [reply, error] {
-            clients.iter_mut().for_each(|client| client.send(&[&command]));
+            for client in clients.iter_mut() {
+                client.send(&[&command]);
+            }
             assert_eq!(clients.iter_mut().map(Client::reply).collect::<Vec<_>>(), [expected; 3]);
         }
     }

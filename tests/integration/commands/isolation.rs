@@ -211,7 +211,9 @@ fn a_transaction_that_does_not_fit_applies_nothing() {
     let sets = |round| (0..20).map(|n| format!("SET {round}:{n} {value}")).collect::<Vec<_>>();
     let refused = (0..20).find(|round| {
         client.ask("MULTI");
-        sets(*round).iter().for_each(|set| assert_eq!(client.ask(set), "+QUEUED"));
+        for set in sets(*round).iter() {
+            assert_eq!(client.ask(set), "+QUEUED");
+        }
         client.ask("EXEC").contains("OOM")
     });
     assert_eq!(client.ask("DBSIZE"), format!(":{}", 20 * refused.expect("memory is limited")));
@@ -227,7 +229,9 @@ fn a_transaction_may_overwrite_more_than_the_free_memory() {
         let mut client = Client::of(&node.main);
         let sets = ["a", "b"].map(|key| format!("SET {key} {}", "x".repeat(10_000)));
         client.pipeline(&[&sets[0], &sets[1], "MULTI"]);
-        sets.iter().cycle().take(300).for_each(|set| assert_eq!(client.ask(set), "+QUEUED"));
+        for set in sets.iter().cycle().take(300) {
+            assert_eq!(client.ask(set), "+QUEUED");
+        }
         assert_eq!(client.ask("EXEC").matches("+OK").count(), 300, "{threads} threads, {eviction}");
     }
 }

@@ -55,7 +55,9 @@ fn a_huge_value_is_renamed_and_copied_across_partitions_on_every_replica() {
         ("RENAME renamed taken", "+QUEUED"),
         ("RPUSH older last", "+QUEUED"),
     ];
-    steps.iter().for_each(|(line, reply)| assert_eq!(client.ask(line), *reply, "{line}"));
+    for (line, reply) in steps.iter() {
+        assert_eq!(client.ask(line), *reply, "{line}");
+    }
     assert!(client.ask("EXEC").contains("1001"));
     for node in &nodes {
         let replies = Client::at(&node.main, "all").pipeline(&[
@@ -75,7 +77,9 @@ fn large_collections_pass_through_a_backup_and_an_rdb_file_in_parts() {
     let directory = tempfile::tempdir().expect("a directory");
     let [source, restored, imported] = ["source", "restored", "imported"].map(|name| strong_node(&directory, name));
     let mut client = Client::of(&source.main);
-    FILLS.iter().for_each(|template| fill(&mut client, template));
+    for template in FILLS.iter() {
+        fill(&mut client, template);
+    }
     client.pipeline(&[
         "COPY hash expiring",
         "HPEXPIREAT expiring 9999999999999 FIELDS 1 7",
@@ -106,7 +110,9 @@ fn large_collections_pass_through_a_backup_and_an_rdb_file_in_parts() {
         "PEXPIRETIME set",
     ];
     for node in [&restored, &imported] {
-        reads.iter().for_each(|read| assert!(Client::of(&node.main).ask(read) == client.ask(read), "{read}"));
+        for read in reads.iter() {
+            assert!(Client::of(&node.main).ask(read) == client.ask(read), "{read}");
+        }
     }
 }
 

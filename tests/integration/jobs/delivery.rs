@@ -163,7 +163,9 @@ fn a_hanging_endpoint_delays_no_other_route() {
     let (server, node) = (Server::new(), Node::start(&["0"]));
     let route = json!({"type": "http", "url": server.url(), "timeout": "10m", "concurrency": 3});
     create(&node, "PUT /v1/routes/hangs", &route);
-    (0..20).for_each(|n| schedule(&node, "hangs", &n.to_string()));
+    for n in 0..20 {
+        schedule(&node, "hangs", &n.to_string());
+    }
     let _unanswered = [(); 3].map(|()| server.request());
     fire(&node, "other", &server.route());
     let (stream, request) = server.request();

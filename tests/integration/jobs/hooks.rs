@@ -182,7 +182,9 @@ fn full_memory_refuses_jobs_and_hooked_writes_and_loses_nothing() {
         assert_eq!(command(&node, "EXISTS {t}"), ":1");
         assert_eq!(command(&node, "DEL h"), ":1");
         assert_eq!(count_jobs(&node, "c"), stored);
-        (0..5).for_each(|n| assert_eq!(node.http("DELETE", &format!("/v1/jobs/c/{n}")).0, 200));
+        for n in 0..5 {
+            assert_eq!(node.http("DELETE", &format!("/v1/jobs/c/{n}")).0, 200);
+        }
         create(&node, "PUT /v1/jobs/c/new", &job);
     }
 }

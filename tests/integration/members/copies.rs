@@ -116,7 +116,9 @@ fn assert_placed(nodes: &BTreeMap<&'static str, Node>, keys: &[String], copies: 
         let run = runs.iter().find(|run| run["last"].as_u64() >= Some(partition)).expect("all are there");
         let owners = run["replicas"].as_array().expect("a list");
         assert_eq!(owners.len(), copies);
-        owners.iter().for_each(|owner| *of.get_mut(owner.as_str().expect("text")).expect("a member") += 1);
+        for owner in owners.iter() {
+            *of.get_mut(owner.as_str().expect("text")).expect("a member") += 1;
+        }
     }
     until("every key is where it belongs and nowhere else", || {
         let held = |node: &Node| node.json("/v1/status")["keys"].as_u64();
@@ -150,7 +152,9 @@ fn a_rolling_restart_changes_the_number_of_copies_and_loses_nothing() {
         let written = writer.stop();
         assert!(written.len() == KEYS && written.values().all(|of| of.acknowledged > 0));
         assert_placed(&nodes, &names(KEYS), there_are);
-        nodes.values().for_each(|node| assert_no_lost_writes(node, &written));
+        for node in nodes.values() {
+            assert_no_lost_writes(node, &written);
+        }
     }
 }
 
@@ -171,7 +175,9 @@ fn joining_member_raises_the_replication_factor_from_one() {
     rolling_restart(&mut nodes, "3", &writer);
     let written = writer.stop();
     assert_placed(&nodes, &names(KEYS), 3);
-    nodes.values().for_each(|node| assert_no_lost_writes(node, &written));
+    for node in nodes.values() {
+        assert_no_lost_writes(node, &written);
+    }
 }
 
 #[test]

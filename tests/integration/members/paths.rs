@@ -30,7 +30,9 @@ fn outbound_only_members_are_full_replicas() {
     let nodes = behind_nat(&[]);
     for (n, node) in nodes.iter().enumerate() {
         let mut client = Client::at(&node.main, "all");
-        (0..30).for_each(|key| assert_eq!(client.ask(&format!("INCR k{key}")), format!(":{}", n + 1)));
+        for key in 0..30 {
+            assert_eq!(client.ask(&format!("INCR k{key}")), format!(":{}", n + 1));
+        }
     }
     let [public, a, b] = &nodes;
     for (from, to, path) in [(public, "a", "reversed"), (a, "p", "direct"), (a, "b", "relayed"), (b, "a", "relayed")] {
@@ -136,10 +138,14 @@ fn local_reads_use_the_replica_in_the_same_zone() {
     let local_reads = |node: &Node| parse_metrics(&node.http("GET", "/metrics").1)["trellis_local_reads_total"];
     let mut client = Client::of(&nodes[2].main);
     let read_all = |client: &mut Client, round: usize| {
-        (0..20).for_each(|key| assert_eq!(client.ask(&format!("GET k{key}")), round.to_string()));
+        for key in 0..20 {
+            assert_eq!(client.ask(&format!("GET k{key}")), round.to_string());
+        }
     };
     for round in 1..=2 {
-        (0..20).for_each(|key| assert_eq!(client.ask(&format!("SET k{key} {round}")), "+OK"));
+        for key in 0..20 {
+            assert_eq!(client.ask(&format!("SET k{key} {round}")), "+OK");
+        }
         until("every read is answered in the zone", || {
             let before = local_reads(&nodes[1]);
             read_all(&mut client, round);

@@ -25,7 +25,9 @@ fn contents() -> Vec<(Vec<u8>, Vec<u8>)> {
         add(b"empty", Vec::new());
         add(b"expiring", vec![b'e'; 300]);
         add(b"flags", vec![b'f'; 100]);
-        (0..20).for_each(|n| add(n.to_string().as_bytes(), format!("{n:02}").repeat(300).into_bytes()));
+        for n in 0..20 {
+            add(n.to_string().as_bytes(), format!("{n:02}").repeat(300).into_bytes());
+        }
     }
     pairs
 }

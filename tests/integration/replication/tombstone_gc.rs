@@ -136,13 +136,17 @@ impl World {
     /// Isolates a replica until the others forget it.
     fn leave(&mut self, n: usize) {
         self.away = Some(n);
-        self.replicas.iter_mut().for_each(|replica| replica.in_sync = [false; REPLICAS]);
+        for replica in self.replicas.iter_mut() {
+            replica.in_sync = [false; REPLICAS];
+        }
     }
 
     fn come_back(&mut self) {
         if let Some(n) = self.away.take() {
             self.replicas[n].store.mark_stale(partition(), self.now);
-            self.replicas.iter_mut().for_each(|replica| replica.in_sync = [false; REPLICAS]);
+            for replica in self.replicas.iter_mut() {
+                replica.in_sync = [false; REPLICAS];
+            }
             for other in (0..REPLICAS).filter(|other| *other != n) {
                 self.compare(n, other);
             }
@@ -153,7 +157,9 @@ impl World {
     fn restart(&mut self, n: usize) {
         self.in_flight.retain(|delivery| delivery.from != n && delivery.to != n);
         self.replicas[n].store = store(self.past.len() as u32 + 100 + n as u32, self.budget);
-        self.replicas.iter_mut().for_each(|replica| replica.in_sync = [false; REPLICAS]);
+        for replica in self.replicas.iter_mut() {
+            replica.in_sync = [false; REPLICAS];
+        }
         // The replica counts only after repair.
         for other in (0..REPLICAS).filter(|other| *other != n) {
             self.compare(n, other);
@@ -374,11 +380,16 @@ proptest! {
         events in prop::collection::vec(event(), 1..80),
     ) {
         let mut world = World::new(false);
-        events.into_iter().for_each(|event| world.apply_event(event));
+        for event in events {
+            world.apply_event(event);
+        }
         world.quiesce();
-        (0..3).for_each(|_| { world.compare_all(); });
+        for _ in 0..3 {
+            world.compare_all();
+        }
         let is_live = |entry: &Entry| matches!(&entry.body, Body::Live { deadline, .. } if deadline.is_none_or(|at| at > world.now));
-        let truth: BTreeMap<_, _> = world.truth.iter().filter(|(_, e)| is_live(e)).map(|(k, e)| (*k, e.clone())).collect();
+        let truth: BTreeMap<_, _> =
+            world.truth.iter().filter(|(_, e)| is_live(e)).map(|(k, e)| (*k, e.clone())).collect();
         for n in 0..REPLICAS {
             prop_assert_eq!(&world.shown(n), &truth, "replica {}", n);
         }
@@ -399,7 +410,9 @@ proptest! {
         events in prop::collection::vec(event(), 1..80),
     ) {
         let mut world = World::new(true);
-        events.into_iter().for_each(|event| world.apply_event(event));
+        for event in events {
+            world.apply_event(event);
+        }
         world.quiesce();
         let rounds = (0..10).find(|_| world.compare_all() == 0);
         prop_assert!(rounds.is_some(), "repair and eviction do not converge");

@@ -34,7 +34,9 @@ fn add_fields(node: &Node, level: &str, key: &str, fields: Range<usize>) {
 fn keep_last(mut nodes: Vec<Node>) -> Node {
     assert_eq!(count(&nodes, "checksum_mismatches"), 0.0);
     let last = nodes.pop().expect("a node");
-    nodes.iter().for_each(|node| node.signal("KILL"));
+    for node in nodes.iter() {
+        node.signal("KILL");
+    }
     last
 }
 
@@ -52,7 +54,11 @@ fn writes_replicate_only_their_changes() {
                 for node in &nodes {
                     let write =
                         move |n| run(node, level, &format!("HSET h f{n} {}\nSETRANGE s {n} {before}", node.main));
-                    scope.spawn(move || (0..20).map(write).for_each(drop));
+                    scope.spawn(move || {
+                        for item in (0..20).map(write) {
+                            drop(item);
+                        }
+                    });
                 }
             });
             ((sent() - before) / (3.0 * 40.0 * 2.0) < 300.0).then_some(())
@@ -87,7 +93,9 @@ fn paused_replica_fetches_the_values_it_missed() {
 fn joining_node_catches_up_with_a_busy_key() {
     let mut nodes = Node::cluster_with(2, &OPTIONS);
     add_fields(&nodes[0], "all", "h", 0..FIELDS);
-    (0..50).for_each(|n| add_fields(&nodes[0], "all", &format!("medium{n}"), 0..50));
+    for n in 0..50 {
+        add_fields(&nodes[0], "all", &format!("medium{n}"), 0..50);
+    }
     nodes.push(Node::start(&[&["0", nodes[0].main.as_str()], &OPTIONS[..]].concat()));
     let mut fields = FIELDS;
     std::thread::scope(|scope| {
@@ -101,7 +109,9 @@ fn joining_node_catches_up_with_a_busy_key() {
 
     let last = keep_last(nodes);
     assert_eq!(run(&last, "one", "HLEN h"), format!(":{}", fields - 1));
-    (0..50).for_each(|n| assert_eq!(run(&last, "one", &format!("HLEN medium{n}")), ":50"));
+    for n in 0..50 {
+        assert_eq!(run(&last, "one", &format!("HLEN medium{n}")), ":50");
+    }
 }
 
 #[test]
@@ -114,9 +124,13 @@ fn write_to_an_evicted_collection_keeps_its_elements() {
     }
     await_safe_to_stop(&nodes);
     let size = |n: usize| [5, 50, 700][n % 3];
-    (0..18).for_each(|n| add_fields(&nodes[0], "all", &format!("h{n}"), 0..size(n)));
+    for n in 0..18 {
+        add_fields(&nodes[0], "all", &format!("h{n}"), 0..size(n));
+    }
     for (added, level) in [(1, "one"), (2, "quorum")] {
-        (0..150).for_each(|n| drop(run(&nodes[0], "all", &format!("SET {level}{n} {n:030000}"))));
+        for n in 0..150 {
+            run(&nodes[0], "all", &format!("SET {level}{n} {n:030000}"));
+        }
         for n in 0..18 {
             let length = run(&nodes[2], level, &format!("HSET h{n} {level} 1\nHLEN h{n}"));
             assert_eq!(length, format!(":{}", size(n) + added), "h{n} at {level}");
@@ -128,7 +142,9 @@ fn write_to_an_evicted_collection_keeps_its_elements() {
 /// Runs `command KEY rest` for long keys that fill `partitions` partitions.
 fn for_keys(node: &Node, (command, rest): (&str, &str), numbers: Range<usize>, partitions: usize) {
     let commands: Vec<_> = numbers.map(|n| format!("{command} {{{}}}{n:0200} {rest}", n % partitions)).collect();
-    commands.chunks(250).for_each(|commands| drop(run(node, "all", &commands.join("\n"))));
+    for commands in commands.chunks(250) {
+        run(node, "all", &commands.join("\n"));
+    }
 }
 
 fn join(seed: &Node, options: &[&str]) -> Node {
@@ -179,7 +195,9 @@ fn new_owner_receives_every_kind_of_entry() {
     assert_eq!(run(&last, "one", "EXPIRETIME {0}expiring"), ":99999999999");
     assert_eq!(run(&last, "one", "HLEN {0}h"), format!(":{FIELDS}"));
     assert_eq!(run(&last, "one", "STRLEN {0}s"), ":2000001");
-    (100..800).step_by(20).for_each(|n| assert_eq!(run(&last, "one", &format!("BITPOS {{0}}{n:0200} 1")), ":79993"));
+    for n in (100..800).step_by(20) {
+        assert_eq!(run(&last, "one", &format!("BITPOS {{0}}{n:0200} 1")), ":79993");
+    }
 }
 
 #[test]

@@ -66,7 +66,9 @@ fn changes_apply_at_once_on_every_node() {
     set_user(&mut admin, "app off");
     assert!(!can_log_in(&nodes[1], "app new") && app.ask("LLEN app:list") == ":1");
     assert_eq!(admin.ask("ACL DELUSER app nobody app"), ":1");
-    [app, news, blocked].into_iter().for_each(expect_closed);
+    for item in [app, news, blocked] {
+        expect_closed(item);
+    }
     assert_eq!(observer.ask("ACL USERS"), "[default]");
 }
 

@@ -349,7 +349,9 @@ fn failed_logins_are_throttled_per_address() {
 fn native(node: &Node, hello: Hello<'_>, then: &[Message<'_>]) -> String {
     let mut sent = PREFACE.to_vec();
     sent.extend_from_slice(&to_bytes(&Message::Hello(hello)));
-    then.iter().for_each(|message| sent.extend_from_slice(&to_bytes(message)));
+    for message in then.iter() {
+        sent.extend_from_slice(&to_bytes(message));
+    }
     let (mut answer, mut response) = (bytes::BytesMut::from(&send_raw(&node.main, sent)[..]), String::new());
     while let Ok(Some(payload)) = cut(&mut answer, 1 << 20) {
         response.push_str(&format!("{:?}\n", decode(&payload).expect("a frame")));

@@ -125,7 +125,9 @@ fn damage(file: &Path, percent: usize) -> String {
     let mut bytes = fs::read(file).unwrap();
     let at = bytes.len() * percent / 100;
     let block = blocks(&bytes).into_iter().rfind(|block| *block <= at).unwrap_or(0);
-    bytes[at..at + 64].iter_mut().for_each(|byte| *byte = if *byte == 0 { 1 } else { 0 });
+    for byte in bytes[at..at + 64].iter_mut() {
+        *byte = if *byte == 0 { 1 } else { 0 };
+    }
     fs::write(file, bytes).unwrap();
     format!("{} is damaged at byte {block}", file.file_name().unwrap().display())
 }

@@ -177,15 +177,21 @@ fn three_nodes_killed_at_once_under_load_have_everything_acknowledged_and_need_n
                 scope.spawn(move || writer.write(address, acknowledged));
             }
             until("some writes", || (acknowledged.load(Ordering::Relaxed) > 150).then_some(()));
-            nodes.iter().for_each(|node| node.signal("KILL"));
-            nodes.drain(..).for_each(kill);
+            for node in nodes.iter() {
+                node.signal("KILL");
+            }
+            for node in nodes.drain(..) {
+                kill(node);
+            }
         });
         nodes = data_dirs.iter().zip(&addresses).map(|(data_dir, at)| restart(data_dir.path(), at, &options)).collect();
         // Alternate between checking immediately and after recovery.
         if round % 2 == 1 {
             await_settled(&nodes);
         }
-        writers.iter().for_each(|writer| writer.check(&nodes[round % 3].main));
+        for writer in writers.iter() {
+            writer.check(&nodes[round % 3].main);
+        }
     }
 }
 
@@ -201,7 +207,9 @@ fn two_of_three_that_return_take_writes_at_quorum_without_the_third() {
     await_settled(&nodes);
     assert_eq!(send_inline(&nodes[2].main, "TRELLIS CONSISTENCY quorum\r\nSET k before\r\n", 2), "+OK\r\n+OK\r\n");
     let addresses = addresses(&nodes);
-    nodes.drain(..).for_each(kill);
+    for node in nodes.drain(..) {
+        kill(node);
+    }
     let nodes: Vec<Node> = (0..2).map(|at| restart(data_dirs[at].path(), &addresses[at], &[])).collect();
     until("a write at quorum", || {
         let answer = send_inline(&nodes[1].main, "TRELLIS CONSISTENCY quorum\r\nAPPEND k -and-after\r\n", 2);
@@ -264,7 +272,9 @@ fn batch_reads_succeed_during_offload() {
         let sets: String = keys.map(|n| format!("SET k{n} {n}.{}\r\n", "v".repeat(2_000))).collect();
         assert_eq!(send_inline(main, &sets, 500), "+OK\r\n".repeat(500));
     };
-    (0..KEYS).step_by(500).for_each(set);
+    for item in (0..KEYS).step_by(500) {
+        set(item);
+    }
     let done = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for reader in 0..3 {

@@ -30,7 +30,9 @@ fn restart(dir: &TempDir, name: &str, [main, admin]: [String; 2], args: &[&str])
 
 fn fill(node: &Node) {
     let mut client = Client::at(&node.main, "all");
-    (0..KEYS).for_each(|n| assert_eq!(client.ask(&format!("SET k{n} v")), "+OK"));
+    for n in 0..KEYS {
+        assert_eq!(client.ask(&format!("SET k{n} v")), "+OK");
+    }
 }
 
 /// The folder that the node lists under `problems`. It must be the only one.

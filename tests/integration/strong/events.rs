@@ -37,7 +37,9 @@ fn create_keyspace(nodes: &mut [Node]) {
 fn subscriber(node: &Node, channels: &[&str]) -> Client {
     let mut client = Client::of(&node.main);
     assert_eq!(client.ask("CONFIG SET notify-keyspace-events KA"), "+OK");
-    channels.iter().for_each(|channel| drop(client.ask(&format!("SUBSCRIBE {channel}"))));
+    for channel in channels.iter() {
+        client.ask(&format!("SUBSCRIBE {channel}"));
+    }
     client
 }
 
@@ -87,7 +89,9 @@ fn an_uncommitted_write_causes_a_gap_and_no_event() {
     let mut writer = Client::of(&nodes[0].main);
     assert_eq!(writer.ask("SET s:b 1"), "+OK");
     assert_eq!(watch.next(), "set s:b");
-    nodes[1..].iter().for_each(|node| node.signal("STOP"));
+    for node in nodes[1..].iter() {
+        node.signal("STOP");
+    }
     let reply = writer.ask("EVAL \"redis.call('set', KEYS[1], 1) redis.call('publish', 'c', 'early')\" 1 s:a");
     // On a busy machine, the leader may step down before the script arrives.
     if !reply.ends_with("applied: no") {

@@ -16,7 +16,9 @@ impl Cluster {
     fn start(count: usize, options: &[&'static str]) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let mut cluster = Self { nodes: Vec::new(), directory, options: options.to_vec() };
-        (0..count).for_each(|_| cluster.add());
+        for _ in 0..count {
+            cluster.add();
+        }
         cluster
     }
 

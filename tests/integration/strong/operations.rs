@@ -26,7 +26,9 @@ impl Cluster {
         cluster.start(ids[0]);
         stdout_of(&cli(&cluster.any().main, &format!("keyspace create q --prefix q: --mode strong --shards {shards}")));
         cluster.increment();
-        ids[1..].iter().for_each(|id| cluster.start(id));
+        for id in ids[1..].iter() {
+            cluster.start(id);
+        }
         cluster.wait_for_voters();
         cluster
     }
@@ -69,7 +71,9 @@ impl Cluster {
 
     /// Waits until the running nodes are ready and are the voters of every group.
     fn wait_for_voters(&self) {
-        self.nodes.values().for_each(wait_until_ready);
+        for value in self.nodes.values() {
+            wait_until_ready(value);
+        }
         let is_current = |member: &Json| {
             member["voter"] == true && member["lag"] == 0 && self.nodes.contains_key(member["node"].as_str().unwrap())
         };

@@ -230,7 +230,9 @@ impl Host {
 
     pub(crate) fn step_system_clock(&self, ms: i64) {
         self.skew_ms.set(self.skew_ms.get() + ms);
-        self.handles.borrow().iter().for_each(|handles| handles.clock.step_system_clock(ms));
+        for handles in self.handles.borrow().iter() {
+            handles.clock.step_system_clock(ms);
+        }
     }
 
     pub(crate) fn is_frozen(&self) -> bool {

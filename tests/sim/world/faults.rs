@@ -64,8 +64,16 @@ impl Run {
             }
             Fault::CutOneWay(from, to) if from != to => self.cut(from, to),
             Fault::CutOneWay(..) => {}
-            Fault::Cut(links) => links.into_iter().for_each(|(from, to)| self.cut(from, to)),
-            Fault::Uncut(links) => links.into_iter().for_each(|(from, to)| self.uncut(from, to)),
+            Fault::Cut(links) => {
+                for (from, to) in links {
+                    self.cut(from, to);
+                }
+            }
+            Fault::Uncut(links) => {
+                for (from, to) in links {
+                    self.uncut(from, to);
+                }
+            }
             Fault::ExpectNoErrors(ms) => {
                 self.calm.push(self.sim.elapsed()..self.sim.elapsed() + Duration::from_millis(ms))
             }

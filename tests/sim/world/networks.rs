@@ -64,7 +64,9 @@ impl Run {
     pub(super) fn spread_out(&mut self) {
         let Some((delay, _)) = self.plan.distance else { return };
         for a in 0..self.hosts.len() {
-            (0..a).for_each(|b| self.sim.set_link_latency(name(a), name(b), delay));
+            for b in 0..a {
+                self.sim.set_link_latency(name(a), name(b), delay);
+            }
         }
     }
 

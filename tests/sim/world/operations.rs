@@ -135,18 +135,22 @@ impl Run {
     pub(super) fn run_procedure(&mut self, procedure: Procedure) {
         let up: Vec<usize> = (0..self.hosts.len()).filter(|n| self.hosts[*n].up.get()).collect();
         match procedure {
-            Procedure::RollingRestart => up.into_iter().for_each(|n| {
-                self.await_safe_to_stop(n);
-                let starts = self.hosts[n].starts.get();
-                self.apply_fault(Fault::Restart(n));
-                self.await_condition("a restart", |run| run.hosts[n].starts.get() > starts);
-            }),
-            Procedure::ReplaceAll => up.into_iter().for_each(|n| {
-                self.await_safe_to_stop(n);
-                self.apply_fault(Fault::LoseDisk(n, false));
-                self.restart(n, false);
-                self.await_ready(n);
-            }),
+            Procedure::RollingRestart => {
+                for n in up {
+                    self.await_safe_to_stop(n);
+                    let starts = self.hosts[n].starts.get();
+                    self.apply_fault(Fault::Restart(n));
+                    self.await_condition("a restart", |run| run.hosts[n].starts.get() > starts);
+                }
+            }
+            Procedure::ReplaceAll => {
+                for n in up {
+                    self.await_safe_to_stop(n);
+                    self.apply_fault(Fault::LoseDisk(n, false));
+                    self.restart(n, false);
+                    self.await_ready(n);
+                }
+            }
             Procedure::Grow => {
                 self.restart(self.plan.nodes, false);
                 self.await_ready(self.plan.nodes);

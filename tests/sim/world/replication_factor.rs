@@ -66,7 +66,9 @@ impl Plan {
 impl Run {
     /// Starts a rolling restart with a new replication factor.
     pub(super) fn roll(&mut self, copies: Replication) {
-        self.hosts.iter().for_each(|host| host.copies.set(copies));
+        for host in self.hosts.iter() {
+            host.copies.set(copies);
+        }
         self.rolling = Some(RollingRestart { left: (0..self.hosts.len()).rev().collect(), away: None });
     }
 

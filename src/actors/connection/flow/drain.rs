@@ -90,7 +90,9 @@ async fn wait_for_clients(handles: &Handles) {
 /// Makes RESP and memcached connections check whether they should close. Returns how many are open.
 fn wake_clients(Connections { context }: &mut Connections) -> usize {
     let clients = context.clients.borrow();
-    clients.values().for_each(|entry| entry.wake());
+    for entry in clients.values() {
+        entry.wake();
+    }
     clients.values().filter(|entry| entry.is_stock_client()).count()
 }
 

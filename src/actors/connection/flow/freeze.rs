@@ -1,7 +1,5 @@
 //! Closes the client connections whose requests must not run after the node was frozen.
 
-use tokio::task::AbortHandle;
-
 use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::actors::runtime::freeze_guard::Verdict;
 use crate::base::counters::Counter;
@@ -28,11 +26,15 @@ pub(in crate::actors::connection) fn close_replaced(context: &ConnectionContext,
     if std::mem::replace(handled, clock.freezes().latest().replaced) != *handled {
         let clients = context.clients.borrow();
         let clients = clients.values().filter(|entry| entry.is_client() && !entry.is_sentinel());
-        clients.filter(|entry| entry.freeze.is_replaced(clock)).for_each(|entry| close(context, entry));
+        for entry in clients.filter(|entry| entry.freeze.is_replaced(clock)) {
+            close(context, entry);
+        }
     }
 }
 
 fn close(context: &ConnectionContext, entry: &ConnectionState) {
     context.count(Counter::ConnectionsFrozen);
-    entry.task.borrow().iter().for_each(AbortHandle::abort);
+    if let Some(task) = &*entry.task.borrow() {
+        task.abort();
+    }
 }

@@ -11,8 +11,8 @@ use crate::protocol::resp::value::Value;
 /// The options for the connection's next batch.
 #[inline]
 pub(in crate::actors::connection) fn options(entry: &ConnectionState, names_level: bool) -> ClientOptions {
-    let (is_strict, is_on_replica_port) =
-        (entry.order.get() == PipelineOrder::Strict, entry.service == Service::Replica);
+    let is_strict = entry.order.get() == PipelineOrder::Strict;
+    let is_on_replica_port = entry.service == Service::Replica;
     ClientOptions { names_level, is_strict, is_on_replica_port, holder: None }
 }
 

@@ -128,10 +128,12 @@ const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Pauses clients at startup until the node reaches a replica of every partition, and has the current catalog.
 /// Otherwise reads would miss existing keys, writes would go to the wrong node, and functions would be unknown.
 pub fn pause_until_connected(handles: &Handles) {
-    let (pause, remaining) =
-        (handles.clock.allow(STARTUP_PAUSE_MAX, 12), handles.clock.allow(REMAINING_MEMBERS_MAX, 3));
+    let pause = handles.clock.allow(STARTUP_PAUSE_MAX, 12);
+    let remaining = handles.clock.allow(REMAINING_MEMBERS_MAX, 3);
     let until = handles.pause_clients(pause, false);
-    let (view, services, catalog) = (handles.view.clone(), handles.services().clone(), handles.catalog().clone());
+    let view = handles.view.clone();
+    let services = handles.services().clone();
+    let catalog = handles.catalog().clone();
     spawn(async move {
         let wait_for = async |limit, condition: &dyn Fn(&View) -> bool| {
             let _ = tokio::time::timeout(limit, wait_until(STARTUP_POLL_INTERVAL, &|| condition(&view.load()))).await;

@@ -210,9 +210,13 @@ mod tests {
     #[test]
     fn batches_grow_only_when_they_are_used_and_their_replies_are_small() {
         let mut size = BatchSize::FIRST;
-        (0..20).for_each(|_| size.adapt(1, 5));
+        for _ in 0..20 {
+            size.adapt(1, 5);
+        }
         assert_eq!(size.get(), FIRST_BATCH_OPS);
-        (0..20).for_each(|_| size.adapt(size.get(), 5_000));
+        for _ in 0..20 {
+            size.adapt(size.get(), 5_000);
+        }
         assert_eq!(size.get(), BATCH_OPS_MAX);
         size.adapt(2, 128 * MIB);
         assert_eq!(size.get(), 1);

@@ -60,7 +60,8 @@ async fn execute_buffered(
         let commands = decode_batch(context, entry, state);
         if !commands.is_empty() {
             entry.wait_state.set(WaitState::Processing);
-            let (count, before) = (commands.len(), state.out.remaining());
+            let count = commands.len();
+            let before = state.out.remaining();
             if !execute(context, entry, commands, &mut state.out).await {
                 return false;
             }
@@ -76,7 +77,8 @@ async fn execute_buffered(
 /// Decodes and authorizes a batch. A login ends it because the rights change, and STAT because it must not see the
 /// effects of later commands.
 fn decode_batch(context: &ConnectionContext, entry: &ConnectionState, state: &mut IoState<Decoder>) -> Vec<Command> {
-    let (now, needs_login) = (context.handles.clock.wall_ms(), entry.session.borrow().login().needs_auth());
+    let now = context.handles.clock.wall_ms();
+    let needs_login = entry.session.borrow().login().needs_auth();
     let mut commands = Vec::new();
     state.has_deferred = false;
     while !state.has_deferred
@@ -107,11 +109,14 @@ async fn execute(
     if drain::must_close(context, entry) {
         return false;
     }
-    let (now, started) = (context.now(), context.handles.clock.monotonic());
+    let now = context.now();
+    let started = context.handles.clock.monotonic();
     context.counters.borrow_mut().add(Counter::Commands, commands.len() as u64);
     let closes = commands.last().is_some_and(|last| matches!(last.action, Action::Quit | Action::HangUp(_)));
     let names: Vec<_> = commands.iter().map(|command| command.name).collect();
-    let (mut requests, mut pending, mut bytes) = (Vec::with_capacity(names.len()), Vec::with_capacity(names.len()), 0);
+    let mut requests = Vec::with_capacity(names.len());
+    let mut pending = Vec::with_capacity(names.len());
+    let mut bytes = 0;
     for Command { name, action, responder } in commands {
         entry.session.borrow_mut().note(name, now);
         if responder.is_too_large {

@@ -119,7 +119,8 @@ async fn execute_buffered(
         if !commands.is_empty() {
             entry.wait_state.set(WaitState::Processing);
             auth::authorize_memcached(context, entry, &mut commands);
-            let (ops, before) = (commands.iter().map(Command::ops).sum(), state.out.remaining());
+            let ops = commands.iter().map(Command::ops).sum();
+            let before = state.out.remaining();
             if !execute(context, entry, &mut commands, &mut state.out).await {
                 return false;
             }

@@ -161,7 +161,8 @@ fn authorize_forward(user: &User, payload: &Bytes, forward: &Forward<'_>) -> Res
         if !user.has_rules() {
             return access::key(user, op.key, op.act.writes());
         }
-        let (key, value) = (frame::lend(payload, op.key), frame::lend(payload, op.value));
+        let key = frame::lend(payload, op.key);
+        let value = frame::lend(payload, op.value);
         equivalents::operation(user, &Op { key, act: op.act, value })
     })
 }

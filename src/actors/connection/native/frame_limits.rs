@@ -73,13 +73,16 @@ mod tests {
 
     fn of(lengths: &[usize]) -> ReplyBuf {
         let mut replies = ReplyBuf::new(Wire::Resp2);
-        lengths.iter().for_each(|length| replies.reply(ReplyRef::Shared(&Bytes::from(vec![b'v'; *length]))));
+        for length in lengths {
+            replies.reply(ReplyRef::Shared(&Bytes::from(vec![b'v'; *length])));
+        }
         replies
     }
 
     #[test]
     fn replies_that_fit_stay_as_they_are() {
-        let (mut before, all) = (of(&[10, 90_000]), of(&[10, 90_000]));
+        let mut before = of(&[10, 90_000]);
+        let all = of(&[10, 90_000]);
         let mut after = replies(all, &[false, true], 91_000);
         assert_eq!(after.copy_to_bytes(after.remaining()), before.copy_to_bytes(before.remaining()));
     }

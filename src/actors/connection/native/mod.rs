@@ -333,8 +333,8 @@ async fn write(
 ) -> Result<(), CloseReason> {
     let mut chunks = Vec::new();
     while answers.take(&mut chunks).await {
-        let (began, is_huge) =
-            (context.handles.clock.monotonic(), chunks.iter().any(|it| it.len() >= HUGE_VALUE_BYTES));
+        let began = context.handles.clock.monotonic();
+        let is_huge = chunks.iter().any(|it| it.len() >= HUGE_VALUE_BYTES);
         entry.stalled.set(Some(began));
         let wrote = |bytes: usize| {
             if is_huge && entry.is_peer() {
@@ -359,7 +359,8 @@ mod tests {
 
     #[test]
     fn rejection_logging_is_rate_limited() {
-        let (last, start) = (Cell::new(None), Instant::now());
+        let last = Cell::new(None);
+        let start = Instant::now();
         let at = |ms| log_due(&last, start + Duration::from_millis(ms));
         assert_eq!([at(0), at(1), at(9_999), at(10_000), at(10_001)], [true, false, false, true, false]);
     }

@@ -41,7 +41,8 @@ handlers!(
         let permit = ConnectionPermit::acquire(self.context.handles.census.clone());
         let Some((stream, permit)) = stream.zip(permit.filter(|permit| permit.set_role(Role::Peer))) else { return };
         let (entry, registration) = self.register(&stream, Service::Main, permit);
-        let (context, served) = (self.context.clone(), entry.clone());
+        let context = self.context.clone();
+        let served = entry.clone();
         let task = spawn(async move {
             super::serve_frames(&context, &served, stream, buf).await;
             drop(registration);

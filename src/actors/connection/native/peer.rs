@@ -58,7 +58,8 @@ pub(super) fn handle_frame(
         }
         return decoded.map(|(id, request)| super::locks::serve(context, id, request, answers.begin(0)));
     }
-    let (context, message) = (context.clone(), frame::decode(&payload)?);
+    let context = context.clone();
+    let message = frame::decode(&payload)?;
     // Requests that wait for other nodes are bounded by permits instead. They must not block reading those nodes'
     // frames.
     let work = answers.begin(if matches!(message, Message::Replicate { .. }) { payload.len() } else { 0 });
@@ -85,7 +86,8 @@ pub(super) fn handle_frame(
                 return Err(FrameError::Malformed("too many operations".into()));
             }
             let writes: Vec<bool> = forward.ops.iter().map(|(_, op)| op.act.writes()).collect();
-            let ((ops, holder), bytes) = (forward.split_holder(), payload.len());
+            let (ops, holder) = forward.split_holder();
+            let bytes = payload.len();
             let mut batch = peer_batch(&context, entry, &payload, forward, ops);
             let left = Duration::from_millis(start_by.saturating_sub(context.now()));
             batch.anywhere = matches!(message, Message::Relay { .. });
@@ -183,10 +185,12 @@ fn peer_batch(
     forward: &Forward<'_>,
     sent: &[(u64, OpRef<'_>)],
 ) -> PeerBatch {
-    let (mut ops, mut requests) = (Vec::with_capacity(sent.len()), Vec::with_capacity(sent.len()));
+    let mut ops = Vec::with_capacity(sent.len());
+    let mut requests = Vec::with_capacity(sent.len());
     let router = auth::router_of(entry, forward.router);
     for (sequence, op) in sent {
-        let (key, value) = (frame::lend(payload, op.key), frame::lend(payload, op.value));
+        let key = frame::lend(payload, op.key);
+        let value = frame::lend(payload, op.value);
         ops.push(Op { key, act: op.act, value });
         requests.push((*sequence != 0).then_some(RequestId { router, sequence: *sequence }));
     }
@@ -212,7 +216,8 @@ async fn coordinate(
     holder: Option<RequestId>,
     bytes: usize,
 ) -> Result<ReplyBuf, Misdirected> {
-    let (count, wire) = (batch.ops.len(), batch.wire);
+    let count = batch.ops.len();
+    let wire = batch.wire;
     let refused = |text: &str| Ok(ReplyBuf::errors(wire, count, text));
     if count == 0 {
         return Ok(ReplyBuf::new(wire));
@@ -434,7 +439,8 @@ async fn serve_quorum_read(
     };
     let first = keys.first().map_or(0, |asked| shard(asked.key.0));
     if local.stores.len() == 1 || keys.iter().all(|asked| shard(asked.key.0) == first) {
-        let (questions, requests) = (keys.iter().map(question).collect(), requests.iter().map(|(_, id)| *id).collect());
+        let questions = keys.iter().map(question).collect();
+        let requests = requests.iter().map(|(_, id)| *id).collect();
         let read = store::QuorumRead { ballot: store::Ballot::Of(ballot), questions, requests };
         return Ok(local.stores[first].send(read).await?);
     }
@@ -463,7 +469,8 @@ async fn serve_quorum_read(
     for (read_reply, indexes) in found.await {
         let read_reply = read_reply?;
         for ((held, known), index) in read_reply.held.into_iter().zip(read_reply.known).zip(indexes) {
-            (all.held[index], all.known[index]) = (held, known);
+            all.held[index] = held;
+            all.known[index] = known;
         }
         all.answered.extend(read_reply.answered);
     }

@@ -11,7 +11,8 @@ pub(super) async fn answer(
     request: PeerRequest<'_>,
     reply: &impl Fn(Answer<'_>),
 ) {
-    let (handles, user) = (&context.handles, || entry.session.borrow().login().user().cloned());
+    let handles = &context.handles;
+    let user = || entry.session.borrow().login().user().cloned();
     let encoded = |result: Result<Vec<u8>, &str>| match result {
         Ok(response) => reply(Answer::Reply(&response)),
         Err(line) => reply(Answer::Failed(line)),

@@ -86,7 +86,8 @@ fn differences(ours: &[u8], theirs: &[u8], agreed: bool) -> Answer<'static> {
 }
 
 async fn digests(context: &ConnectionContext, request: &Digests<'_>) -> Result<Answer<'static>, Failed> {
-    let (partitions, node) = (partitions(request.partitions)?, request.node.parse().map_err(|_| NOT_PARTITIONS)?);
+    let partitions = partitions(request.partitions)?;
+    let node = request.node.parse().map_err(|_| NOT_PARTITIONS)?;
     let free = context.handles.sync.send(LockForRepair { node, partitions }).await?;
     let mut found = context.handles.local.digests(free, request.recent).await?.into_iter().peekable();
     let digest = |partition| found.next_if(|(at, _)| *at == partition).map(|(_, digest)| digest);
@@ -130,7 +131,8 @@ async fn slice(
     count: u16,
     reply: &impl Fn(Answer<'_>),
 ) -> Result<(), Failed> {
-    let (store, count) = (local.store_of(partition), count.clamp(1, DISTANT_SLICE_ENTRIES_MAX).into());
+    let store = local.store_of(partition);
+    let count = count.clamp(1, DISTANT_SLICE_ENTRIES_MAX).into();
     let (keys, next) = read_store(store, move |core, now| core.slice_keys(partition, from, count, now)).await?;
     let held = store.send(Peek(keys.clone())).await?.map_err(|_| UNREAD)?;
     let next = keys.get(held.len()).map(|unread| position(unread)).or(next);

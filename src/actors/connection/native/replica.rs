@@ -40,7 +40,8 @@ pub(in crate::actors::connection) fn merge(
         let merges = stores.zip(shards).filter_map(|(store, records)| Some(store.send(records?)));
         // If a store has stopped, the node is shutting down and must not acknowledge.
         let Ok(results) = try_join_all(merges).await else { return };
-        let (mut newer, mut refused) = (Vec::new(), Vec::new());
+        let mut newer = Vec::new();
+        let mut refused = Vec::new();
         for merged in results {
             newer.extend(merged.newer);
             refused.extend(merged.refused);

@@ -49,7 +49,9 @@ impl ResponseQueue {
     pub(in crate::actors::connection) fn send(&self, answer: Bytes) {
         if !self.is_closed.get() {
             self.bytes.set(self.bytes.get() + answer.len());
-            self.backlog.iter().for_each(|backlog| backlog.set(self.bytes.get()));
+            if let Some(backlog) = &self.backlog {
+                backlog.set(self.bytes.get());
+            }
             self.waiting.borrow_mut().push(answer);
             self.queued.notify_one();
         }
@@ -113,7 +115,9 @@ impl InFlightFrame {
 
     /// Appends the buffers of one answer.
     pub(in crate::actors::connection) fn send_parts(&self, parts: Vec<Bytes>) {
-        parts.into_iter().for_each(|part| self.send(part));
+        for part in parts {
+            self.send(part);
+        }
     }
 }
 

@@ -39,7 +39,9 @@ impl StaleKeys {
         if other.all {
             self.add_all();
         }
-        other.keys.iter().for_each(|key| self.add(key));
+        for key in &other.keys {
+            self.add(key);
+        }
     }
 
     pub(in crate::actors::connection) fn is_empty(&self) -> bool {

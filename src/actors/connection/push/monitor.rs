@@ -54,7 +54,8 @@ pub(in crate::actors::connection) fn start(
     context: &ConnectionContext,
     entry: &ConnectionState,
 ) -> Result<Value, ErrorText> {
-    let (monitors, mut session) = (&context.handles.services().monitors, entry.session.borrow_mut());
+    let monitors = &context.handles.services().monitors;
+    let mut session = entry.session.borrow_mut();
     let monitor = Mailbox::of(entry).zip(entry.task.borrow().clone()).ok_or("ERR MONITOR needs a Redis connection")?;
     if session.is_in_transaction() {
         return Err("ERR MONITOR isn't allowed for DENY BLOCKING client".into());
@@ -70,7 +71,9 @@ pub(in crate::actors::connection) fn stop(context: &ConnectionContext, entry: &C
     let mut session = entry.session.borrow_mut();
     if std::mem::take(&mut session.is_monitor) {
         context.handles.services().monitors.update(|monitors| drop(monitors.remove(&session.id())));
-        entry.mailbox.get().into_iter().for_each(|mailbox| mailbox.post(|mail| mail.lines.clear()));
+        if let Some(mailbox) = entry.mailbox.get() {
+            mailbox.post(|mail| mail.lines.clear());
+        }
     }
 }
 

@@ -105,7 +105,9 @@ fn ending(entry: &ConnectionState) -> Option<Unsubscribe> {
 
 /// Removes all subscriptions of a closed connection.
 pub(in crate::actors::connection) fn end(context: &ConnectionContext, entry: &ConnectionState) {
-    ending(entry).into_iter().for_each(|ending| context.handles.hub.do_send(ending));
+    if let Some(ending) = ending(entry) {
+        context.handles.hub.do_send(ending);
+    }
 }
 
 /// Removes all subscriptions without confirmations, and appends the messages already received.

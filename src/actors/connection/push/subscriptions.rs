@@ -46,7 +46,9 @@ pub async fn subscribers(handles: &Handles, kind: Kind, names: &[Bytes]) -> Resu
     let remote = query_peers(handles, &ask, read).await?;
     let mut sums = handles.hub.send(Counts(kind, names.to_vec())).await.map_err(|_| MemberUnreachable)?;
     for counts in remote {
-        sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum = sum.saturating_add(count));
+        for (sum, count) in sums.iter_mut().zip(counts) {
+            *sum = sum.saturating_add(count);
+        }
     }
     Ok(sums)
 }

@@ -187,7 +187,8 @@ impl Client<'_, '_> {
         tried: Option<&[usize]>,
         deadline: Option<Instant>,
     ) -> Result<ReplyBuf, Interrupted> {
-        let (context, mut ids) = (self.context, vec![None; waits.len()]);
+        let context = self.context;
+        let mut ids = vec![None; waits.len()];
         for (n, op) in command.last_entry_reads() {
             let mut reply = self.attempt(op).await;
             ErrorText::check(&reply)?;
@@ -199,7 +200,9 @@ impl Client<'_, '_> {
             let check = check.filter(|check| deadline.is_none_or(|deadline| *check < deadline));
             let signal = match self.wait(poll_fn(|cx| waiter.poll(cx.waker())), check.or(deadline)).await {
                 Err(Interrupted::TimedOut) if check.is_some() => {
-                    waits.iter().for_each(|wait| waiter.repeat(wait));
+                    for wait in waits {
+                        waiter.repeat(wait);
+                    }
                     continue;
                 }
                 Err(Interrupted::TimedOut) => break,
@@ -232,7 +235,8 @@ impl Client<'_, '_> {
             if !is_strong || command.is_plain_pop() && waiter.was_empty(wait) {
                 continue;
             }
-            let (op, sequence) = (command.attempt(n, ids[n].as_deref())?, context.handles.services().next_ticket());
+            let op = command.attempt(n, ids[n].as_deref())?;
+            let sequence = context.handles.services().next_ticket();
             if op.act.writes() && !self.is_held(&op) {
                 self.check_rules(original)?;
                 let reply = self.attempt(op).await;
@@ -248,7 +252,8 @@ impl Client<'_, '_> {
     /// Returns true if an attempt must wait. A node that is about to stop pops nothing: a worker such as Celery's
     /// records a popped job on another connection, and loses the job if that connection closes first.
     fn is_held(&self, op: &Op) -> bool {
-        let (writes, drain) = (op.act.writes(), &self.context.handles.services().drain);
+        let writes = op.act.writes();
+        let drain = &self.context.handles.services().drain;
         pause::blocks(self.context, writes) || writes && self.socket.is_some() && drain.has_begun()
     }
 

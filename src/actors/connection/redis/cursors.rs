@@ -24,7 +24,8 @@ pub(super) fn open(
     options: CursorOptions,
     draw: u64,
 ) -> Result<Page, ErrorText> {
-    let (services, clock) = (handles.services().clone(), handles.clock);
+    let services = handles.services().clone();
+    let clock = handles.clock;
     let limits =
         CursorLimits { draw, now: clock.unix_ms(), bytes_max: 2 * result_bytes_max(handles.live.memory.spare_bytes()) };
     let page = lock(&services.cursors).open(index, all, options, limits)?;
@@ -47,7 +48,8 @@ pub(super) async fn execute(handles: &Handles, command: CursorCommand) -> Option
     if let Some(page) = execute_here(handles, command) {
         return Some(page);
     }
-    let (view, call) = (handles.view.load_full(), PeerRequest::Cursor(&encode_payload(&command)).to_call());
+    let view = handles.view.load_full();
+    let call = PeerRequest::Cursor(&encode_payload(&command)).to_call();
     let ask = async |peer| {
         let answer = timeout(REQUEST_TIMEOUT, call_peer(&handles.local.replications[0], peer, call.clone())).await;
         decode_payload::<Option<Page>>(frame::decode_reply(&answer.ok()?.ok()?)?).ok()?

@@ -40,7 +40,8 @@ pub(in crate::actors::connection) async fn batch(
     let parse_context = Context { now, value_bytes_max: context.handles.settings.value_bytes_max };
     let mut run = leading.unwrap_or_else(|| PendingBatch::new(commands.len(), entry, begun));
     let slowlog_enabled = context.handles.live.slower_than().is_some();
-    let (is_monitored, mut replies) = (context.handles.services().monitors.any(), entry.session.borrow().replies());
+    let is_monitored = context.handles.services().monitors.any();
+    let mut replies = entry.session.borrow().replies();
     // Collects the replies suppressed by `CLIENT REPLY`.
     let mut suppressed = ReplyBuf::new(out.wire());
     let mut was_replying = replies == Replies::On;
@@ -74,7 +75,8 @@ pub(in crate::actors::connection) async fn batch(
             if !Box::pin(client.execute(command, op, &mut run)).await {
                 return false;
             }
-            (replies, now) = (entry.session.borrow().replies(), context.now());
+            replies = entry.session.borrow().replies();
+            now = context.now();
             continue;
         }
         let out = if is_replying { &mut *out } else { &mut suppressed };
@@ -96,7 +98,8 @@ pub(in crate::actors::connection) async fn batch(
                     return false;
                 }
                 // The command may have changed the session's consistency level.
-                (run.level, replies) = (None, entry.session.borrow().replies());
+                run.level = None;
+                replies = entry.session.borrow().replies();
                 if skips && replies == Replies::SkipNext {
                     continue;
                 }

@@ -36,7 +36,8 @@ pub(super) fn leading_requests(
     entry: &ConnectionState,
     commands: RawCommands<'_>,
 ) -> Option<PendingBatch> {
-    let (session, handles) = (entry.session.borrow(), &context.handles);
+    let session = entry.session.borrow();
+    let handles = &context.handles;
     let user = session.login().user().map(AsRef::as_ref);
     let is_restricted = session.is_subscribed() || session.login().needs_auth() || user.is_some_and(User::has_rules);
     let is_observed = handles.services().monitors.any() || handles.services().pause_state.is_set();
@@ -49,8 +50,8 @@ pub(super) fn leading_requests(
     let parse_context = Context { now, value_bytes_max: handles.settings.value_bytes_max };
     let parser =
         Parser { context, parse_context, user, database: session.database(), is_read_only: session.is_read_only };
-    let (mut run, has_slowlog) =
-        (PendingBatch::new(commands.len(), entry, begun), handles.live.slower_than().is_some());
+    let mut run = PendingBatch::new(commands.len(), entry, begun);
+    let has_slowlog = handles.live.slower_than().is_some();
     for raw in commands.iter() {
         let bytes @ ..HUGE_VALUE_BYTES = raw.bytes() else { break };
         let Some(command) = parser.parse(raw, &mut run) else { break };
@@ -94,7 +95,9 @@ impl Parser<'_> {
         }
         let mut args = ArgRefs::new();
         if command.is_generic() || command.keys.is_none() {
-            raw.args().for_each(|arg| args.push(arg));
+            for arg in raw.args() {
+                args.push(arg);
+            }
         }
         if command.keys.is_none() {
             let request = scripts::cached_call(self.context, command, &args, self.user, self.database, run)?;

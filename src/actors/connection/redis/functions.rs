@@ -33,7 +33,8 @@ pub(super) struct Staged {
 
 /// This node's libraries. Each arbiter decodes them once per change.
 fn current(context: &ConnectionContext) -> Rc<Libraries> {
-    let (catalog, mut cached) = (context.handles.catalog().load(), context.libraries.borrow_mut());
+    let catalog = context.handles.catalog().load();
+    let mut cached = context.libraries.borrow_mut();
     if cached.revision != catalog.revision(Section::Libraries) {
         *cached = Rc::new(Libraries::of(&catalog));
     }
@@ -86,7 +87,8 @@ pub(super) async fn execute(
             members::kill(context, Kind::Function).await
         }
         Subcommand::Change(change) => {
-            let (edit, handles) = (prepare(context, entry, command, change).await?, &context.handles);
+            let edit = prepare(context, entry, command, change).await?;
+            let handles = &context.handles;
             let changes = |catalog: &Catalog| edit.changes(catalog, &is_repeat(context));
             handles.change_catalog(NoChange::Succeeds, &changes).await?;
             handles.services().library_changes.forget(&edit);
@@ -152,7 +154,8 @@ async fn prepare(
 
 /// Runs a library's top level on another thread. A node loads one library at a time, which bounds the memory.
 async fn load(context: &ConnectionContext, source: Bytes) -> Result<Library, ErrorText> {
-    let (turn, clock) = (context.handles.services().library_loading.clone().lock_owned().await, context.handles.clock);
+    let turn = context.handles.services().library_loading.clone().lock_owned().await;
+    let clock = context.handles.clock;
     let loading = spawn_blocking(move || {
         let _turn = turn;
         Library::load(source, &|| clock.unix_us())

@@ -80,9 +80,11 @@ async fn process_input(
             return false;
         }
         let ops_max = login::ops_max(entry, &mut state.decoder).min(state.batch_size.get());
-        let (mut leading, mut found) = (None, 0);
+        let mut leading = None;
+        let mut found = 0;
         let decoded = state.decoder.decode_with(&mut state.buf, ops_max, &mut commands, |raw| {
-            (leading, found) = (fast_path::leading_requests(context, entry, raw), raw.len());
+            leading = fast_path::leading_requests(context, entry, raw);
+            found = raw.len();
             leading.as_ref().map_or(0, |run| run.requests.len())
         });
         let buffered = state.buf.len();

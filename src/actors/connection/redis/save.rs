@@ -33,6 +33,8 @@ pub(super) async fn sync_log(context: &ConnectionContext) -> Result<(), ErrorTex
 /// Starts to replace the log with a snapshot.
 pub(super) fn rewrite_log(context: &ConnectionContext) -> Result<Value, ErrorText> {
     context.handles.disk.as_ref().ok_or(NO_DATA_DIR)?.request_snapshot();
-    context.handles.groups().into_iter().for_each(|groups| groups.request_snapshots());
+    if let Some(groups) = context.handles.groups() {
+        groups.request_snapshots();
+    }
     Ok(Value::simple("Background append only file rewriting started"))
 }

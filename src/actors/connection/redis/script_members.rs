@@ -127,7 +127,8 @@ fn ask_members(
     action: u8,
     payload: &[u8],
 ) -> FuturesUnordered<impl Future<Output = Option<Bytes>> + use<>> {
-    let (view, call) = (context.handles.view.load(), Call::ask(&Ask::Script(&[&[action], payload].concat())));
+    let view = context.handles.view.load();
+    let call = Call::ask(&Ask::Script(&[&[action], payload].concat()));
     let peers = members(&view).filter(|(.., is_alive)| *is_alive);
     let wait = context.handles.clock.round_trip.link_stall();
     peers.map(|(peer, ..)| context.handles.call_peer(peer, call.clone(), wait)).collect()

@@ -67,7 +67,8 @@ pub(crate) fn local_facts(clock: Clock, view: &View, live: &RuntimeSettings) -> 
 impl Node for ScriptNode {
     fn info(&self, sections: Sections) -> String {
         let Some(live) = self.live.upgrade() else { return String::new() };
-        let (view, memory) = (self.view.load(), live.memory.total());
+        let view = self.view.load();
+        let memory = live.memory.total();
         let facts = InfoFacts {
             trellis_node_id: self.node_id.clone(),
             tcp_port: self.port,
@@ -87,7 +88,9 @@ impl Node for ScriptNode {
 
     fn show_calls(&self, lines: &[u8]) {
         if let Some(services) = self.services.upgrade() {
-            String::from_utf8_lossy(lines).lines().for_each(|line| services.monitors.post(self.clock.wall_us(), line));
+            for line in String::from_utf8_lossy(lines).lines() {
+                services.monitors.post(self.clock.wall_us(), line);
+            }
         }
     }
 }

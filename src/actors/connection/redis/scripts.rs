@@ -60,7 +60,8 @@ pub(super) async fn resolve_queued(
 ) -> Result<(), &'static str> {
     // Commands that change the session split the transaction.
     let omits_sources = context.handles.view.load().supports(Feature::LongRequests) && !taken.changes_session();
-    let (mut sources, mut staged) = (Sources::default(), None);
+    let mut sources = Sources::default();
+    let mut staged = None;
     for queued in &mut taken.queue {
         if changes_libraries(queued.command) {
             if let Some((_, args)) = queued.parsed.clone().as_mut().ok().and_then(take_deferred)
@@ -139,7 +140,8 @@ async fn eval(
     }
     let session = entry.session.borrow();
     let mut call = invocation(command, &script, (keys, values), session.login().user().map(Arc::as_ref))?;
-    let (handles, is_untouched) = (&context.handles, session.is_untouched);
+    let handles = &context.handles;
+    let is_untouched = session.is_untouched;
     let monitor = if handles.services().monitors.any() { handles.identity.node.as_str().as_bytes() } else { b"" };
     let is_read_only = session.is_read_only && call.writes;
     call.writes &= !is_read_only;
@@ -224,7 +226,9 @@ fn route(
     authorize: impl FnOnce(&Request) -> Result<(), ErrorText>,
 ) -> Result<Request, ErrorText> {
     let view = context.handles.view.load();
-    let (keyspaces, keys, arena) = (&view.keyspaces, call.keys, &mut *context.arena.borrow_mut());
+    let keyspaces = &view.keyspaces;
+    let keys = call.keys;
+    let arena = &mut *context.arena.borrow_mut();
     let (home, declared) = declared_keys(keyspaces, database, keys, view.supports(Feature::Transactions));
     let mut request = Request::One(call.to_op(&declared, arena));
     if call.user.is_some() && !keys.is_empty() {

@@ -103,7 +103,8 @@ pub(super) async fn resolve_queued(
 
 impl Call<'_> {
     fn authorize(&self, definition: &Definition, access: KeyAccess) -> Result<(), ErrorText> {
-        let (session, index) = (self.entry.session.borrow(), (&*definition.name, &*definition.prefixes));
+        let session = self.entry.session.borrow();
+        let index = (&*definition.name, &*definition.prefixes);
         session.login().user().map_or(Ok(()), |user| access::index(user, self.command, index, access))
     }
 
@@ -138,7 +139,8 @@ impl Call<'_> {
     /// Returns the stores' replies. `args` start with the name of the index.
     async fn run(&self, verb: Verb, args: &[Bytes]) -> Result<(Arc<Definition>, Plan, Vec<search::Reply>), ErrorText> {
         for _ in 0..ATTEMPTS_MAX {
-            let (definition, all) = (self.find(&args[0]).await?, self.context.handles.catalog().indexes());
+            let definition = self.find(&args[0]).await?;
+            let all = self.context.handles.catalog().indexes();
             let is_current = || all.load().get(&args[0]).is_some_and(|it| it.revision == definition.revision);
             let plan = Plan::parse(&definition, verb, &args[1..])?;
             let replies = self.sources(&definition)?.run(verb, &args[1..], plan.uses_scores(), &is_current).await?;
@@ -150,10 +152,12 @@ impl Call<'_> {
     }
 
     async fn query(&self, verb: Verb, args: &[Bytes]) -> Result<Value, ErrorText> {
-        let ((definition, plan, replies), handles, wire) =
-            (self.run(verb, args).await?, &self.context.handles, self.wire);
+        let (definition, plan, replies) = self.run(verb, args).await?;
+        let handles = &self.context.handles;
+        let wire = self.wire;
         let is_large = replies.iter().map(search::Reply::len).sum::<usize>() > INLINE_RESULTS_MAX;
-        let (clock, bytes_max) = (handles.clock, search::result_bytes_max(handles.live.memory.spare_bytes()));
+        let clock = handles.clock;
+        let bytes_max = search::result_bytes_max(handles.live.memory.spare_bytes());
         let merge = move || {
             let deadline = clock.unix_ms() + plan.timeout_ms;
             plan.merge(replies, wire, &Budget::new(&|| clock.unix_ms() >= deadline, bytes_max))
@@ -198,7 +202,8 @@ impl Call<'_> {
         let definition = self.find(name).await?;
         self.authorize(&definition, KeyAccess::READ_WRITE)?;
         let query = ["*", "NOCONTENT", "LIMIT", "0", FOUND_KEYS_MAX].map(Bytes::from);
-        let (query, mut left) = ([std::slice::from_ref(name), &query].concat(), u64::MAX);
+        let query = [std::slice::from_ref(name), &query].concat();
+        let mut left = u64::MAX;
         while left > 0 {
             let (searched, _, replies) = self.run(Verb::Search, &query).await?;
             if searched.id() != definition.id() {

@@ -169,7 +169,8 @@ async fn execute_session(
 /// Without a replica port, ioredis sees in `INFO` the role that Sentinel reports, as in release 0.3.0. With
 /// `role: "slave"` it rejects a server that calls itself a master, and without Sentinel it ignores the role.
 pub(super) fn role(context: &ConnectionContext, entry: &ConnectionState, is_info: bool) -> Role {
-    let (handles, session) = (&context.handles, entry.session.borrow());
+    let handles = &context.handles;
+    let session = entry.session.borrow();
     let state = &handles.services().sentinel;
     let follows_sentinel =
         is_info && state.replica_address.get().is_none() && session.lib_name().starts_with(b"ioredis");

@@ -43,7 +43,9 @@ impl ErrorCounts {
 
     fn merge(mut self, other: Self) -> Self {
         fn add<K: Ord>(sum: &mut VecMap<K, u64>, part: VecMap<K, u64>) {
-            part.into_iter().for_each(|(key, count)| *sum.entry(key).or_default() += count);
+            for (key, count) in part {
+                *sum.entry(key).or_default() += count;
+            }
         }
         add(&mut self.codes, other.codes);
         add(&mut self.rejected, other.rejected);
@@ -94,13 +96,16 @@ pub(super) fn run_id(Handles { identity, .. }: &Handles) -> String {
 
 /// Collects what `INFO`, `MEMORY STATS` and `LASTSAVE` have in common.
 async fn collect(context: &ConnectionContext) -> (InfoFacts, Details, Latencies) {
-    let (Handles { live, clock, .. }, services) = (&context.handles, context.handles.services());
-    let (deadline, mut report) = (clock.monotonic() + REQUEST_TIMEOUT, context.handles.report().await);
+    let Handles { live, clock, .. } = &context.handles;
+    let services = context.handles.services();
+    let deadline = clock.monotonic() + REQUEST_TIMEOUT;
+    let mut report = context.handles.report().await;
     // A store on another thread may be running a slow command. Without it, the node would look empty.
     while report.silent.contains(&"store") && !clock.is_past(deadline) && !context.is_stopping() {
         report = context.handles.report().await;
     }
-    let (memory, counters) = (live.memory.total(), report.counters.since(&live.baseline().counters));
+    let memory = live.memory.total();
+    let counters = report.counters.since(&live.baseline().counters);
     let [_, input_bytes_per_s, output_bytes_per_s] = services.rates.get();
     // A working log saves continuously. Otherwise the last save is the start, as in Redis.
     let is_saving = report.disk.as_ref().is_some_and(|disk| disk.error.is_none());
@@ -183,7 +188,8 @@ fn command_lines(mut latencies: Latencies, baseline: &Latencies, errors: &ErrorC
     let mut text = "# Commandstats\r\n".to_owned();
     for (name, total) in latencies {
         let histogram = total.since(&baseline.get(name).copied().unwrap_or_default());
-        let (calls, usec) = (histogram.count(), histogram.sum_us);
+        let calls = histogram.count();
+        let usec = histogram.sum_us;
         let [rejected, failed] =
             [&errors.rejected, &errors.failed].map(|counts| counts.get(name).copied().unwrap_or(0));
         if calls + rejected + failed > 0 {

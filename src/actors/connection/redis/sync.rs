@@ -102,10 +102,13 @@ async fn relay(
     header: &mut Option<String>,
     out: &mut ReplyBuf,
 ) -> io::Result<String> {
-    let (handles, args) = (&context.handles, ["export", "-", "--format", "rdb"].map(Path::new));
+    let handles = &context.handles;
+    let args = ["export", "-", "--format", "rdb"].map(Path::new);
     let mut cli = LocalCli::start(handles, &args, handles.live.data_dir.as_deref())?;
-    let (mut file, mut chunk) = (cli.take_stdout(), BytesMut::with_capacity(CHUNK_BYTES));
-    let (mut finish, mut output) = (pin!(cli.finish(handles)), None);
+    let mut file = cli.take_stdout();
+    let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
+    let mut finish = pin!(cli.finish(handles));
+    let mut output = None;
     poll_fn(|cx| {
         if output.is_none()
             && let Poll::Ready(finished) = finish.as_mut().poll(cx)

@@ -162,7 +162,9 @@ async fn watch(context: &Rc<ConnectionContext>, entry: &ConnectionState, keys: V
         return out.push_error(WATCH_FAILED.as_bytes());
     };
     let mut transaction = entry.transaction.borrow_mut();
-    keys.iter().zip(seen).for_each(|(key, seen)| transaction.watch(key, seen));
+    for (key, seen) in keys.iter().zip(seen) {
+        transaction.watch(key, seen);
+    }
     out.reply(ReplyRef::Ok);
 }
 
@@ -325,7 +327,8 @@ async fn interleave(
         *answers = replies;
         return (true, first);
     }
-    let (mut open, mut at) = (true, first);
+    let mut open = true;
+    let mut at = first;
     for (upto, queued) in local_commands {
         answers.append(&replies, at..upto);
         at = upto;

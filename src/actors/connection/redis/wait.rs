@@ -22,7 +22,8 @@ const LEADERLESS: &str = "ERR unknown command 'WAITAOF': it needs strong mode wi
 
 /// Syncs the logs of all shards. Replies with 1 if their leaders have, and with the lowest number of followers that have.
 pub(super) async fn wait_for_disks(context: &ConnectionContext, action: &SessionCommand) -> Result<Value, ErrorText> {
-    let (handles, keyspaces) = (&context.handles, context.handles.view.load().keyspaces.clone());
+    let handles = &context.handles;
+    let keyspaces = context.handles.view.load().keyspaces.clone();
     let (Some(groups), false) = (handles.groups(), keyspaces.has_leaderless_keys()) else {
         return Err(LEADERLESS.into());
     };

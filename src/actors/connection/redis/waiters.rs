@@ -149,7 +149,9 @@ impl Drop for Waiter<'_> {
         self.entry.session.borrow_mut().is_blocked = false;
         update(self.handles, &mut |state, events| {
             state.commands.remove(&self.waits[0].ticket);
-            self.waits.iter().for_each(|wait| state.queues.leave(wait, events));
+            for wait in self.waits {
+                state.queues.leave(wait, events);
+            }
         });
     }
 }
@@ -160,7 +162,8 @@ pub(in crate::actors::connection) fn renew(handles: &Handles) {
 
 /// Changes the state, and tells the replicas of the keys.
 fn update(handles: &Handles, change: &mut dyn FnMut(&mut State, &mut Events)) {
-    let (mut state, mut events) = (lock(&handles.services().blocked.0), Events::new());
+    let mut state = lock(&handles.services().blocked.0);
+    let mut events = Events::new();
     change(&mut state, &mut events);
     if !events.is_empty() && handles.is_paused(true) {
         // Paused clients must not delay those of other nodes.
@@ -171,15 +174,23 @@ fn update(handles: &Handles, change: &mut dyn FnMut(&mut State, &mut Events)) {
     for kind in [WaitEvent::Ended, WaitEvent::FoundNothing, WaitEvent::Waiting] {
         let mut by_peer: VecMap<PeerIx, Vec<Wait>> = VecMap::new();
         for (_, wait) in events.iter().filter(|(event, _)| *event == kind) {
-            let add = |peer| by_peer.entry(peer).or_default().push(wait.clone());
+            let mut add = |peer| by_peer.entry(peer).or_default().push(wait.clone());
             match view.keyspaces.scope(&wait.key) {
-                Scope::Partition(partition) => view.route(partition).replicas().for_each(add),
+                Scope::Partition(partition) => {
+                    for replica in view.route(partition).replicas() {
+                        add(replica);
+                    }
+                }
                 Scope::Group(group) => {
-                    wanted_nodes(&view, group).iter().filter_map(|node| Some(view.find(node)?.0)).for_each(add)
+                    for node in wanted_nodes(&view, group).iter().filter_map(|node| Some(view.find(node)?.0)) {
+                        add(node);
+                    }
                 }
             }
         }
-        by_peer.iter().for_each(|(peer, waits)| send(handles, *peer, kind, waits));
+        for (peer, waits) in &by_peer {
+            send(handles, *peer, kind, waits);
+        }
     }
 }
 

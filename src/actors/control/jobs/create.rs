@@ -136,7 +136,9 @@ pub(crate) async fn put_all(
         return Err(too_many_jobs());
     }
     let now = records.0.clock.wall_ms();
-    let (mut summaries, mut ops, mut routes) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut summaries = Vec::new();
+    let mut ops = Vec::new();
+    let mut routes = BTreeSet::new();
     for (index, spec) in specs.enumerate() {
         let (id, job) =
             spec.and_then(|spec| validate(spec, &records.0.view.load(), now)).map_err(|error| error.at(index))?;
@@ -165,7 +167,8 @@ pub(crate) async fn put_all(
 /// Returns a result for each operation. After a failure it starts no more batches, since each could time out.
 async fn store(records: Records<'_>, ops: &[Op]) -> Vec<Result<SystemReply>> {
     let mut results = Vec::with_capacity(ops.len());
-    let (mut window, mut fastest) = (WINDOW_MIN, Duration::MAX);
+    let mut window = WINDOW_MIN;
+    let mut fastest = Duration::MAX;
     while let Some(group) = ops[results.len()..].chunks(window).next() {
         let started = records.0.clock.monotonic();
         // Jobs with the same ID must be stored in order.

@@ -51,7 +51,8 @@ pub(crate) fn parse(id: &str, body: &[u8], created_ms: UnixMs) -> Result<Hook> {
     let mut fields = Fields::new(parse_body(body)?, None)?;
     fields.same_as_path("id", id)?;
     fields.raw("warning");
-    let (prefix, route) = (fields.take("prefix").text("prefix", PREFIX_BYTES_MAX)?, fields.take("route").id("route")?);
+    let prefix = fields.take("prefix").text("prefix", PREFIX_BYTES_MAX)?;
+    let route = fields.take("route").id("route")?;
     let events =
         fields.read("events", "an array with one or more of set, del and expired", |given: Vec<EventKind>| {
             (!given.is_empty()).then(|| ALL_EVENTS.into_iter().filter(|kind| given.contains(kind)).collect())

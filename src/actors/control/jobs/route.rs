@@ -130,8 +130,12 @@ fn validate(spec: RouteSpec) -> Result<Route> {
 fn without_credentials(mut route: Route) -> Route {
     if let Target::Http { url, secret, headers } = &mut route.target {
         *url = redact(url);
-        secret.iter_mut().for_each(Vec::clear);
-        headers.values_mut().for_each(|value| *value = REDACTED.into());
+        for item in secret.iter_mut() {
+            item.clear();
+        }
+        for value in headers.values_mut() {
+            *value = REDACTED.into();
+        }
     }
     route
 }

@@ -44,7 +44,8 @@ pub(crate) async fn resolve_abandoned(handles: Handles) {
 
 /// Returns when each inactive rule counts as abandoned. A rule that is not in `known` gets `allowed` from now.
 fn next_deadlines(handles: &Handles, known: &VecMap<u64, Instant>, allowed: Duration) -> VecMap<u64, Instant> {
-    let (view, now) = (handles.view.load(), handles.clock.monotonic());
+    let view = handles.view.load();
+    let now = handles.clock.monotonic();
     let heartbeats = std::mem::take(&mut handles.live.keyspaces.lock().heartbeats);
     let deadline = |id| heartbeats.get(&id).map(|at| *at + SILENCE_MAX).or(known.get(&id).copied());
     let inactive = view.keyspaces.all().filter(|rule| !rule.is_active && rule.id != FORMING);

@@ -70,15 +70,18 @@ async fn update(handles: &Handles, old: &Keyspace, new: Keyspace) -> Result<()> 
     push(handles).await?;
     let id = old.id;
     let set_options = move |rule: &mut Keyspace| {
-        (rule.consistency, rule.evict) = (new.consistency, new.evict);
-        (rule.history, rule.signers) = (new.history, new.signers);
+        rule.consistency = new.consistency;
+        rule.evict = new.evict;
+        rule.history = new.history;
+        rule.signers = new.signers;
     };
     change_rules(handles, move |rules| rules.update(id, set_options)).await?.then_some(()).ok_or_else(dropped)?;
     push(handles).await.map_err(in_doubt)
 }
 
 pub(super) async fn delete(handles: Handles, rule: Arc<Keyspace>, force: bool) -> Result<()> {
-    let (change, id) = (Change::new(&handles), rule.id);
+    let change = Change::new(&handles);
+    let id = rule.id;
     let force = force && !rule.is_built_in();
     if rule.is_built_in() && handles.view.load().rules.final_built_in().is_some() {
         return Err(Error::conflict("the rule of strong mode cannot be dropped; restore a backup into a new cluster"));
@@ -91,7 +94,11 @@ pub(super) async fn delete(handles: Handles, rule: Arc<Keyspace>, force: bool) -
         let lock = Keyspace { shards: 0, ..Keyspace::clone(&rule) };
         let lock = change.lock(lock, async |_| change.check_droppable(&rule, force).await).await?;
         let remove = change_rules(&handles, move |rules| {
-            rules.stage(lock).map(|_| [id, lock].into_iter().for_each(|id| rules.remove(id)))
+            rules.stage(lock).map(|_| {
+                for id in [id, lock] {
+                    rules.remove(id);
+                }
+            })
         });
         remove.await?.ok_or_else(dropped)?;
     }
@@ -230,11 +237,13 @@ impl<'a> Change<'a> {
 
     /// Adds `rule` as pending on every member and runs `work`. Returns the rule's ID, or drops the rule on failure.
     async fn lock(&self, mut rule: Keyspace, work: impl AsyncFn(&Keyspace) -> Result<()>) -> Result<u64> {
-        let (handles, identity) = (self.handles, &self.handles.identity);
+        let handles = self.handles;
+        let identity = &self.handles.identity;
         loop {
             rule.id = 0;
             self.wait_for_turn(&rule).await?;
-            let (pending, origin) = (rule.clone(), encode_payload(&(&identity.node, identity.incarnation)));
+            let pending = rule.clone();
+            let origin = encode_payload(&(&identity.node, identity.incarnation));
             let id = change_rules(handles, move |rules| rules.add(pending, &origin)).await?;
             rule.id = id;
             let attempt = async {

@@ -74,7 +74,8 @@ pub(super) struct Conversion<'a> {
 
 impl<'a> Conversion<'a> {
     pub(super) fn new(handles: &'a Handles, rule: &'a Keyspace) -> Self {
-        let (members, epoch) = (members(handles).into_iter().collect(), handles.view.load().epoch);
+        let members = members(handles).into_iter().collect();
+        let epoch = handles.view.load().epoch;
         Self { handles, rule, members, epoch, throttle: Cell::new(0), pages: Cell::new(0) }
     }
 
@@ -98,7 +99,9 @@ impl<'a> Conversion<'a> {
     }
 
     async fn copy_all(&self) -> Result<()> {
-        let (clock, mut previous, mut round) = (self.handles.clock, Duration::MAX, 0);
+        let clock = self.handles.clock;
+        let mut previous = Duration::MAX;
+        let mut round = 0;
         let short = clock.allow(SHORT_ROUND, 8);
         loop {
             let started = clock.monotonic();
@@ -137,7 +140,8 @@ impl<'a> Conversion<'a> {
     /// false if a request is still in flight, unless `force` is set: that request may then fail.
     async fn stop_writes(&self, force: bool) -> Result<bool> {
         let pauses: Vec<(UnixMs, bool)> = self.ask_all(ConversionRequest::PauseClients).await?;
-        let (id, proceeds) = (self.rule.id, force || pauses.iter().all(|(_, is_drained)| *is_drained));
+        let id = self.rule.id;
+        let proceeds = force || pauses.iter().all(|(_, is_drained)| *is_drained);
         if proceeds {
             change_rules(self.handles, move |rules| rules.advance(id, Stage::Pending)).await?;
             push(self.handles).await?;
@@ -151,7 +155,8 @@ impl<'a> Conversion<'a> {
     }
 
     async fn copy_round(&self, round: u32) -> Result<()> {
-        let (rule, range) = (self.rule.id, KeyRange::of(self.rule, &self.handles.view.load().keyspaces));
+        let rule = self.rule.id;
+        let range = KeyRange::of(self.rule, &self.handles.view.load().keyspaces);
         // All stores begin the round before any key is read, so one read of a key covers its changes on all of them.
         let stores: Vec<usize> = self.ask_all(ConversionRequest::BeginRound { rule, range, round }).await?;
         let mut copied = HashSet::default();

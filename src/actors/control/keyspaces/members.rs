@@ -39,7 +39,8 @@ pub(super) async fn ask<T: DeserializeOwned>(handles: &Handles, node: &NodeId, r
 
 /// Like [`ask`], without decoding the response.
 pub(super) async fn ask_encoded(handles: &Handles, node: &NodeId, request: &Request) -> Result<Vec<u8>> {
-    let (request, failed) = (encode_payload(request), |line: &str| unavailable(node, format!("failed: {line}")));
+    let request = encode_payload(request);
+    let failed = |line: &str| unavailable(node, format!("failed: {line}"));
     let attempts = async {
         if *node == handles.identity.node {
             return handles.answer_rules(&request).await.map_err(failed);
@@ -67,7 +68,9 @@ pub(super) async fn ask_encoded(handles: &Handles, node: &NodeId, request: &Requ
 /// Merges the rules with each member, including those that only other members know yet. Returns a result for each.
 pub(super) async fn exchange(handles: &Handles) -> Vec<Result<()>> {
     let request = Request::Merge(RuleTable::clone(&handles.view.load().rules));
-    let (mut known, mut asked, mut results) = (members(handles), BTreeSet::new(), Vec::new());
+    let mut known = members(handles);
+    let mut asked = BTreeSet::new();
+    let mut results = Vec::new();
     while asked != known {
         let calls = known.difference(&asked).map(async |node| {
             let (theirs, members): (RuleTable, BTreeSet<NodeId>) = ask(handles, node, &request).await?;
@@ -97,11 +100,15 @@ pub(super) async fn has_keys(handles: &Handles, rule: &Keyspace) -> Result<bool>
 }
 
 async fn search_member(handles: &Handles, node: &NodeId, range: &KeyRange) -> Result<bool> {
-    let (mut store, mut from) = (0, SearchCursor::default());
+    let mut store = 0;
+    let mut from = SearchCursor::default();
     while let Some(search) = ask(handles, node, &Request::Search { range: range.clone(), store, from }).await? {
         match search {
             Search::Found => return Ok(true),
-            Search::NotFound => (store, from) = (store + 1, SearchCursor::default()),
+            Search::NotFound => {
+                store += 1;
+                from = SearchCursor::default();
+            }
             Search::Continue(next) => from = next,
         }
     }
@@ -113,8 +120,8 @@ async fn search_group(handles: &Handles, group: GroupId, range: &KeyRange) -> Re
     let client = GroupClient::new(handles.groups().ok_or(STOPPING)?.clone(), handles.local.replications[0].clone(), 0);
     let mut from = SearchCursor::default();
     loop {
-        let (task, deadline) =
-            (Task::Search { range: range.clone(), from }, handles.clock.monotonic() + REQUEST_TIMEOUT);
+        let task = Task::Search { range: range.clone(), from };
+        let deadline = handles.clock.monotonic() + REQUEST_TIMEOUT;
         let reply = client.call(group, task, deadline).await?;
         match decode_payload(&reply.bytes).map_err(|error| Error::new(500, "internal", error))? {
             Search::Continue(next) => from = next,

@@ -126,7 +126,8 @@ async fn plan(handles: &Handles) -> Result<Value> {
     let copies = capacities.iter().map(|it| u64::from(it.partitions)).sum::<u64>().max(1);
     let one_copy =
         |part: fn(&Capacity) -> u64| capacities.iter().map(part).sum::<u64>() * u64::from(PARTITIONS) / copies;
-    let (keys, bytes) = (one_copy(|it| it.keys), one_copy(|it| it.bytes));
+    let keys = one_copy(|it| it.keys);
+    let bytes = one_copy(|it| it.bytes);
     for (peer, capacity) in owners.iter().zip(&capacities) {
         let lacks = |what: &str, needed: u64, free: Option<u64>| {
             let free = free.filter(|free| *free < needed)?;

@@ -31,7 +31,8 @@ pub(super) async fn recover(handles: Handles, rule: Arc<Keyspace>, allow_empty: 
     if rule.shards == 0 || !rule.is_active {
         return Err(Error::conflict("only an active strong keyspace can be recovered"));
     }
-    let (groups, id) = (handles.groups().ok_or(STOPPING)?, rule.id);
+    let groups = handles.groups().ok_or(STOPPING)?;
+    let id = rule.id;
     let plans = rule.groups().map(async |group| plan(&rule, group, &groups.survey(group).await, allow_empty));
     let restarts: Vec<Restart> =
         join_all(plans).await.into_iter().filter_map(Result::transpose).collect::<Result<_>>()?;

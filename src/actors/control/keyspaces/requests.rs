@@ -181,7 +181,8 @@ async fn answer_conversion(handles: &Handles, request: ConversionRequest) -> Res
 }
 
 async fn capacity(handles: &Handles) -> Option<Capacity> {
-    let (live, owned) = (&handles.live, handles.view.load().owned());
+    let live = &handles.live;
+    let owned = handles.view.load().owned();
     let sizes = handles.local.sizes(owned).await.ok()?;
     let free_memory = |limit| unevictable_bytes_max(limit).saturating_sub(live.memory.total().bytes) as u64;
     Some(Capacity {

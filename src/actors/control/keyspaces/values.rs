@@ -81,7 +81,8 @@ pub(super) async fn read_part(
     key: &Bytes,
     from: Position,
 ) -> Result<Option<(Entry, Option<Position>)>> {
-    let (Position { node, mut cursor }, mut bytes) = (from, Vec::new());
+    let Position { node, mut cursor } = from;
+    let mut bytes = Vec::new();
     let is_first = cursor.snapshot == 0;
     loop {
         let request = Request::Values(ValueRequest::Chunk(key.clone(), cursor));
@@ -101,7 +102,8 @@ pub(super) async fn read_part(
         bytes.extend_from_slice(value);
         let value = match (marks.encoding(), next) {
             (Encoding::Collection(kind), _) if next.is_none() || bytes.len() >= PART_BYTES => {
-                let (checksum, wall) = (next.is_none().then_some(checksum), handles.clock.wall_offset());
+                let checksum = next.is_none().then_some(checksum);
+                let wall = handles.clock.wall_offset();
                 Part { is_first, checksum, edits: &bytes, wall }.pack(kind)
             }
             (_, None) => bytes.into(),
@@ -138,7 +140,8 @@ async fn backup_part(handles: &Handles, ReadPart { key, position }: ReadPart) ->
         .filter(|(entry, _)| matches!(entry.as_ref().encoding(), Some(Encoding::Collection(_))))
         .ok_or_else(|| Error::not_found("collection"))?;
     if let Body::Live { value, marks, deadline } = &mut entry.body {
-        (*marks, *deadline) = (export::metadata(value), deadline.map(|at| handles.clock.wall_offset().to_wall(at)));
+        *marks = export::metadata(value);
+        *deadline = deadline.map(|at| handles.clock.wall_offset().to_wall(at));
     }
     let mut encoded = Vec::new();
     Change::Entry { key: &key, entry: entry.as_ref() }.encode(&mut encoded);

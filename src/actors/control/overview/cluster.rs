@@ -24,14 +24,16 @@ enum Severity {
 
 /// Builds the page, with the samples that are later than `since`.
 pub(crate) async fn cluster(handles: &Handles, since: UnixMs) -> Value {
-    let (view, now) = (handles.view.load_full(), handles.clock.unix_ms());
+    let view = handles.view.load_full();
+    let now = handles.clock.unix_ms();
     let mut parts = Vec::new();
     for (id, answer) in ask_members(handles, &view, CLUSTER, &since.to_string()).await {
         parts.push((id, parsed::<Part>(answer)));
     }
     let until = now.saturating_sub(SAMPLE_AGE_MIN_MS);
     let member = |(id, part): &(&NodeId, Result<Part, Absence>)| {
-        let (error, part) = (part.as_ref().err(), part.as_ref().ok());
+        let error = part.as_ref().err();
+        let part = part.as_ref().ok();
         json!({
             "id": id.as_str(),
             "error": error.map(|absence| absence.text()),

@@ -11,10 +11,15 @@ use crate::cluster::view::View;
 /// Counts the jobs of one collection, or of all. The caller must have checked the name and the user's permission.
 pub(crate) async fn job_counts(handles: &Handles, collection: Option<&str>) -> Value {
     let view = handles.view.load_full();
-    let (mut total, mut missing) = ([0; 4], Vec::new());
+    let mut total = [0; 4];
+    let mut missing = Vec::new();
     for (id, answer) in ask_members(handles, &view, JOBS, collection.unwrap_or_default()).await {
         match parsed::<[u64; 4]>(answer) {
-            Ok(counts) => total.iter_mut().zip(counts).for_each(|(total, count)| *total += count),
+            Ok(counts) => {
+                for (total, count) in total.iter_mut().zip(counts) {
+                    *total += count;
+                }
+            }
             Err(Absence::Down) if is_served_by_others(&view, id) => {}
             Err(_) => missing.push(id.as_str()),
         }

@@ -41,7 +41,8 @@ pub(crate) async fn own_slow_log(handles: &Handles, count: usize) -> Value {
 
 /// This node's newest `count` clients whose line in `CLIENT LIST` contains `filter`.
 pub(super) async fn own_clients(handles: &Handles, count: usize, filter: &str) -> Value {
-    let (mut total, mut entries) = (0_usize, Vec::new());
+    let mut total = 0_usize;
+    let mut entries = Vec::new();
     for (_, line) in handles.clients(None).await.iter().rev() {
         if line.contains(filter) {
             total += 1;

@@ -36,7 +36,8 @@ fn interval_start(now: UnixMs) -> UnixMs {
 }
 
 fn sample(at_ms: UnixMs, before: &Report, after: &Report) -> Sample {
-    let (counters, elapsed_ms) = (after.counters.since(&before.counters), after.uptime_ms - before.uptime_ms);
+    let counters = after.counters.since(&before.counters);
+    let elapsed_ms = after.uptime_ms - before.uptime_ms;
     Sample {
         at_ms,
         commands_per_s: counters.count(Counter::Commands) as f64 * 1e3 / elapsed_ms.max(1) as f64,
@@ -50,6 +51,8 @@ fn sample(at_ms: UnixMs, before: &Report, after: &Report) -> Sample {
 
 fn latency(report: &Report) -> Histogram {
     let mut all = Histogram::default();
-    report.connections.latencies.values().for_each(|histogram| all.merge(histogram));
+    for histogram in report.connections.latencies.values() {
+        all.merge(histogram);
+    }
     all
 }

@@ -118,7 +118,8 @@ async fn store(handles: &Handles, changes: Vec<Change>) -> Result<(), OwnedError
 
 /// Lists the settings with which the members answer.
 async fn ask(handles: &Handles, question: &str, names: &str) -> Value {
-    let (view, mut members) = (handles.view.load_full(), Vec::new());
+    let view = handles.view.load_full();
+    let mut members = Vec::new();
     for (id, part) in ask_members(handles, &view, question, names).await {
         let error = part.as_ref().err().map(|absence| absence.text());
         members.push(json!({ "id": id.as_str(), "error": error, "settings": part.ok() }));

@@ -37,7 +37,8 @@ const FLUSH_SHORT: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few repl
 pub(super) async fn run(router: &RouterContext, op: ClusterOp, options: RequestOptions, out: &mut ReplyBuf) {
     let cluster = Cluster { router, options };
     let query = if let ClusterOp::Keys { pattern } = &op { Some(KeyQuery::decode(pattern)) } else { None };
-    let (action, database) = (query.map(|query| query.action), query.map(|query| query.database));
+    let action = query.map(|query| query.action);
+    let database = query.map(|query| query.database);
     let integer = |count: u64| ReplyRef::Int(i64::try_from(count).unwrap_or(i64::MAX));
     let result = match (op.clone(), action) {
         _ if router.awaits_join() => Err(NOT_JOINED),
@@ -80,7 +81,9 @@ pub(super) fn array(keys: &[Bytes], out: &mut ReplyBuf) {
     for key in keys.iter().map(|key| split(key).1) {
         element.clear();
         header(&mut element, b'$', key.len());
-        [&element, key, b"\r\n"].into_iter().for_each(|bytes| out.write(bytes));
+        for bytes in [&element, key, b"\r\n"] {
+            out.write(bytes);
+        }
     }
     out.close(ReplyKind::Value);
 }

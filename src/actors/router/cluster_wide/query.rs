@@ -83,9 +83,11 @@ impl Cluster<'_> {
         mut partitions: PartitionSet,
         query: &Query,
     ) -> Result<Vec<Found>, RequestError<'static>> {
-        let (mut all, mut attempts) = (Vec::new(), Attempts::FIRST);
+        let mut all = Vec::new();
+        let mut attempts = Attempts::FIRST;
         loop {
-            let (view, mut shares) = (self.router.view.load_full(), VecMap::<PeerIx, PartitionSet>::new());
+            let view = self.router.view.load_full();
+            let mut shares = VecMap::<PeerIx, PartitionSet>::new();
             for partition in partitions.iter() {
                 if let Some(peer) = self.router.coordinator(view.route(partition)) {
                     shares.entry(peer).or_default().insert(partition);
@@ -132,7 +134,8 @@ impl Cluster<'_> {
     }
 
     async fn ask_local(self, partitions: PartitionSet, query: &Query, from: u64) -> Result<Found, Gone> {
-        let (local, mut found) = (&self.router.local, Found::default());
+        let local = &self.router.local;
+        let mut found = Found::default();
         match *query {
             Query::Count(database) => found.count = local.count_in(database, partitions).await?,
             Query::Keys(ref pattern) => found.keys = local.keys(partitions, pattern).await?,
@@ -160,7 +163,8 @@ impl Cluster<'_> {
         {
             bits.push(*database);
         }
-        let (bits, payload) = (&bits[..], &mut Vec::new());
+        let bits = &bits[..];
+        let payload = &mut Vec::new();
         let ask = match query {
             Query::Count(_) => Ask::Count(bits),
             Query::Keys(pattern) => Ask::Keys { partitions: bits, pattern },
@@ -211,7 +215,8 @@ fn decode(query: &Query, answer: Result<Bytes, LinkError>) -> Option<Found> {
     if let (Query::Flush(_), Err(LinkError::Broken { .. })) = (query, &answer) {
         return Some(Found { is_unconfirmed: true, ..Found::default() });
     }
-    let (payload, mut found) = (answer.ok()?, Found::default());
+    let payload = answer.ok()?;
+    let mut found = Found::default();
     let own = |keys: Vec<Key<'_>>| keys.into_iter().map(|key| payload.slice_ref(key.0)).collect();
     let page =
         |page: Page<'_>| ScannedPage { partition: Partition(page.partition), keys: own(page.keys), next: page.next };

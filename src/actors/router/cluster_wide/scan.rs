@@ -41,9 +41,12 @@ pub(crate) async fn scan(
     of_replicas: bool,
 ) -> Result<(u64, Vec<Bytes>)> {
     let mut next = u16::try_from(cursor >> POSITION_BITS).unwrap_or(PARTITIONS);
-    let (mut from, begun) = (cursor & ((1 << POSITION_BITS) - 1), cluster.router.clock.monotonic());
+    let mut from = cursor & ((1 << POSITION_BITS) - 1);
+    let begun = cluster.router.clock.monotonic();
     let count = usize::try_from(count).unwrap_or(usize::MAX).clamp(1, SCAN_COUNT_MAX);
-    let (mut keys, mut bytes, mut window) = (Vec::new(), 0, 1u16);
+    let mut keys = Vec::new();
+    let mut bytes = 0;
+    let mut window = 1u16;
     while next < PARTITIONS {
         let scan = Scan { from: (Partition(next), from), count, pattern: pattern.clone() };
         let mut pages = pages(cluster, scan, next.saturating_add(window).min(PARTITIONS), of_replicas).await?;
@@ -76,14 +79,16 @@ pub(crate) async fn scan(
 /// Returns pages of the partitions before `end`, in any order. Later partitions may be missing.
 async fn pages(cluster: Cluster<'_>, scan: Scan, end: u16, of_replicas: bool) -> Result<Vec<ScannedPage>> {
     let Scan { from: (first, from), count, pattern } = scan.clone();
-    let (partitions, query) = ((first.0..end).map(Partition).collect(), Query::Scan(scan));
+    let partitions = (first.0..end).map(Partition).collect();
+    let query = Query::Scan(scan);
     let pages = match of_replicas {
         true => pages_of_replicas(cluster, partitions, &query).await?,
         false => cluster.ask(partitions, &query).await?.into_iter().flat_map(|found| found.pages).collect(),
     };
     let selection = Selection::matching(cluster, &pattern);
     let groups = selection.ask::<Vec<Page>>(KeysTask::Scan { partitions: first.0..end, from, count, pattern }).await?;
-    let (group_count, mut strong) = (groups.len(), BTreeMap::<Partition, Vec<ScannedPage>>::new());
+    let group_count = groups.len();
+    let mut strong = BTreeMap::<Partition, Vec<ScannedPage>>::new();
     for (partition, keys, next) in groups.into_iter().flatten() {
         strong.entry(partition).or_default().push(ScannedPage { partition, keys, next });
     }
@@ -102,7 +107,8 @@ async fn pages(cluster: Cluster<'_>, scan: Scan, end: u16, of_replicas: bool) ->
 async fn pages_of_replicas(cluster: Cluster<'_>, partitions: PartitionSet, query: &Query) -> Result<Vec<ScannedPage>> {
     let mut attempts = Attempts::FIRST;
     loop {
-        let (view, mut shares) = (cluster.router.view.load_full(), VecMap::<PeerIx, PartitionSet>::new());
+        let view = cluster.router.view.load_full();
+        let mut shares = VecMap::<PeerIx, PartitionSet>::new();
         for partition in partitions.iter() {
             for peer in view.route(partition).replicas().filter(|peer| view.is_alive(*peer)) {
                 shares.entry(peer).or_default().insert(partition);
@@ -110,12 +116,16 @@ async fn pages_of_replicas(cluster: Cluster<'_>, partitions: PartitionSet, query
         }
         let mut responses: VecMap<Partition, Vec<(PeerIx, ScannedPage)>> = VecMap::new();
         for (peer, found) in cluster.ask_members(shares, query).await {
-            found.pages.into_iter().for_each(|page| responses.entry(page.partition).or_default().push((peer, page)));
+            for page in found.pages {
+                responses.entry(page.partition).or_default().push((peer, page));
+            }
         }
         let enough = |partition: Partition| {
             let (peers, pages): (Vec<_>, _) = responses.remove(&partition)?.into_iter().unzip();
             let mut tally = Tally::new(view.route(partition).required(cluster.options.level));
-            peers.into_iter().for_each(|peer| _ = tally.acknowledge(peer));
+            for peer in peers {
+                tally.acknowledge(peer);
+            }
             (tally.progress() == Progress::Met).then(|| merged(partition, pages))
         };
         let pages: Vec<ScannedPage> = partitions.iter().map_while(enough).collect();
@@ -140,7 +150,8 @@ fn merged(partition: Partition, pages: Vec<ScannedPage>) -> ScannedPage {
 
 /// Passes a slot's keys to `more` until that returns false.
 async fn scan_slot(cluster: Cluster<'_>, slot: Slot, more: &mut dyn FnMut(&Bytes) -> bool) -> Result<()> {
-    let (partition, mut next) = (slot.partition(), Some(0));
+    let partition = slot.partition();
+    let mut next = Some(0);
     while let Some(from) = next.take() {
         let scan = Scan { from: (partition, from), count: SCAN_COUNT_MAX, pattern: Bytes::new() };
         for page in pages(cluster, scan, partition.0 + 1, false).await? {
@@ -162,10 +173,14 @@ pub(super) async fn count_in(cluster: Cluster<'_>, slot: Slot) -> Result<u64> {
 
 /// Returns up to `count` keys of a slot, subject to the scan size limits.
 pub(super) async fn keys_in(cluster: Cluster<'_>, slot: Slot, count: u64) -> Result<Vec<Bytes>> {
-    let (count, mut keys, mut bytes) = (count.min(SCAN_COUNT_MAX as u64) as usize, Vec::new(), 0);
+    let count = count.min(SCAN_COUNT_MAX as u64) as usize;
+    let mut keys = Vec::new();
+    let mut bytes = 0;
     let mut add = |key: &Bytes| {
         // Copy the key, so that it does not keep the whole page in memory.
-        keys.extend((keys.len() < count).then(|| Bytes::copy_from_slice(key)));
+        if keys.len() < count {
+            keys.push(Bytes::copy_from_slice(key));
+        }
         bytes += key.len();
         keys.len() < count && bytes < SCAN_BYTES_MAX
     };
@@ -194,7 +209,8 @@ mod tests {
         ) {
             let key = |n: &u8| Bytes::from(format!("key:{n}"));
             let replicas: Vec<Vec<Bytes>> = held.iter().map(|held| held.iter().map(key).collect()).collect();
-            let (mut found, mut from) = (Vec::new(), Some(0));
+            let mut found = Vec::new();
+            let mut from = Some(0);
             while let Some(at) = from {
                 let page = merged(Partition(0), replicas.iter().map(|held| page(held, at, count)).collect());
                 prop_assert!(page.next.is_none_or(|next| next > at));

@@ -34,7 +34,8 @@ pub(crate) struct Sources<'a> {
 
 impl<'a> Sources<'a> {
     pub(in crate::actors::router) fn new(cluster: Cluster<'a>, definition: &'a Definition) -> Result<Self, ErrorText> {
-        let (router, view) = (cluster.router, cluster.router.view.load());
+        let router = cluster.router;
+        let view = cluster.router.view.load();
         router.refresh(&view, router.clock.monotonic());
         view.require(Feature::Search).map_err(|error| format!("ERR search is not available: {error}"))?;
         if router.awaits_join() {
@@ -102,7 +103,9 @@ impl<'a> Sources<'a> {
 
     /// Waits until every index is complete.
     async fn ask(&self, task: Task, is_current: &dyn Fn() -> bool) -> Result<Option<Vec<Reply>>, ErrorText> {
-        let (request, clock, mut pause) = (self.request(task), self.cluster.router.clock, Duration::from_millis(1));
+        let request = self.request(task);
+        let clock = self.cluster.router.clock;
+        let mut pause = Duration::from_millis(1);
         loop {
             let replies = self.ask_once(&request).await?;
             if self.have_moved()? {
@@ -127,7 +130,8 @@ impl<'a> Sources<'a> {
     }
 
     async fn ask_once(&self, request: &Arc<Request>) -> Result<Vec<Reply>, ErrorText> {
-        let (router, mut replies) = (self.cluster.router, Vec::new());
+        let router = self.cluster.router;
+        let mut replies = Vec::new();
         if self.is_moving {
             return Ok(vec![Reply::NotReady(Status::unstarted())]);
         }

@@ -36,7 +36,8 @@ mod tests {
 
     #[test]
     fn pauses_are_summarized_once_per_second() {
-        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let start = Instant::now();
+        let ms = Duration::from_millis;
         let mut pauses = Pauses::default();
         let mut record = |at, paused| pauses.record(start + ms(at), ms(paused));
         assert_eq!(record(0, 200), Some((1, ms(200))));

@@ -25,7 +25,8 @@ impl ReadSampler {
 
     /// Returns the index of the sampled operation, if any, in a batch of `ops` operations.
     pub(crate) fn choose(&self, ops: usize) -> Option<usize> {
-        let (left, ops) = (self.left.get(), ops as u64);
+        let left = self.left.get();
+        let ops = ops as u64;
         if left > ops {
             self.left.set(left - ops);
             return None;

@@ -39,7 +39,9 @@ pub(super) async fn run(router: &Rc<RouterContext>, view: &View, ops: Ops, optio
         return run_on_shard(router, view, first, ops, options).await;
     }
     let mut parts = VecMap::<usize, Vec<usize>>::new();
-    ops.ops.iter().enumerate().for_each(|(n, op)| parts.entry(shard(op)).or_default().push(n));
+    for (n, op) in ops.ops.iter().enumerate() {
+        parts.entry(shard(op)).or_default().push(n);
+    }
     let calls = parts.into_iter().map(async |(shard, indexes)| {
         (run_on_shard(router, view, shard, Ops { atomic: false, ..ops.select(&indexes) }, options).await, indexes)
     });
@@ -83,7 +85,8 @@ async fn run_at_quorum(all @ Quorum { ops, .. }: Quorum<'_>) -> ReplyBuf {
     if ops.atomic || call_len(&ops.ops) == ops.ops.len() {
         return all.run().await;
     }
-    let (mut out, indexes) = (ReplyBuf::new(all.options.wire), Vec::from_iter(0..ops.ops.len()));
+    let mut out = ReplyBuf::new(all.options.wire);
+    let indexes = Vec::from_iter(0..ops.ops.len());
     for indexes in ops.calls(&indexes, false) {
         out.append_all(Quorum { ops: &ops.select(indexes), ..all }.run().await);
     }

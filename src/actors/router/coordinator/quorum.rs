@@ -155,7 +155,8 @@ impl Quorum<'_> {
         }
         let mut above = if ops.retry { above_first_attempt(router, ops) } else { Version::ZERO };
         // Blind writes skip the quorum read on the first attempt, unless the replicas must check a transaction's locks.
-        let (mut all, mut may_reuse) = (options.holder.is_some(), true);
+        let mut all = options.holder.is_some();
+        let mut may_reuse = true;
         let mut attempts = ReadAttempts::new(router, options.deadline);
         loop {
             // Reload the view, since a mismatch may have been resolved.
@@ -222,19 +223,20 @@ impl Quorum<'_> {
 
     /// Returns the keys that need a quorum read before execution.
     fn key_queries(&self, view: &View, all: bool, retry: bool) -> KeyMap<ReadRequest> {
-        let (ops, mut key_queries) = (self.ops, KeyMap::<ReadRequest>::default());
+        let ops = self.ops;
+        let mut key_queries = KeyMap::<ReadRequest>::default();
         let depends_on_reads = ops.depends_on_reads();
         let needs_read = |op: &Op| op.act.reads() || depends_on_reads || all || view.keyspaces.uses_immutable(op);
         key_queries.reserve(ops.ops.iter().filter(|op| needs_read(op)).count());
         for (n, op) in ops.ops.iter().enumerate().filter(|(_, op)| needs_read(op)) {
-            generic::stored_keys(op).for_each(|key| {
+            for key in generic::stored_keys(op) {
                 let query = key_queries.get_or_default(key);
                 query.requests.extend(ops.requests.get(n).copied().flatten());
                 query.is_partial |= is_partial(op);
                 query.lease |= op.act.writes() || depends_on_reads;
                 query.begun_ms = retry.then_some(ops.begun_ms);
                 query.holder = if query.lease { self.options.holder } else { None };
-            });
+            }
         }
         // A blind write needs the lease only if its key is read.
         for op in ops.ops.iter().filter(|op| !needs_read(op)) {
@@ -257,7 +259,8 @@ impl Quorum<'_> {
             // A write that depends on an unconfirmed read of another key stays in doubt.
             executed.written.retain(|(n, _)| failed.get_mut(n).map(|error| *error = NO_QUORUM_AFTER).is_none());
         }
-        let (mut again, mut above) = (Vec::new(), Version::ZERO);
+        let mut again = Vec::new();
+        let mut above = Version::ZERO;
         for proposal in 1..=PROPOSALS_MAX {
             if let Some(commit) = executed.commit.take() {
                 let committed = router.clock.timeout_at(options.deadline, commit).await;
@@ -279,7 +282,8 @@ impl Quorum<'_> {
                 let proposed = router.clock.timeout_at(options.deadline, self.propose_again(&again, above)).await;
                 let Ok(Some((proposed, postponed))) = proposed else { break };
                 failed.retain(|n, _| proposed.written.iter().all(|(written, _)| written != n));
-                (executed, again) = (proposed, postponed);
+                executed = proposed;
+                again = postponed;
             }
         }
         for (n, writer) in dependent {

@@ -67,7 +67,9 @@ pub(super) struct ReadRequest {
 /// Asks for these keys, and for their leases if `lease` is set.
 pub(super) fn queries(keys: impl IntoIterator<Item = Bytes>, lease: bool) -> KeyMap<ReadRequest> {
     let mut queries = KeyMap::<ReadRequest>::default();
-    keys.into_iter().for_each(|key| queries.get_or_default(key).lease = lease);
+    for key in keys {
+        queries.get_or_default(key).lease = lease;
+    }
     queries
 }
 
@@ -97,7 +99,8 @@ pub(super) struct Candidate {
 
 impl Candidate {
     fn of(router: &RouterContext, view: &View, key: &Bytes, read: &KeyRead) -> Option<Self> {
-        let (keyspace, version) = (view.keyspaces.immutable(key)?.id, read.newest_version());
+        let keyspace = view.keyspaces.immutable(key)?.id;
+        let version = read.newest_version();
         let Body::Live { value, deadline, .. } = &read.newest()?.body else { return None };
         let id = xxh3_128(&encode_payload(&(keyspace, key, xxh3_128(value), deadline)));
         let candidate = Self { key: key.clone(), version, id };
@@ -166,7 +169,8 @@ impl KeyState<'_> {
 
     fn resolve_requests(&self, view: &View, settled: &mut BTreeMap<RequestId, Outcome>) {
         let Some(read) = self.replies.full() else { return };
-        let (majority, version) = (self.replies.route.required(Level::Quorum), read.newest_version());
+        let majority = self.replies.route.required(Level::Quorum);
+        let version = read.newest_version();
         let doubt = || Outcome { kind: ReplyKind::Error, reply: Bytes::from_static(IN_DOUBT), version };
         for (request, verdict) in read.verdicts(&majority, &self.query.requests, self.query.begun_ms) {
             // A request with several keys is in doubt if it is so for any of them.
@@ -251,7 +255,8 @@ impl<'a> Reader<'a> {
     async fn read_local(self, queries: Vec<(Bytes, ReadRequest)>) -> Result<(Version, Vec<KeyState<'a>>), QuorumError> {
         let Self { router, view, shard, level, above } = self;
         let routes: Vec<_> = queries.iter().map(|(key, _)| view.route(Partition::of(key))).collect();
-        let (mut questions, mut requests) = (Vec::with_capacity(queries.len()), Vec::with_capacity(queries.len()));
+        let mut questions = Vec::with_capacity(queries.len());
+        let mut requests = Vec::with_capacity(queries.len());
         for ((key, query), route) in queries.iter().zip(&routes) {
             questions.push(KeyQuery { key: key.clone(), route: route.mark, lease: query.lease });
             requests.extend(query.requests.iter().copied());
@@ -322,7 +327,9 @@ impl<'a> Reader<'a> {
                         }
                         other => matches!(other, Err(LinkError::Busy)),
                     };
-                    queried.iter().for_each(|n| keys[*n].replies.evaluate().is_lost(peer));
+                    for n in &queried {
+                        keys[*n].replies.evaluate().is_lost(peer);
+                    }
                     continue;
                 }
             };
@@ -404,7 +411,8 @@ impl<'a> Reader<'a> {
                 let answered = behind.map(|(request, o)| CachedReply { request, kind: o.kind, reply: &o.reply });
                 let counted = queried.counted(ballot);
                 frame::encode_record(&RecordRef::Entry { key, entry, answered, counted }, &mut batch.bytes);
-                let (partition, route) = (Partition::of(key), counted.map(|counted| counted.route));
+                let partition = Partition::of(key);
+                let route = counted.map(|counted| counted.route);
                 batch.records.push(Outgoing { end: batch.bytes.len(), partition, op: n as u32, route });
                 batch.about.push(n);
             }

@@ -27,7 +27,8 @@ pub(crate) fn sample(router: &Rc<RouterContext>, ops: &[Op]) {
 }
 
 fn check(router: &Rc<RouterContext>, op: &Op) {
-    let (view, partition) = (router.view.load_full(), Partition::of(&op.key));
+    let view = router.view.load_full();
+    let partition = Partition::of(&op.key);
     let route = view.route(partition);
     let others = || route.holders.iter().filter(|peer| **peer != view.me);
     let now = router.clock.monotonic();
@@ -37,7 +38,8 @@ fn check(router: &Rc<RouterContext>, op: &Op) {
     }
     // Read all replicas if they are up, and a quorum otherwise.
     let level = if others().all(|peer| view.is_alive(*peer)) { Level::All } else { Level::Quorum };
-    let (shard, queries) = (router.local.shard_of(partition), queries([op.key.clone()], false));
+    let shard = router.local.shard_of(partition);
+    let queries = queries([op.key.clone()], false);
     router.read_sampler.next_check.set(None);
     router.count(Counter::ReadsChecked, 1);
     let router = router.clone();

@@ -59,7 +59,9 @@ impl Driver {
         let failed_unit = if units.count() == 1 { Some(0) } else { failed_unit };
         for (n, unit) in units.split().into_iter().enumerate() {
             if failed_unit == Some(n) {
-                unit.requests.iter().for_each(|_| out.push_error(&error.0));
+                for _ in &unit.requests {
+                    out.push_error(&error.0);
+                }
             } else {
                 let slots = slots_of(&self.router.view.load().keyspaces, &unit.requests);
                 out.append_all(Box::pin(self.run(unit, slots, options)).await);
@@ -87,7 +89,9 @@ impl Driver {
         let seed = router.request_id();
         for restarts in 0.. {
             if needs_draft && keys.is_empty() {
-                units.requests.iter().for_each(|request| request.for_each_key(|key| _ = keys.insert(key.clone())));
+                for request in &units.requests {
+                    request.for_each_key(|key| _ = keys.insert(key.clone()));
+                }
             }
             let locks = Locks::new(router, units.mode(), options);
             let mut values = Values::new(&locks);
@@ -134,6 +138,8 @@ async fn check_conditions(locks: &Locks<'_>, requests: &[Request]) -> Result<Opt
     } else if (0..replies.replies()).all(|n| replies.kind(n) != Some(ReplyKind::Int(0))) {
         return Ok(ErrorText::check(&replies).map(|()| None)?);
     }
-    (replies.replies()..requests.len()).for_each(|_| replies.reply(ReplyRef::Null));
+    for _ in replies.replies()..requests.len() {
+        replies.reply(ReplyRef::Null);
+    }
     Ok(Some(replies))
 }

@@ -11,7 +11,8 @@ use crate::protocol::resp::encode::ReplyBuf;
 
 /// Executes any request but a script, and appends its reply.
 pub(super) async fn run(draft: &mut Draft<'_, '_>, request: Request, out: &mut ReplyBuf) -> Result<(), Abort> {
-    let (locks, writes) = (draft.values.locks, draft.log.growth.len());
+    let locks = draft.values.locks;
+    let writes = draft.log.growth.len();
     let options = RequestOptions { wire: out.wire(), ..locks.options };
     match request {
         Request::One(op) if !draft.keyspaces.spans_scopes(&op) || draft.can_read_in_workspace(&op).await? => {

@@ -34,8 +34,12 @@ pub(super) async fn independent(locks: &Locks<'_>, units: &mut Units) -> Result<
     let conditions = units.requests.iter().map_while(as_condition).count();
     let writes: Vec<bool> = units.requests.iter().map(plan::writes).collect();
     let mut replies = ReplyBuf::new(locks.options.wire);
-    (0..conditions).for_each(|_| replies.reply(ReplyRef::Int(1)));
-    let (router, options, view) = (locks.router, locks.commit_options(), locks.router.view.load_full());
+    for _ in 0..conditions {
+        replies.reply(ReplyRef::Int(1));
+    }
+    let router = locks.router;
+    let options = locks.commit_options();
+    let view = locks.router.view.load_full();
     // The whole transaction has one level.
     let planner = Planner { applies_levels: false, ..router.planner(&view, &options) };
     let mut rest = units.requests.split_off(conditions).into_iter();
@@ -81,7 +85,8 @@ pub(super) async fn after_draft(
     units: &Units,
     seed: RequestId,
 ) -> Result<ReplyBuf, Abort> {
-    let (locks, mut runs) = (values.locks, 0);
+    let locks = values.locks;
+    let mut runs = 0;
     let (replies, mut log) = loop {
         values.may_speculate = runs < SPECULATIVE_RUNS_MAX;
         runs += 1;
@@ -101,7 +106,8 @@ pub(super) async fn after_draft(
     }
     locks.confirm().await?;
     values.drop_copies();
-    let (router, options) = (locks.router, locks.commit_options());
+    let router = locks.router;
+    let options = locks.commit_options();
     let mut committed = ReplyBuf::new(options.wire);
     if let Some(writes) = log.copies_to.and_then(|partition| log.steps.remove(&partition)) {
         committed = Box::pin(direct::send_all(router, vec![replay(values, writes, Ending::Commit)], options)).await;

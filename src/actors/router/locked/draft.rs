@@ -155,13 +155,15 @@ impl Isolated for Draft<'_, '_> {
 impl<'d, 'a> Draft<'d, 'a> {
     /// Waits for a free workspace.
     pub(super) async fn new(workspaces: &'d Workspaces, values: &'d mut Values<'a>, seed: u64) -> Result<Self, Abort> {
-        let (router, deadline) = (values.locks.router, values.locks.options.deadline);
+        let router = values.locks.router;
+        let deadline = values.locks.options.deadline;
         let Ok(Ok(_permit)) = router.clock.timeout_at(deadline, workspaces.permits.acquire()).await else {
             return Err(TOO_LATE.into());
         };
         let idle = workspaces.idle.borrow_mut().pop();
         let (mut workspace, stack) = idle.unwrap_or_else(|| (Workspace::new(router.value_bytes_max.get(), seed), None));
-        let (keyspaces, rng) = (router.view.load().keyspaces.clone(), SmallRng::seed_from_u64(seed));
+        let keyspaces = router.view.load().keyspaces.clone();
+        let rng = SmallRng::seed_from_u64(seed);
         workspace.begin(keyspaces.clone(), router.clock.wall_offset(), router.spare_bytes());
         let (locations, copied_bytes, log, now, unit, abort) = Default::default();
         Ok(Self { values, keyspaces, workspace, stack, _permit, locations, copied_bytes, log, rng, now, unit, abort })
@@ -169,7 +171,9 @@ impl<'d, 'a> Draft<'d, 'a> {
 
     /// Gives the workspace back.
     pub(super) fn finish(mut self, workspaces: &Workspaces) -> Log {
-        self.locations.keys().for_each(|key| self.workspace.remove(key));
+        for key in self.locations.keys() {
+            self.workspace.remove(key);
+        }
         workspaces.idle.borrow_mut().push((self.workspace, self.stack));
         self.log
     }
@@ -273,7 +277,9 @@ impl<'d, 'a> Draft<'d, 'a> {
                     (Some(_), bytes, None) => Location::Remote { bytes, cost },
                     (_, bytes, copy) => {
                         self.copied_bytes += bytes;
-                        copy.iter().for_each(|copy| self.workspace.insert(copy));
+                        if let Some(copy) = &copy {
+                            self.workspace.insert(copy);
+                        }
                         Location::Workspace
                     }
                 };

@@ -40,7 +40,8 @@ impl Group {
 impl Groups {
     /// Executes the units, together with others if one of their slots is busy.
     pub(super) async fn run(&self, driver: &Driver, units: Units, options: RequestOptions) -> ReplyBuf {
-        let (router, latest) = (&driver.router, &self.0);
+        let router = &driver.router;
+        let latest = &self.0;
         let slots = slots_of(&router.view.load().keyspaces, &units.requests);
         let has_conditions = units.requests.first().and_then(as_condition).is_some();
         if slots.len() > SLOTS_MAX || has_conditions || units.mode() != LockMode::Write {
@@ -69,7 +70,9 @@ impl Groups {
             let (units, slots) = group.open.take().expect("only the leader starts the group");
             let replies = driver.run(units, slots.clone(), options).await;
             let is_own = |slot: &Slot| latest.borrow().get(slot).is_some_and(|latest| Rc::ptr_eq(latest, &group));
-            slots.iter().filter(is_own).for_each(|slot| _ = latest.borrow_mut().remove(&slot));
+            for slot in slots.iter().filter(is_own) {
+                latest.borrow_mut().remove(&slot);
+            }
             if Rc::strong_count(&group) == 1 {
                 return replies;
             }

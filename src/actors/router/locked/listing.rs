@@ -88,7 +88,9 @@ async fn matching(draft: &mut Draft<'_, '_>, keys: Vec<Bytes>, query: KeyQuery<'
         let is =
             |name: &str| reply.slices(0..1).next().is_some_and(|line| line[1..].trim_ascii_end() == name.as_bytes());
         let matches = if let Action::ListType(name) = query.action { is(name) } else { !is("none") };
-        found.extend(matches.then_some(key));
+        if matches {
+            found.push(key);
+        }
     }
     Ok(found)
 }

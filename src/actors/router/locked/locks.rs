@@ -87,7 +87,8 @@ pub(super) struct Locks<'a> {
 impl<'a> Locks<'a> {
     pub(super) fn new(router: &'a Rc<RouterContext>, mode: LockMode, options: RequestOptions) -> Self {
         let holder = router.request_id();
-        let (options, started) = (RequestOptions { holder: Some(holder), ..options }, router.clock.monotonic());
+        let options = RequestOptions { holder: Some(holder), ..options };
+        let started = router.clock.monotonic();
         Self { router, options, mode, holder, started, nodes: RefCell::default(), slots: RefCell::default() }
     }
 
@@ -151,7 +152,8 @@ impl<'a> Locks<'a> {
                     key.at_coordinator = Some(state);
                 }
                 if part.peer == view.me {
-                    (key.is_replicated_here, key.local_copy) = (true, copies.next().flatten());
+                    key.is_replicated_here = true;
+                    key.local_copy = copies.next().flatten();
                 }
             }
         }
@@ -162,7 +164,8 @@ impl<'a> Locks<'a> {
 
     /// Returns `None` if another transaction has one of the slots.
     async fn lock_part(&self, part: &Part, keys: &[Bytes], waits: bool) -> Option<Outcome> {
-        let (router, peer) = (self.router, part.peer);
+        let router = self.router;
+        let peer = part.peer;
         let keys = part.keys.iter().map(|n| keys[*n].clone()).collect();
         let request = Acquire { holder: self.holder, mode: self.mode, slots: part.slots.clone(), keys, waits };
         self.nodes.borrow_mut().entry(peer).or_default().slots.add(&part.slots);
@@ -183,7 +186,9 @@ impl<'a> Locks<'a> {
                 let mut nodes = self.nodes.borrow_mut();
                 let capacities = &mut nodes.entry(peer).or_default().capacities;
                 capacities.resize(grant.capacities.len(), None);
-                capacities.iter_mut().zip(&grant.capacities).for_each(|(known, capacity)| *known = capacity.or(*known));
+                for (known, capacity) in capacities.iter_mut().zip(&grant.capacities) {
+                    *known = capacity.or(*known);
+                }
             }
             Some(Outcome::Unreachable) => {
                 router.avoid(peer);
@@ -238,7 +243,8 @@ impl<'a> Locks<'a> {
         &self,
         writes: impl Iterator<Item = (&'k Bytes, i64)> + Clone,
     ) -> Result<(), Abort> {
-        let (view, nodes) = (self.router.view.load(), self.nodes.borrow());
+        let view = self.router.view.load();
+        let nodes = self.nodes.borrow();
         let worst = writes.clone().fold(Growth::default(), |growth, (_, bytes)| growth.with(bytes.max(0), true));
         let mut capacities = nodes.values().flat_map(|held| held.capacities.iter().flatten());
         if capacities.all(|capacity| !capacity.has_failed_disk && capacity.fits(worst)) {
@@ -322,7 +328,9 @@ impl<'a> Locks<'a> {
 
     fn release_all(&self) {
         let peers: Vec<PeerIx> = self.nodes.borrow().keys().copied().collect();
-        peers.into_iter().for_each(|peer| self.release(peer));
+        for peer in peers {
+            self.release(peer);
+        }
     }
 }
 
@@ -337,10 +345,14 @@ fn split(view: &View, slots: &SlotSet, keys: &[Bytes]) -> Vec<Part> {
     let mut nodes: VecMap<PeerIx, (Vec<Slot>, Vec<usize>)> = VecMap::new();
     let skipped = usize::from(injected_bug!(ExtraBug::SkippedLock) && slots.len() > 1);
     for slot in slots.iter().take(slots.len() - skipped) {
-        view.route(slot.partition()).replicas().for_each(|peer| nodes.entry(peer).or_default().0.push(slot));
+        for peer in view.route(slot.partition()).replicas() {
+            nodes.entry(peer).or_default().0.push(slot);
+        }
     }
     for (n, key) in keys.iter().enumerate() {
-        view.route(Partition::of(key)).replicas().for_each(|peer| nodes.entry(peer).or_default().1.push(n));
+        for peer in view.route(Partition::of(key)).replicas() {
+            nodes.entry(peer).or_default().1.push(n);
+        }
     }
     let reachable = nodes.into_iter().filter(|(peer, _)| view.may_answer(*peer));
     let mut parts: Vec<Part> =

@@ -33,17 +33,26 @@ pub(super) async fn read(router: &Rc<RouterContext>, units: &Units, options: Req
     }
     let (mut ops, assembly) = assemble::split(units.requests.clone());
     // This node sees the locks of the slots that it replicates. The coordinators of the others are asked.
-    let (reads, is_replicated, is_current) = (ops.len(), view.is_replicated(), view.standby.current().is_none());
-    let (mut local, mut probes) = (Vec::with_capacity(reads), Vec::new());
+    let reads = ops.len();
+    let is_replicated = view.is_replicated();
+    let is_current = view.standby.current().is_none();
+    let mut local = Vec::with_capacity(reads);
+    let mut probes = Vec::new();
     let mut watch = |key: &bytes::Bytes| match Slot::of(key) {
         slot if !is_replicated || is_current && view.route(slot.partition()).holders.contains(&view.me) => {
             local.push(slot)
         }
-        _ => probes.extend(view.keyspaces.group_of(key).is_none().then(|| idle_op(key.clone()))),
+        _ => {
+            if view.keyspaces.group_of(key).is_none() {
+                probes.push(idle_op(key.clone()));
+            }
+        }
     };
     for op in &ops {
         watch(&op.key);
-        generic::other_stored_keys(op).for_each(|key| watch(&key));
+        for key in generic::other_stored_keys(op) {
+            watch(&key);
+        }
     }
     ops.append(&mut probes);
     // As a holder, the read takes the write tokens, and so waits for the writes of a previous coordinator.

@@ -22,8 +22,10 @@ const COMMIT_AFTER: Duration = Duration::from_millis(100);
 
 pub(super) async fn run_units(draft: &mut Draft<'_, '_>, units: &Units) -> Result<ReplyBuf, Abort> {
     let locks = draft.values.locks;
-    let (mut out, mut has_script) = (ReplyBuf::new(locks.options.wire), false);
-    let (started, mut sources) = (locks.router.clock.monotonic(), Sources::default());
+    let mut out = ReplyBuf::new(locks.options.wire);
+    let mut has_script = false;
+    let started = locks.router.clock.monotonic();
+    let mut sources = Sources::default();
     for (unit, range) in units.ranges().enumerate() {
         let monotonic;
         ((monotonic, draft.now), draft.unit) = (locks.router.clock.both(), unit);

@@ -71,7 +71,9 @@ impl Host for SuspendingHost<'_> {
                 let mut replies = std::mem::take(&mut self.replies);
                 replies.set_wire(wire);
                 self.replies = self.suspend(Suspension::Request(request, replies))?;
-                self.replies.slices(0..1).for_each(|slice| reply.extend_from_slice(slice));
+                for slice in self.replies.slices(0..1) {
+                    reply.extend_from_slice(slice);
+                }
                 self.replies.clear();
                 return Ok(());
             }
@@ -105,7 +107,8 @@ impl Host for SuspendingHost<'_> {
 
 /// Awaits `work`, and adds the time from its first wait to `waited`. Waiting for keys is not part of a script's time.
 async fn measure_wait<T>(clock: Clock, waited: &mut Duration, work: impl Future<Output = T>) -> T {
-    let (mut work, mut since) = (pin!(work), None);
+    let mut work = pin!(work);
+    let mut since = None;
     let poll = poll_fn(|cx| {
         let poll = work.as_mut().poll(cx);
         if poll.is_pending() {
@@ -120,16 +123,22 @@ async fn measure_wait<T>(clock: Clock, waited: &mut Duration, work: impl Future<
 
 /// Runs a script and appends its reply. A script that exceeds a limit aborts the transaction.
 pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) -> Result<(), Abort> {
-    let (router, deadline) = (draft.values.locks.router, draft.values.locks.options.deadline);
+    let router = draft.values.locks.router;
+    let deadline = draft.values.locks.options.deadline;
     let stack = draft.stack.take().map_or_else(|| DefaultStack::new(STACK_BYTES), Ok);
     let stack = stack.map_err(|error| ErrorText::from(format!("BUSY cannot allocate a script's stack: {error}")))?;
     let context = Context { now: draft.now, value_bytes_max: router.value_bytes_max.get() };
-    let (owned, clock, wire, rng) = (op.clone(), router.clock, out.wire(), SmallRng::seed_from_u64(draft.rng.random()));
+    let owned = op.clone();
+    let clock = router.clock;
+    let wire = out.wire();
+    let rng = SmallRng::seed_from_u64(draft.rng.random());
     let control = router.groups.get().map(|client| client.groups.settings.scripts.clone()).unwrap_or_default();
     let shared = control.clone();
     let interpreter = Coroutine::with_stack(stack, move |yielder, _: Resumption| {
         let call = Call::decode(&owned).ok_or_else(|| Failure::Raised("ERR malformed operation".into()))?;
-        let (calls, replies, mut reply) = (Calls::new(&owned, &call, context), ReplyBuf::default(), Vec::new());
+        let calls = Calls::new(&owned, &call, context);
+        let replies = ReplyBuf::default();
+        let mut reply = Vec::new();
         let mut host =
             SuspendingHost { yielder, calls, control: &shared, clock, rng, replies, time_us: None, checks: 0 };
         let result = script::execute(&call, Some(&mut host), wire, &mut reply);
@@ -145,8 +154,12 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
             interpreter.resume(None);
         }
     });
-    let (mut resumption, mut abort, effect_bytes_max) = (None, None, draft.log.bytes + ATOMIC_BATCH_BYTES_MAX);
-    let (started, mut waited, mut timer) = (clock.monotonic(), Duration::ZERO, Timer::default());
+    let mut resumption = None;
+    let mut abort = None;
+    let effect_bytes_max = draft.log.bytes + ATOMIC_BATCH_BYTES_MAX;
+    let started = clock.monotonic();
+    let mut waited = Duration::ZERO;
+    let mut timer = Timer::default();
     let mut slice_ends = started + TIME_SLICE;
     let result = loop {
         let step = match interpreter.resume(resumption) {

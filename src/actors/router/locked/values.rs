@@ -97,7 +97,9 @@ impl<'a> Values<'a> {
 
     /// Frees the copies, so that the coordinators can change the values in place.
     pub(super) fn drop_copies(&mut self) {
-        self.bases.values_mut().for_each(|base| base.copy = None);
+        for base in self.bases.values_mut() {
+            base.copy = None;
+        }
         self.prefetched.clear();
     }
 
@@ -106,14 +108,17 @@ impl<'a> Values<'a> {
         let loaded = self.try_load(keys.clone()).await;
         if let Err(Abort::Failed(_)) = loaded {
             // Another run must not take these keys for absent.
-            keys.iter().for_each(|key| _ = self.bases.swap_remove(key));
+            for key in &keys {
+                self.bases.swap_remove(key);
+            }
             self.speculated.retain(|key| self.bases.contains_key(key));
         }
         loaded
     }
 
     async fn try_load(&mut self, keys: Vec<Bytes>) -> Result<(), Abort> {
-        let (router, options) = (self.locks.router, self.locks.options);
+        let router = self.locks.router;
+        let options = self.locks.options;
         let view = router.view.load_full();
         self.bases.extend(keys.iter().map(|key| (key.clone(), Base::default())));
         let levels = keys.iter().filter(|_| !options.names_level).filter_map(|key| view.keyspaces.level_of(key));
@@ -158,7 +163,9 @@ impl<'a> Values<'a> {
     pub(super) async fn learn(&mut self, observed: Vec<(Bytes, Observed)>) -> Result<(), Abort> {
         let view = self.locks.router.view.load_full();
         let needs_no_quorum = self.locks.options.level == Level::One || view.is_standalone();
-        let (mut unsure, mut replicated_here, mut all) = (Vec::new(), Vec::new(), Vec::new());
+        let mut unsure = Vec::new();
+        let mut replicated_here = Vec::new();
+        let mut all = Vec::new();
         for (key, seen) in observed {
             // If another replica knows more, an ordinary read applies the rules for failovers and evicted keys.
             let is_current =
@@ -169,7 +176,9 @@ impl<'a> Values<'a> {
                 unsure.push(key.clone());
             }
             let base = Base { version: state.version(), copy: seen.local_copy, bytes: None, state };
-            replicated_here.extend(seen.is_replicated_here.then(|| key.clone()));
+            if seen.is_replicated_here {
+                replicated_here.push(key.clone());
+            }
             all.push(key.clone());
             self.bases.insert(key, base);
         }
@@ -222,7 +231,9 @@ impl<'a> Values<'a> {
         for (n, key) in keys.into_iter().enumerate() {
             let (version, bytes, copy) = found(&key, &replies, n)?;
             let base = self.bases.entry(key).or_default();
-            (base.version, base.bytes, base.copy) = (version, Some(bytes), copy.or(base.copy.take()));
+            base.version = version;
+            base.bytes = Some(bytes);
+            base.copy = copy.or(base.copy.take());
         }
         Ok(())
     }

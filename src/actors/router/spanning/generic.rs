@@ -48,8 +48,11 @@ pub(super) async fn run(executor: &mut Executor<'_>, op: &Op, out: &mut ReplyBuf
     }
     let (database, first_key) = database::split(&op.key);
     let keys: Vec<&[u8]> = std::iter::once(first_key).chain(generic::other_keys(&op.value)).collect();
-    keys.iter().try_for_each(|key| generic::check_key(key))?;
-    let (view, is_isolated) = (executor.router.view.load_full(), executor.draft.is_some());
+    for key in &keys {
+        generic::check_key(key)?;
+    }
+    let view = executor.router.view.load_full();
+    let is_isolated = executor.draft.is_some();
     // Release 0.2.0, which lacks this feature, cannot store the result of a geo command.
     let is_known = !matches!(command.span, Span::GeoSearch | Span::GeoRadius) || view.supports(Feature::Transactions);
     let mut call = Call { executor, keyspaces: &view.keyspaces, database, command, args: &args };
@@ -156,7 +159,8 @@ impl Call<'_, '_> {
 
     /// Checks the values for every key before it sets any.
     async fn set_documents(&mut self) -> Result<(), ErrorText> {
-        let (mut checks, mut sets) = (Vec::new(), Vec::new());
+        let mut checks = Vec::new();
+        let mut sets = Vec::new();
         for (key, triples) in json::set::triples_by_key(self.args)? {
             checks.push(self.internal(&json::set::CHECK, &[key], triples.as_flattened()));
             sets.push(self.internal(self.command, &[key], triples.as_flattened()));
@@ -166,7 +170,8 @@ impl Call<'_, '_> {
     }
 
     async fn get_documents(&mut self, out: &mut ReplyBuf) -> Result<(), ErrorText> {
-        let (keys, path) = (&self.args[1..self.args.len() - 1], self.args[self.args.len() - 1]);
+        let keys = &self.args[1..self.args.len() - 1];
+        let path = self.args[self.args.len() - 1];
         let reads = keys.iter().map(|key| self.internal(self.command, &[key], &[key, path])).collect();
         let replies = self.executor.try_send(reads).await?;
         join_elements('*', &Vec::from_iter((0..keys.len()).map(|n| (&replies, n))), out);
@@ -231,14 +236,18 @@ impl Call<'_, '_> {
         let writes = stores && home == Some(self.scope(&first));
         let (mut local, mut needed): (BTreeSet<_>, _) =
             inputs.into_iter().partition(|key| Some(self.scope(key)) == home);
-        local.extend(writes.then_some(first));
+        if writes {
+            local.insert(first);
+        }
         sources.extend(local.iter().map(|key| (key.clone(), Source::Local)));
         let local: Vec<&[u8]> = local.iter().map(|key| &key[..]).chain(local.is_empty().then_some(keys[0])).collect();
         for _ in 0..RUNS_MAX {
             let spare_bytes = self.executor.router.spare_bytes();
             let bytes_max = (spare_bytes / ROUTED_COPIES).clamp(HUGE_VALUE_BYTES, COPIED_BYTES_MAX);
             let too_large = self.fetch(needed, bytes_max, &mut sources).await?;
-            too_large.iter().try_for_each(|(_, bytes)| check_copies(ROUTED_COPIES, *bytes as usize, spare_bytes))?;
+            for (_, bytes) in &too_large {
+                check_copies(ROUTED_COPIES, *bytes as usize, spare_bytes)?;
+            }
             let encoded = encode(&Vec::from_iter(&sources));
             if !too_large.is_empty() || encoded.len() > COPIED_BYTES_MAX {
                 return Err(TOO_LARGE.into());

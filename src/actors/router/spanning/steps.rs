@@ -51,12 +51,16 @@ pub(super) async fn run(
     command: &MultiKeyCommand,
     out: &mut ReplyBuf,
 ) -> Result<(), ErrorText> {
-    let (router, steps) = (executor.router, steps::steps(command));
+    let router = executor.router;
+    let steps = steps::steps(command);
     if steps::exceeds_bitop_limit(&executor.send(steps::bitop_lengths(command, router.value_bytes_max.get())).await) {
         return Err(BITOP_TOO_LARGE.into());
     }
-    let (mut replies, started) = (ReplyBuf::new(out.wire()), router.clock.monotonic());
-    let (mut loaded, mut folded, mut when) = (None::<Fetched>, None::<Vec<u8>>, When::Always);
+    let mut replies = ReplyBuf::new(out.wire());
+    let started = router.clock.monotonic();
+    let mut loaded = None::<Fetched>;
+    let mut folded = None::<Vec<u8>>;
+    let mut when = When::Always;
     if let MultiKeyCommand::Copy { from, to, .. } | MultiKeyCommand::Rename { from, to, .. } = command
         && let Some(version) = local_source(executor, from, to).await?
     {
@@ -95,7 +99,8 @@ pub(super) async fn run(
             (OpKind::Unload { .. }, None) => {
                 let value = Bytes::from(folded.take().unwrap_or_default());
                 let set = OpKind::Set { expiry: Expiry::Clear, when, answer: SetReply::Done, flags: 0 };
-                let (len, act) = (value.len() as i64, if value.is_empty() { OpKind::Delete } else { set });
+                let len = value.len() as i64;
+                let act = if value.is_empty() { OpKind::Delete } else { set };
                 executor.try_send(vec![Op { key: key.clone(), act, value }]).await.map(|_| len)?
             }
             _ => unreachable!("no command has this step"),
@@ -104,9 +109,13 @@ pub(super) async fn run(
         if result == 0 {
             break;
         }
-        (replies.replies()..=n).for_each(|_| replies.reply(ReplyRef::Int(result)));
+        for _ in replies.replies()..=n {
+            replies.reply(ReplyRef::Int(result));
+        }
     }
-    (replies.replies()..steps.len()).for_each(|_| replies.reply(ReplyRef::Int(0)));
+    for _ in replies.replies()..steps.len() {
+        replies.reply(ReplyRef::Int(0));
+    }
     steps::reply(&replies, 0..steps.len(), command, out);
     Ok(())
 }
@@ -117,7 +126,8 @@ async fn local_source(executor: &mut Executor<'_>, from: &Bytes, to: &Bytes) -> 
     let Some(Source { bytes: bytes @ HUGE_VALUE_BYTES.., version }) = draft.describe(from).await else {
         return Ok(None);
     };
-    let (router, view) = (executor.router, executor.router.view.load_full());
+    let router = executor.router;
+    let view = executor.router.view.load_full();
     if let Some(version) = version
         && view.supports(Feature::LargeValues)
         && [from, to].into_iter().all(|key| view.keyspaces.of(key).is_none())
@@ -187,7 +197,8 @@ async fn put(
     when: When,
     answer: SetReply,
 ) -> Result<bool, ErrorText> {
-    let (router, whole) = (executor.router, &value.whole);
+    let router = executor.router;
+    let whole = &value.whole;
     let expiry =
         router.clock.wall_offset().stored_expiry(whole.deadline, router.view.load().supports(Feature::WallTime));
     let act = OpKind::Set { expiry, when, answer, flags: whole.flags };

@@ -83,7 +83,8 @@ pub(super) async fn make(
     ops: Ops,
     options: RequestOptions,
 ) -> Outcome {
-    let (count, wire) = (ops.ops.len(), options.wire);
+    let count = ops.ops.len();
+    let wire = options.wire;
     let refuse = |error: RequestError<'_>| Outcome::Replies(errors(wire, count, error));
     match to {
         Destination::Shard(shard) => {
@@ -100,7 +101,8 @@ pub(super) async fn make(
 }
 
 pub(super) async fn call_group(router: &RouterContext, group: GroupId, ops: Ops, options: RequestOptions) -> Outcome {
-    let (count, wire) = (ops.ops.len(), options.wire);
+    let count = ops.ops.len();
+    let wire = options.wire;
     let Some(client) = router.groups.get() else { return Outcome::Replies(errors(wire, count, STOPPING)) };
     let task = Task::Ops { ops: ops.ops, is_transaction: ops.atomic, wire };
     let result = if options.is_on_replica_port
@@ -255,7 +257,8 @@ mod tests {
 
     #[test]
     fn only_late_operations_are_retried() {
-        let (mut replies, value) = (ReplyBuf::new(Wire::Resp2), format!("-{LATE}"));
+        let mut replies = ReplyBuf::new(Wire::Resp2);
+        let value = format!("-{LATE}");
         for reply in [ReplyRef::Bulk(value.as_bytes()), ReplyRef::Error(LATE.into()), ReplyRef::Error(BUSY.into())] {
             replies.reply(reply);
         }

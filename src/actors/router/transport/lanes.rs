@@ -101,7 +101,8 @@ impl Lane {
     }
 
     async fn run(self: Rc<Self>, router: &Rc<RouterContext>) {
-        let (ops, options) = (self.queued.take(), self.options);
+        let ops = self.queued.take();
+        let options = self.options;
         let done = match self.to {
             Destination::Shard(shard) if options.level == Level::One => {
                 retry::send_to_store(router, shard.into(), ops, options).await
@@ -144,11 +145,13 @@ impl Part {
     }
 
     async fn repeat_alone(&mut self, lanes: &Rc<Lanes>) {
-        let (lane, (waiter, finished)) = (lanes.lane_for(self.to, None, self.lane.options), oneshot::channel());
+        let lane = lanes.lane_for(self.to, None, self.lane.options);
+        let (waiter, finished) = oneshot::channel();
         lane.queued.replace(self.done().0[self.range.clone()].to_vec());
         lane.waiters.borrow_mut().push(Rc::new(waiter));
         let _ = finished.await;
-        (self.lane, self.range) = (lane, 0..self.range.len());
+        self.lane = lane;
+        self.range = 0..self.range.len();
     }
 }
 
@@ -185,7 +188,8 @@ impl Lanes {
         self.batches.update(|batches| batches + 1);
         let class = if self.are_shared { Class::of_all(&ops) } else { None };
         let (waiter, finished) = oneshot::channel();
-        let (waiter, mut parts) = (Rc::new(waiter), SmallVec::<[Part; 3]>::new());
+        let waiter = Rc::new(waiter);
+        let mut parts = SmallVec::<[Part; 3]>::new();
         let mut part_of = SmallVec::<[u16; 32]>::with_capacity(ops.len());
         for (op, &to) in ops.into_iter().zip(destinations) {
             let at = parts.iter().position(|part| part.to == to).unwrap_or_else(|| {
@@ -225,7 +229,8 @@ impl Lanes {
         let lane =
             Rc::new(Lane { to, class, options, deadlines, queued, done: OnceCell::new(), waiters: RefCell::default() });
         if class.is_none() {
-            let (router, lane) = (self.router.clone(), lane.clone());
+            let router = self.router.clone();
+            let lane = lane.clone();
             spawn(async move { lane.run(&router).await });
         } else {
             if open.is_empty() {
@@ -260,7 +265,8 @@ mod tests {
 
     #[test]
     fn writes_are_repeated_only_if_none_was_applied() {
-        let (refused, unknown) = ("NOQUORUM too few, applied: no", "NOQUORUM too few, applied: unknown");
+        let refused = "NOQUORUM too few, applied: no";
+        let unknown = "NOQUORUM too few, applied: unknown";
         for (class, errors, expected) in [
             (Class::Update, [refused, refused], true),
             (Class::Update, [refused, unknown], false),

@@ -57,14 +57,17 @@ pub(crate) async fn send(router: &Rc<RouterContext>, ops: &Ops, options: Request
     // A relayed request has begun elsewhere.
     let begun_ms = if options.start_by.is_some() { ops.begun_ms } else { router.clock.unix_ms() };
     let deliver = |indexes| Delivery::new(router, ops, begun_ms, options).run(indexes, None);
-    let (mut indexes, view) = (Vec::from_iter(0..ops.ops.len()), router.view.load_full());
+    let mut indexes = Vec::from_iter(0..ops.ops.len());
+    let view = router.view.load_full();
     let mut done = InOrder::default();
     if ops.atomic || view.keyspaces.is_empty() || view.keyspaces.has_only_main_shard() {
         done = deliver(indexes).await;
     } else {
         // A Raft group without a leader must not delay the failover of other keys.
         let strong = indexes.extract_if(.., |n| view.keyspaces.group_of(&ops.ops[*n].key).is_some()).collect();
-        join_all([indexes, strong].map(deliver)).await.into_iter().for_each(|part| done.0.extend(part.0));
+        for part in join_all([indexes, strong].map(deliver)).await {
+            done.0.extend(part.0);
+        }
     }
     done.finish(ops.ops.len(), options.wire)
 }
@@ -76,7 +79,8 @@ pub(super) async fn send_to(
     ops: Vec<Op>,
     options: RequestOptions,
 ) -> (Vec<Op>, ReplyBuf) {
-    let (view, mut ops) = (router.view.load_full(), Ops { ops, begun_ms: router.clock.unix_ms(), ..Ops::default() });
+    let view = router.view.load_full();
+    let mut ops = Ops { ops, begun_ms: router.clock.unix_ms(), ..Ops::default() };
     let first = match to {
         Destination::Shard(shard) => {
             Some(Outcome::Replies(coordinator::run_on_shard(router, &view, shard.into(), ops.clone(), options).await))
@@ -104,7 +108,8 @@ pub(super) async fn send_to_store(
     ops: Vec<Op>,
     options: RequestOptions,
 ) -> (Vec<Op>, ReplyBuf) {
-    let (count, batch) = (ops.len(), Execute::at_one(ops, false, options.wire, options.deadline));
+    let count = ops.len();
+    let batch = Execute::at_one(ops, false, options.wire, options.deadline);
     match coordinator::send_at_one(router, shard, batch).await {
         None => (Vec::new(), errors(options.wire, count, STOPPING)),
         Some((ops, replies)) if late(&replies).next().is_none() => (ops, replies),
@@ -148,13 +153,16 @@ impl<'a> Delivery<'a> {
 
     /// Makes attempts until each pending operation has a reply. `first` is the outcome of one that the caller has made.
     async fn run(mut self, mut pending: Vec<usize>, mut first: Option<Outcome>) -> InOrder {
-        let (router, mut done, mut attempts) = (self.router, InOrder::default(), Attempts::FIRST);
+        let router = self.router;
+        let mut done = InOrder::default();
+        let mut attempts = Attempts::FIRST;
         loop {
             let outcomes = match (first.take(), std::mem::take(&mut pending)) {
                 (Some(outcome), indexes) => vec![vec![(outcome, indexes)]],
                 (None, indexes) => self.attempt(indexes).await,
             };
-            let (mut unanswered, mut begins_until) = (Vec::new(), None);
+            let mut unanswered = Vec::new();
+            let mut begins_until = None;
             for (outcome, indexes) in outcomes.into_iter().flatten() {
                 match outcome {
                     // Late operations stay with their coordinator, because load does not justify a failover.
@@ -165,7 +173,9 @@ impl<'a> Delivery<'a> {
                     Outcome::NotApplied => unanswered.extend(indexes),
                     Outcome::Unknown { until } => {
                         begins_until = begins_until.max(Some(until));
-                        indexes.iter().for_each(|n| self.unknown[*n] = true);
+                        for n in &indexes {
+                            self.unknown[*n] = true;
+                        }
                         unanswered.extend(indexes);
                     }
                 }
@@ -191,7 +201,9 @@ impl<'a> Delivery<'a> {
 
     /// Routes operations, and sends those for different destinations concurrently.
     async fn attempt(&mut self, pending: Vec<usize>) -> Vec<Vec<(Outcome, Vec<usize>)>> {
-        let (router, ops, wire) = (self.router, self.ops, self.options.wire);
+        let router = self.router;
+        let ops = self.ops;
+        let wire = self.options.wire;
         let refuse = |error, all: Vec<usize>| vec![vec![(Outcome::Replies(errors(wire, all.len(), error)), all)]];
         let mut view = router.view.load_full();
         self.had_rule |= view.keyspaces.select_any(&ops.ops);

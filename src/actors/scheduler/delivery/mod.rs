@@ -98,7 +98,8 @@ impl OsTransport {
                 }
             }
             Target::Publish { channel } => {
-                let (channel, payload) = (channel.clone().into(), delivery.payload.clone());
+                let channel = channel.clone().into();
+                let payload = delivery.payload.clone();
                 match self.handles.hub.send(Publish { kind: Kind::Channel, channel, payload }).await {
                     Ok(_subscribers) => Response::default(),
                     Err(_) => Response::failed("the node is stopping"),

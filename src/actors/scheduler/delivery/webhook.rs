@@ -91,7 +91,8 @@ pub(super) fn request(
     headers: &BTreeMap<String, String>,
     delivery: Delivery<'_>,
 ) -> Result<Request<Full<Bytes>>, HttpError> {
-    let ((uri, authorization), mut headers) = (parse_url(url)?, parse_headers(headers)?);
+    let (uri, authorization) = parse_url(url)?;
+    let mut headers = parse_headers(headers)?;
     let escape = |text| HeaderValue::try_from(utf8_percent_encode(text, ESCAPED).to_string());
     let timestamp = delivery.now / 1000;
     headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));

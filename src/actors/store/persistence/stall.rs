@@ -40,7 +40,9 @@ impl Persistence {
     /// Sends the selected replies of all commit batches up to `last`.
     fn release(&self, last: u64, result: Result<(), PersistError>, select: impl Fn(OnStall) -> bool) {
         for (_, replies) in self.waiting.borrow_mut().range_mut(..=last) {
-            replies.extract_if(.., |(action, _)| select(*action)).for_each(|(_, send)| send(result));
+            for (_, send) in replies.extract_if(.., |(action, _)| select(*action)) {
+                send(result);
+            }
         }
     }
 }
@@ -53,7 +55,8 @@ pub(crate) struct DiskStalled;
 handlers!(
     fn handle(self: &mut StoreActor, _: DiskStalled, ctx: &mut Context<Self>) {
         let Some(persistence) = &self.persistence else { return };
-        let (last, failed) = (persistence.submitted, persistence.is_failed());
+        let last = persistence.submitted;
+        let failed = persistence.is_failed();
         persistence.release(last, Err(PersistError), |action| failed || action == OnStall::Decline);
         let view = self.view.load_full();
         let partitions: PartitionSet = self.core.partitions().filter(|partition| view.serves(*partition)).collect();

@@ -156,7 +156,9 @@ impl Client {
 
     async fn copy(&self, peer: PeerIx, wanted: &Wanted) -> Result<Snapshot, Ending> {
         let _permit = self.permits.copies.acquire().await;
-        let (mut assembler, mut next, mut failures) = (Assembler::default(), Some(Cursor::default()), 0);
+        let mut assembler = Assembler::default();
+        let mut next = Some(Cursor::default());
+        let mut failures = 0;
         while let Some(cursor) = next {
             if failures == CHUNK_ATTEMPTS_MAX || !self.advance(wanted, Step::Copy(assembler.version())).await {
                 return Err(Ending::Failed);
@@ -170,7 +172,8 @@ impl Client {
             let chunk = frame::decode_reply(&payload).ok_or(Ending::Failed)?;
             let chunk: Chunk<'_> = decode_payload(chunk).map_err(|_| Ending::Corrupt)?;
             assembler.add(&chunk).ok_or(Ending::Corrupt)?;
-            (next, failures) = (chunk.next, 0);
+            next = chunk.next;
+            failures = 0;
         }
         assembler.finish().ok_or(Ending::Failed)
     }

@@ -79,7 +79,9 @@ impl Transfers {
     /// Abandons the fetches of partitions whose data is dropped.
     pub(super) fn cancel(&mut self, partitions: PartitionSet) {
         let keys = self.fetches.keys().filter(|key| partitions.contains(Partition::of(key)));
-        keys.cloned().collect::<Vec<_>>().iter().for_each(|key| self.remove(key));
+        for key in &keys.cloned().collect::<Vec<_>>() {
+            self.remove(key);
+        }
     }
 
     pub(super) fn is_slow(&self, key: &[u8], now: UnixMs, round_trip: RoundTrip) -> bool {
@@ -114,8 +116,11 @@ impl Record {
     fn detached(&self) -> Self {
         let mut copy = self.clone();
         if let Self::Entry { key, entry, answered, .. } | Self::Known { key, entry, answered } = &mut copy {
-            (*key, *entry) = (Bytes::copy_from_slice(key), entry.as_ref().to_entry());
-            answered.iter_mut().for_each(|answered| answered.2 = Bytes::copy_from_slice(&answered.2));
+            *key = Bytes::copy_from_slice(key);
+            *entry = entry.as_ref().to_entry();
+            for answered in answered.iter_mut() {
+                answered.2 = Bytes::copy_from_slice(&answered.2);
+            }
         }
         copy
     }
@@ -144,7 +149,8 @@ impl StoreActor {
     /// Returns true if the key has a later write of the coordinator of `entry`. That is no conflict: a fetched value
     /// can overtake the records that led to it.
     pub(super) fn was_overtaken(&self, key: &[u8], entry: EntryRef<'_>, meta: Option<QuorumWriteMeta>) -> bool {
-        let (version, present) = (entry.version, self.core.version(key));
+        let version = entry.version;
+        let present = self.core.version(key);
         let is_leased = meta.and_then(|meta| meta.lease).is_some_and(|ballot| ballot.origin == version.origin);
         let is_partial = matches!(entry.encoding(), Some(Encoding::Delta | Encoding::Reference));
         present > version && present.origin == version.origin && (is_leased || is_partial)
@@ -184,7 +190,8 @@ impl StoreActor {
                 && self.check_merge(key, version, *counted, now).is_err()
             {
                 // The write no longer counts towards its quorum, so it is merged as repair would merge it.
-                (*counted, *answered) = (None, None);
+                *counted = None;
+                *answered = None;
             }
             if self.core.version(key) <= version && matches!(self.merge_one(&record, now), MergeResult::Refused(_)) {
                 return false;
@@ -204,8 +211,8 @@ impl StoreActor {
         for keys in std::mem::take(&mut self.transfers.queued).chunks(client::LOOKUP_KEYS_MAX) {
             let wanted = keys.iter().filter_map(|key| {
                 let fetch = self.transfers.fetches.get(key)?;
-                let (at_least, watermark) =
-                    (fetch.backlog.keys().next().copied(), self.core.gc_watermark(Partition::of(key)));
+                let at_least = fetch.backlog.keys().next().copied();
+                let watermark = self.core.gc_watermark(Partition::of(key));
                 Some(client::Wanted { key: key.clone(), id: fetch.id, at_least, watermark })
             });
             let client = client::Client {

@@ -115,7 +115,8 @@ impl StoreActor {
 
     /// Queues fetches for the absent keys that other replicas may have. Returns the keys to wait for.
     fn fetch_unknown(&mut self, batch: &Execute, lookups: &Lookups) -> Vec<Bytes> {
-        let (view, mut keys) = (self.view.load(), Vec::new());
+        let view = self.view.load();
+        let mut keys = Vec::new();
         for key in batch.ops.iter().filter(|op| is_partial(op)).flat_map(stored_keys) {
             let partition = Partition::of(&key);
             let is_behind = view.standby.current().is_some() || !view.route(partition).holders.contains(&view.me);

@@ -53,7 +53,8 @@ async fn copy(cluster: &Cluster, blob: Blob, to: Arc<dyn Folder>) -> Result<(), 
     let path = to.path().join(blob_name(blob.hash));
     let named = |error: io::Error| Failure::Output(path_error(&path, error));
     let mut file = blocking(move || to.create(&blob_name(blob.hash))).await.map_err(named)?;
-    let (progress, mut checksum) = (Progress::of_bytes("saving a blob", Some(blob.size)), Checksum::new());
+    let progress = Progress::of_bytes("saving a blob", Some(blob.size));
+    let mut checksum = Checksum::new();
     let mut parts = pin!(cluster.client.read_blob(blob.hash, 0..blob.size));
     while let Some(part) = parts.try_next().await.map_err(|error| cluster.failure(&error))? {
         checksum.update(&part);
@@ -70,7 +71,8 @@ async fn copy(cluster: &Cluster, blob: Blob, to: Arc<dyn Folder>) -> Result<(), 
 /// Uploads the blobs. Uploading an existing one replaces any chunks that it has lost.
 pub(super) async fn restore(cluster: &Cluster, from: Arc<dyn Folder>, hashes: &[BlobHash]) -> Result<(), Failure> {
     for name in hashes.iter().copied().map(blob_name) {
-        let (path, from) = (from.path().join(&name), from.clone());
+        let path = from.path().join(&name);
+        let from = from.clone();
         let (file, size) = blocking(move || from.open(&name)).await.map_err(|error| file_error(&path, error))?;
         let parts = stream::try_unfold(file, |mut file| {
             blocking(move || {

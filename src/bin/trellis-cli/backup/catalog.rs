@@ -55,6 +55,8 @@ pub(super) async fn restore(
 fn add_counts(body: &Json, counts: &mut Counts) {
     let [users, libraries, indexes, skipped] =
         ["users", "libraries", "indexes", "skipped"].map(|name| body[name].as_u64().unwrap_or(0));
-    (counts.users, counts.libraries, counts.indexes) = (users, libraries, indexes);
+    counts.users = users;
+    counts.libraries = libraries;
+    counts.indexes = indexes;
     counts.skipped += skipped;
 }

@@ -74,7 +74,8 @@ pub(super) async fn save(
                 terminal::report(format!(
                     "warning: keyspace `{name}` is saved key by key and without history; use an admin"
                 ));
-                (keyspace.shards, counts.omitted) = (None, true);
+                keyspace.shards = None;
+                counts.omitted = true;
                 break;
             };
             progress.advance(image.key_count());
@@ -92,7 +93,9 @@ pub(super) async fn save_main_shard(
     mut to: Writer,
     progress: &mut Progress,
 ) -> Result<(Writer, Option<MainShard>), Failure> {
-    let (start, done, mut attempts) = (to.mark(), progress.done, 1);
+    let start = to.mark();
+    let done = progress.done;
+    let mut attempts = 1;
     while let Some(mut shard) = MainShard::open(cluster, true).await? {
         let stop = loop {
             match shard.next(cluster).await {
@@ -112,7 +115,9 @@ pub(super) async fn save_main_shard(
             return Err(stop.into());
         }
         progress.print("the copy was interrupted, and starts again");
-        (to, progress.done, attempts) = (to.rewind(start)?, done, attempts + 1);
+        to = to.rewind(start)?;
+        progress.done = done;
+        attempts = attempts + 1;
     }
     Ok((to, None))
 }
@@ -140,7 +145,8 @@ async fn definitions(cluster: &Cluster) -> Result<Vec<String>, Failure> {
 /// Returns `None` if the user is not an admin.
 async fn read_shard(cluster: &Cluster, shard: &Shard) -> Result<Option<ShardImage>, Failure> {
     let start = || (rand::random(), 0, ShardImage::new(rand::random()));
-    let ((mut copy, mut page, mut image), mut attempts) = (start(), 1);
+    let (mut copy, mut page, mut image) = start();
+    let mut attempts = 1;
     loop {
         let (status, body) = send(cluster, &Request::Shard(shard.clone(), ShardTask::Read { copy, page })).await?;
         match image.add(&body) {

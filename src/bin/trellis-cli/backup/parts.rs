@@ -13,7 +13,8 @@ use super::records::{reason, send_encoded};
 /// Returns false if the key must be read whole: it is not a large collection, the user is not an admin, or the node is
 /// too old.
 pub(super) async fn save(cluster: &Cluster, mut to: Writer, key: &Bytes) -> Result<(Writer, bool), Failure> {
-    let (mut next, mut has_begun) = (Some(ReadPart::first(key.clone())), false);
+    let mut next = Some(ReadPart::first(key.clone()));
+    let mut has_begun = false;
     while let Some(request) = next {
         let (status, body) = send_encoded(cluster, &request.encode()).await?;
         let Some((entry, rest)) = request.advance(&body) else {
@@ -23,7 +24,8 @@ pub(super) async fn save(cluster: &Cluster, mut to: Writer, key: &Bytes) -> Resu
             return Err(Failure::Request(format!("cannot save {}: {}", quoted(key), reason(status, &body))));
         };
         to = blocking(move || to.add_encoded(&entry, 1)).await?;
-        (next, has_begun) = (rest, true);
+        next = rest;
+        has_begun = true;
     }
     Ok((to, true))
 }

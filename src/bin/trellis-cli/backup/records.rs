@@ -42,15 +42,19 @@ impl Counts {
             *summary += &format!("; {keyspaces} keyspaces");
         }
         if users + libraries > 0 {
-            (json["users"], json["libraries"]) = (users.into(), libraries.into());
+            json["users"] = users.into();
+            json["libraries"] = libraries.into();
             *summary += &format!("; {users} users, {libraries} function libraries");
         }
         if self.indexes > 0 {
             json["indexes"] = self.indexes.into();
             *summary += &format!("; {} search indexes", self.indexes);
         }
-        (json["routes"], json["jobs"], json["hooks"]) = (routes.into(), jobs.into(), hooks.into());
-        (json["records_skipped"], json["records_omitted"]) = (skipped.into(), omitted.into());
+        json["routes"] = routes.into();
+        json["jobs"] = jobs.into();
+        json["hooks"] = hooks.into();
+        json["records_skipped"] = skipped.into();
+        json["records_omitted"] = omitted.into();
         if routes + jobs + hooks + skipped > 0 {
             *summary += &format!("; {routes} routes, {jobs} jobs, {hooks} hooks, {skipped} skipped");
         }

@@ -83,9 +83,14 @@ impl Prefix {
     /// Removes the objects of a backup, and no others. The manifest goes first, so that no part of it looks complete.
     pub(super) fn remove_backup(&self) -> io::Result<()> {
         // A writer that is still running may add the manifest again, as long as it finds the entries. See `commit`.
-        [MANIFEST, ENTRIES, MANIFEST, NO_KEYS].into_iter().try_for_each(|name| self.remove(name))?;
+        for name in [MANIFEST, ENTRIES, MANIFEST, NO_KEYS] {
+            self.remove(name)?;
+        }
         let blobs = self.child(BLOBS);
-        self.bucket.list(&blobs.key, Depth::All, usize::MAX)?.iter().try_for_each(|name| blobs.remove(name))
+        for name in self.bucket.list(&blobs.key, Depth::All, usize::MAX)?.iter() {
+            blobs.remove(name)?;
+        }
+        Ok(())
     }
 
     /// Aborts the unfinished uploads with the selected names. They take space, but are not listed among the objects.

@@ -115,7 +115,9 @@ impl Series {
             return Ok(names);
         }
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        self.names(&[PARTIAL, DELETED])?.iter().for_each(|name| self.remove(name));
+        for name in self.names(&[PARTIAL, DELETED])?.iter() {
+            self.remove(name);
+        }
         let taken = self.names(&["", NO_KEYS])?;
         self.prune(&taken, self.keep, true);
         Ok(taken)
@@ -180,7 +182,9 @@ impl Series {
     /// lost its data does not delete what would restore it.
     fn prune(&self, names: &[String], keep: usize, spares_keys: bool) {
         let spared = names.iter().rfind(|name| spares_keys && !name.ends_with(NO_KEYS));
-        names.iter().rev().skip(keep).filter(|name| Some(*name) != spared).for_each(|name| self.remove(name));
+        for name in names.iter().rev().skip(keep).filter(|name| Some(*name) != spared) {
+            self.remove(name);
+        }
     }
 
     /// What follows the time in a name, if it is one of this cluster's.
@@ -261,14 +265,18 @@ mod tests {
         for name in ["c-19700101T000001Z.partial", "c-19700101T000001Z.copy", "c-d-19700101T000001Z", "c-monday"] {
             fs::create_dir(dir.path().join(name)).unwrap();
         }
-        [2, 3, 3].into_iter().for_each(|second| add(dir.path(), second, true, 2));
+        for second in [2, 3, 3] {
+            add(dir.path(), second, true, 2);
+        }
         assert_eq!(listing(dir.path()), ["c-01Z.copy", "c-03Z", "c-04Z", "c-d-01Z", "c-monday"]);
     }
 
     #[test]
     fn backups_of_an_empty_cluster_keep_the_last_with_keys() {
         let dir = tempfile::tempdir().unwrap();
-        (1..=5).for_each(|second| add(dir.path(), second, second <= 2, 1));
+        for second in 1..=5 {
+            add(dir.path(), second, second <= 2, 1);
+        }
         assert_eq!(listing(dir.path()), ["c-02Z", "c-05Z-no-keys"]);
         add(dir.path(), 6, true, 1);
         assert_eq!(listing(dir.path()), ["c-06Z"]);

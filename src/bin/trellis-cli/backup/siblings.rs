@@ -52,7 +52,8 @@ pub(super) async fn save(cluster: &Cluster, mut to: Writer, keys: Vec<Bytes>, no
         (key, reply)
     };
     let mut replies = stream::iter(keys).map(read).buffered(KEYS_AT_ONCE);
-    let (mut block, mut bytes) = (Vec::new(), 0);
+    let mut block = Vec::new();
+    let mut bytes = 0;
     while let Some((key, reply)) = replies.next().await {
         let siblings = reply.map_err(|error| cluster.failure(&error))?.siblings;
         for Sibling { version, value, expires_ms, flags } in siblings.into_iter().rev() {
@@ -63,7 +64,8 @@ pub(super) async fn save(cluster: &Cluster, mut to: Writer, keys: Vec<Bytes>, no
         left -= 1;
         if left == 0 || bytes >= GROUP_BYTES {
             let items = std::mem::take(&mut block);
-            (to, bytes) = (blocking(move || to.add(&items, now)).await?, 0);
+            to = blocking(move || to.add(&items, now)).await?;
+            bytes = 0;
         }
     }
     Ok(to)

@@ -99,16 +99,22 @@ impl Omissions {
             Err(error) => found.cannot_check("blobs", &error),
         }
         match cluster.client.command(["ACL", "USERS"]).await {
-            Ok(Value::Array(users)) => users.iter().for_each(|user| match user {
-                Value::Bulk(name) if name != "default" => found.users.add(name),
-                _ => {}
-            }),
+            Ok(Value::Array(users)) => {
+                for user in users.iter() {
+                    match user {
+                        Value::Bulk(name) if name != "default" => found.users.add(name),
+                        _ => {}
+                    }
+                }
+            }
             Ok(reply) => found.cannot_check("users", &Error::unexpected(reply)),
             Err(error) => found.cannot_check("users", &error),
         }
         match cluster.client.command(["FT._LIST"]).await {
             Ok(Value::Array(names) | Value::Set(names)) => {
-                names.iter().for_each(|name| found.indexes.add(text(name).as_bytes()))
+                for name in names.iter() {
+                    found.indexes.add(text(name).as_bytes());
+                }
             }
             Err(error) if error.to_string().contains("unknown command") => {}
             Ok(reply) => found.cannot_check("search indexes", &Error::unexpected(reply)),
@@ -194,7 +200,8 @@ impl Omissions {
 }
 
 async fn count_siblings(cluster: &Cluster, key: &Bytes) -> Result<(Bytes, usize), Error> {
-    let ((database, name), get) = (split(key), causal::Request::Get { context: None });
+    let (database, name) = split(key);
+    let get = causal::Request::Get { context: None };
     let reply = with_retries(async || cluster.at_level(cluster.client.causal(database, name, &get)).await).await?;
     Ok((key.clone(), reply.siblings.len()))
 }

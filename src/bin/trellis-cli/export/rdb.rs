@@ -112,10 +112,13 @@ pub(super) async fn run(
     }
     let cluster = &at_quorum(cluster).0;
     let failure = |error: Error| cluster.failure(&error);
-    let (mut omissions, causal) = (Omissions::of_cluster(cluster).await?, CausalKeys::load(cluster).await?);
+    let mut omissions = Omissions::of_cluster(cluster).await?;
+    let causal = CausalKeys::load(cluster).await?;
     let mut writer = Writer::new(BufWriter::with_capacity(BUFFER_BYTES, output.file().try_clone()?), server.target())?;
     let libraries = libraries(cluster, &mut omissions).await.map_err(failure)?;
-    libraries.iter().try_for_each(|code| writer.library(code))?;
+    for code in libraries.iter() {
+        writer.library(code)?;
+    }
 
     let (field_expiry, ambiguous_length, producers, arrays, modules) = Default::default();
     let mut draft = Draft { writer, field_expiry, ambiguous_length, producers, arrays, modules };
@@ -143,7 +146,8 @@ pub(super) async fn run(
     if !libraries.is_empty() {
         summary += &format!("; {} function libraries", libraries.len());
     }
-    (json["libraries"], json["loads_in"]) = (libraries.len().into(), servers.clone().into());
+    json["libraries"] = libraries.len().into();
+    json["loads_in"] = servers.clone().into();
     Ok((format!("{summary}; the file loads in {}", servers.join(", ")), json))
 }
 

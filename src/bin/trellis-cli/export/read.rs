@@ -42,7 +42,9 @@ pub(super) async fn entries(cluster: &Cluster, group: &mut Group) -> Result<Vec<
 /// Reads a large collection in parts. Returns `None` if the key must be read whole: it is not a large leaderless
 /// collection, the user is not an admin, or the node is too old.
 pub(super) async fn in_parts(cluster: &Cluster, key: &Bytes) -> Result<Option<Entry>, Failure> {
-    let (mut next, mut parts, mut expires_at) = (Some(ReadPart::first(key.clone())), Vec::new(), None);
+    let mut next = Some(ReadPart::first(key.clone()));
+    let mut parts = Vec::new();
+    let mut expires_at = None;
     while let Some(request) = next {
         let (status, body) = send_encoded(cluster, &request.encode()).await?;
         let part = request.advance(&body).and_then(|(encoded, rest)| Some((archive::entries(&encoded)?.pop()?, rest)));
@@ -53,7 +55,8 @@ pub(super) async fn in_parts(cluster: &Cluster, key: &Bytes) -> Result<Option<En
             return Err(Failure::Request(format!("cannot export {}: {}", key_name(key), reason(status, &body))));
         };
         parts.push(part.value);
-        (next, expires_at) = (rest, part.deadline);
+        next = rest;
+        expires_at = part.deadline;
     }
     Ok(Some(Entry { key: key.clone(), expires_at, content: Content::Collection(parts) }))
 }

@@ -52,7 +52,8 @@ fn parse(database: u8, reply: &Value) -> Option<(u64, Vec<Bytes>)> {
 
 /// The distinct keys from one cursor up to the next. A `next` of 0 is the end of the scan.
 fn between(mut keys: Vec<Bytes>, from: u64, next: u64) -> Vec<Bytes> {
-    let (places, mut seen) = (from..=next.wrapping_sub(1), HashSet::new());
+    let places = from..=next.wrapping_sub(1);
+    let mut seen = HashSet::new();
     keys.retain(|key| places.contains(&cursor_at(key)) && seen.insert(key.clone()));
     keys
 }

@@ -11,7 +11,8 @@ pub(crate) struct Evictions(BTreeMap<String, u64>);
 
 impl Evictions {
     pub(crate) async fn read(cluster: &Cluster) -> Self {
-        let (mut servers, mut counts) = (cluster.client.members(), BTreeMap::new());
+        let mut servers = cluster.client.members();
+        let mut counts = BTreeMap::new();
         if servers.is_empty() {
             servers.push(cluster.server.clone());
         }

@@ -130,7 +130,8 @@ impl<'a> Loader<'a> {
         let Lane { commands, origins, .. } = std::mem::take(&mut self.lanes[n]);
         if !commands.is_empty() {
             self.lanes[n].is_in_flight = true;
-            let (client, level) = (self.cluster.client.clone(), self.cluster.level);
+            let client = self.cluster.client.clone();
+            let level = self.cluster.level;
             let batch = async move { (Some(n), origins, client.pipeline(commands, level).await) };
             self.in_flight.push(Box::pin(batch));
         }

@@ -27,7 +27,8 @@ pub(crate) const NO_DATABASE: &str = "only databases 0 to 15 exist";
 /// The command that makes a key equal to its copy from Redis, or the reason why there is none.
 pub(crate) fn command(key: &Key) -> Result<Args, String> {
     // For `RESTORE`, time 0 would mean no expiry.
-    let (name, expires_at) = (key.name.clone(), key.expires_at.map(|at| Bytes::from(at.max(1).to_string())));
+    let name = key.name.clone();
+    let expires_at = key.expires_at.map(|at| Bytes::from(at.max(1).to_string()));
     match &key.value {
         Value::String(value) => {
             let expiry = expires_at.into_iter().flat_map(|at| ["PXAT".into(), at]);
@@ -104,8 +105,9 @@ impl Verified {
             if reader.is_aof_base() {
                 return Err(AOF_BASE.into());
             }
-            let (libraries, size, stream_database) =
-                (reader.take_libraries(), reader.offset(), reader.stream_database());
+            let libraries = reader.take_libraries();
+            let size = reader.offset();
+            let stream_database = reader.stream_database();
             Ok(Self { file, libraries, size, stream_database })
         };
         let checked: Result<Self, String> = spawn_blocking(check).await.map_err(io::Error::other)?;
@@ -140,9 +142,11 @@ impl Verified {
 
 /// Sends the records in chunks, each with its size in the file.
 fn read_ahead(file: &File, chunks: &mpsc::Sender<(Vec<Record>, u64)>) -> Result<(), rdb::Error> {
-    let (mut reader, mut is_last) = (reader(file)?, false);
+    let mut reader = reader(file)?;
+    let mut is_last = false;
     while !is_last {
-        let (mut records, start) = (Vec::new(), reader.offset());
+        let mut records = Vec::new();
+        let start = reader.offset();
         while !is_last && records.len() < CHUNK_RECORDS && reader.offset() - start < CHUNK_BYTES as u64 {
             match reader.read()? {
                 Some(record) => records.push(record),

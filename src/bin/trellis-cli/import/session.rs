@@ -29,7 +29,8 @@ struct Transaction {
 impl Session {
     /// Takes the next command and appends those that may be sent to `ready`. An error must stop the import.
     pub(super) fn take(&mut self, found: Parsed, ready: &mut Vec<Parsed>) -> Result<(), String> {
-        let (number, args) = (found.number, found.command.as_deref().unwrap_or_default());
+        let number = found.number;
+        let args = found.command.as_deref().unwrap_or_default();
         let is = |name: &str| args.first().is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()));
         let stop = |why: &str| Err(format!("at command {number}: {why}"));
         match &mut self.transaction {

@@ -119,7 +119,8 @@ impl<R: BufRead> Source<R> {
     }
 
     fn arguments(&mut self, count: usize) -> io::Result<Vec<Bytes>> {
-        let (mut args, mut bytes_left) = (Vec::new(), COMMAND_BYTES_MAX);
+        let mut args = Vec::new();
+        let mut bytes_left = COMMAND_BYTES_MAX;
         for _ in 0..count {
             self.read_line(HEADER_BYTES_MAX)?;
             let len = match &self.line[..] {

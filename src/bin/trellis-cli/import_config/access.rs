@@ -78,7 +78,8 @@ fn default_login(server: &mut Directives, users: &Users, plan: &mut Plan) -> Res
         report(Serious, &format!("{text} with these rules. {RANDOM}, for admins only"));
         return Ok(Login::Other { needs_password: !default.needs_no_password() });
     }
-    let (hashes, rules) = (default.password_hashes(), default.directive.args.iter());
+    let hashes = default.password_hashes();
+    let rules = default.directive.args.iter();
     let mut candidates =
         password.into_iter().chain(rules.filter(|rule| rule.starts_with(b">")).map(|rule| rule.slice(1..)));
     let Some(password) = candidates.find(|text| hashes.contains(&hex::encode(digest(&SHA256, text)).as_bytes())) else {
@@ -159,7 +160,9 @@ pub(super) fn listener(
     login: &Login,
     plan: &mut Plan,
 ) -> Result<bool, Failure> {
-    let (port, tls_port, addresses) = (redis.port("port", 6379)?, redis.port("tls-port", 0)?, addresses(redis)?);
+    let port = redis.port("port", 6379)?;
+    let tls_port = redis.port("tls-port", 0)?;
+    let addresses = addresses(redis)?;
     let has_tcp = (port, tls_port) != (0, 0) && !addresses.is_empty();
     plan.set("port", if tls_port == 0 { port } else { tls_port }.into());
     if !has_tcp {
@@ -274,7 +277,8 @@ pub(super) fn sentinel(
     has_tls: bool,
     plan: &mut Plan,
 ) -> Result<(), Failure> {
-    let (file, monitors) = (sentinel.file.clone(), sentinel.take_all(&["sentinel monitor"]));
+    let file = sentinel.file.clone();
+    let monitors = sentinel.take_all(&["sentinel monitor"]);
     let mut names = Vec::new();
     for monitor in &monitors {
         let [name, _, _, _] = &monitor.args[..] else { return Err(monitor.invalid("expected NAME HOST PORT QUORUM")) };
@@ -288,7 +292,8 @@ pub(super) fn sentinel(
     if names.is_empty() {
         return Err(Failure::Usage(format!("{file}: expected a Sentinel's file, with a `sentinel monitor` line")));
     }
-    let (port, tls_port) = (sentinel.port("port", 26379)?, sentinel.port("tls-port", 0)?);
+    let port = sentinel.port("port", 26379)?;
+    let tls_port = sentinel.port("tls-port", 0)?;
     plan.set("sentinel-port", if has_tls && tls_port != 0 || port == 0 { tls_port } else { port }.into());
     plan.set("sentinel-name", names.into());
     let needs_certificate = sentinel.choice("tls-auth-clients", &["yes", "no", "optional"])? == "yes" && tls_port != 0;

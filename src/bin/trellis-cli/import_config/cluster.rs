@@ -39,12 +39,14 @@ pub(crate) enum SourceLogin {
 
 /// Tells the file of Redis from that of a Sentinel.
 fn read(files: &[PathBuf]) -> Result<(Directives, Option<Directives>), Failure> {
-    let (mut servers, mut sentinels) = (Vec::new(), Vec::new());
+    let mut servers = Vec::new();
+    let mut sentinels = Vec::new();
     for file in files {
         let directives = Directives::read(file)?;
         if directives.has("sentinel monitor") { &mut sentinels } else { &mut servers }.push(directives);
     }
-    let (server, sentinel) = (servers.pop(), sentinels.pop());
+    let server = servers.pop();
+    let sentinel = sentinels.pop();
     let usage = "init: --from takes one redis.conf, and optionally one sentinel.conf with a `sentinel monitor` line";
     let server = server.filter(|_| servers.is_empty() && sentinels.is_empty());
     Ok((server.ok_or_else(|| Failure::Usage(usage.into()))?, sentinel))
@@ -53,10 +55,12 @@ fn read(files: &[PathBuf]) -> Result<(Directives, Option<Directives>), Failure> 
 impl Imported {
     /// With `is_insecure`, clients that need no TLS or password now will need none afterwards.
     pub(crate) fn from(files: &[PathBuf], is_insecure: bool) -> Result<Self, Failure> {
-        let ((mut redis, mut sentinel), mut plan) = (read(files)?, Plan::new(PathBuf::new()));
+        let (mut redis, mut sentinel) = read(files)?;
+        let mut plan = Plan::new(PathBuf::new());
         plan.is_for_cluster = true;
         let login = access::login(&mut redis, &mut plan)?;
-        let (port, tls_port) = (redis.port("port", 6379)?, redis.port("tls-port", 0)?);
+        let port = redis.port("port", 6379)?;
+        let tls_port = redis.port("tls-port", 0)?;
         let is_protected = redis.choice("protected-mode", &["yes", "no"])? == "yes" && !login.needs_password();
         // The nodes get other addresses, so a name that cannot be resolved here does not matter.
         let is_local = access::addresses(&mut redis).is_ok_and(|all| all.iter().all(|address| address.is_loopback()));

@@ -15,7 +15,8 @@ pub(super) struct Directives {
 
 impl Directives {
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
-        let (config, file) = (RedisConfig::read(path)?, path.display().to_string());
+        let config = RedisConfig::read(path)?;
+        let file = path.display().to_string();
         // A failed copy would otherwise become a configuration without a password.
         if config.directives.is_empty() {
             return Err(Failure::Usage(format!("{file}: the file has no directives")));

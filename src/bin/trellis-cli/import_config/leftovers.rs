@@ -70,7 +70,8 @@ fn matches(patterns: &str, separator: char, text: &str) -> bool {
 
 pub(super) fn report(directives: Vec<Directive>, plan: &mut Plan) {
     for (index, directive) in directives.iter().enumerate() {
-        let (name, words) = (&directive.name, directive.words());
+        let name = &directive.name;
+        let words = directive.words();
         if !matches(REPEATABLE, ' ', name) && directives[index + 1..].iter().any(|later| later.name == *name) {
             continue;
         }

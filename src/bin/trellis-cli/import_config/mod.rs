@@ -66,7 +66,9 @@ impl ImportConfig {
             let users = shell_word(&plan.dir.join(USERS_FILE));
             lines.push(format!("  trellis-cli ADDRESS{} users import {users}", login.unwrap_or_default()));
         }
-        lines.iter().try_for_each(|text| line(&escape(text.as_bytes())))?;
+        for text in lines.iter() {
+            line(&escape(text.as_bytes()))?;
+        }
         if plan.is_serious() { Err(Failure::Reported) } else { Ok(()) }
     }
 
@@ -99,13 +101,16 @@ fn write_all(dir: &Path, files: &[(&str, Vec<u8>)]) -> Result<(), Failure> {
     fs::create_dir_all(dir).map_err(|error| failed(dir, error))?;
     let mut created = Vec::new();
     for (name, content) in files {
-        let (path, mode) = (dir.join(name), if *name == CONFIG_FILE { 0o644 } else { 0o600 });
+        let path = dir.join(name);
+        let mode = if *name == CONFIG_FILE { 0o644 } else { 0o600 };
         let written = File::options().write(true).create_new(true).mode(mode).open(&path).and_then(|mut file| {
             created.push(path.clone());
             file.write_all(content).and_then(|()| file.sync_all())
         });
         if let Err(error) = written {
-            created.iter().try_for_each(fs::remove_file)?;
+            for item in created.iter() {
+                fs::remove_file(item)?;
+            }
             return Err(failed(&path, error));
         }
     }

@@ -25,7 +25,8 @@ impl Changes {
 impl Init {
     pub(super) fn next_steps(&self, changes: &Changes, settings: &Table, imported: &Imported) -> String {
         let Changes { added, renewed, outdated } = changes;
-        let (dir, program) = (shell_word(&self.dir), std::env::current_exe().unwrap_or_default());
+        let dir = shell_word(&self.dir);
+        let program = std::env::current_exe().unwrap_or_default();
         let mut text = format!("Keep {dir} private: it has the CA's key, and is needed to add hosts.\n");
         if settings.get("insecure") == Some(&true.into()) {
             let login = if settings.contains_key("password-file") { "" } else { " or a password" };
@@ -55,15 +56,17 @@ impl Init {
             text += "\nCopy the new certificates. The nodes load them within 10 seconds:\n\n";
         }
         for host in renewed {
-            let (name, target) = (&host.name, host.bracketed());
+            let name = &host.name;
+            let target = host.bracketed();
             text += &format!("  scp {dir}/{name}/node.pem {dir}/{name}/node-key.pem root@{target}:/etc/trellis/\n");
         }
         if !added.is_empty() {
             text += "\nInstall and start the nodes:\n\n";
         }
         for host in added {
-            let (name, server, cli) =
-                (&host.name, shell_word(&program.with_file_name("trellis")), shell_word(&program));
+            let name = &host.name;
+            let server = shell_word(&program.with_file_name("trellis"));
+            let cli = shell_word(&program);
             text += &format!("  scp -r {dir}/{name} {server} {cli} root@{}:\n", host.bracketed());
             text += &format!("  ssh root@{name} sh {name}/install.sh\n");
         }

@@ -201,9 +201,11 @@ impl<'a> Applier<'a> {
     }
 
     async fn add_command(&mut self, command: Args, batch: &mut Batch) -> Result<(), Failure> {
-        let (name, database) = (String::from_utf8_lossy(&command[0]).to_lowercase(), self.stream.database);
+        let name = String::from_utf8_lossy(&command[0]).to_lowercase();
+        let database = self.stream.database;
         let stop = |reason: &str| Step::Stop(format!("stopped: the source ran {}, {reason}", name.to_uppercase()));
-        let (kind, scope) = (classify(&name, &command[1..]), self.scope);
+        let kind = classify(&name, &command[1..]);
+        let scope = self.scope;
         match kind {
             Kind::Ignored => {}
             Kind::Select(selected) => self.stream.database = selected,
@@ -255,7 +257,9 @@ impl<'a> Applier<'a> {
         batch.commands.extend(probed.iter().map(|name| args!["PTTL", name]));
         // `RENAME` and `COPY` pass an expiry time on.
         if write.sets_expiry || !probed.is_empty() {
-            names.iter().for_each(|name| expiring.insert(name));
+            for name in names.iter() {
+                expiring.insert(name);
+            }
         }
         let is_late = write.is_relative && self.stream.offset <= self.late_until;
         let is_stale = write.is_unverifiable

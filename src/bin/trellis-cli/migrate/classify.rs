@@ -89,7 +89,8 @@ pub(super) fn classify(name: &str, args: &[Bytes]) -> Kind {
 }
 
 fn function(action: &Bytes, args: &[Bytes]) -> Kind {
-    let (replace, flushes) = (Bytes::from("REPLACE"), |policy: &Bytes| policy.eq_ignore_ascii_case(b"flush"));
+    let replace = Bytes::from("REPLACE");
+    let flushes = |policy: &Bytes| policy.eq_ignore_ascii_case(b"flush");
     let (args, deletes_all) = match (&action.to_ascii_lowercase()[..], args) {
         (b"load", [.., source]) => (vec![replace, source.clone()], false),
         (b"restore", [_, policy]) if flushes(policy) => (args.to_vec(), true),

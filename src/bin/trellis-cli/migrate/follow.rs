@@ -20,7 +20,8 @@ const INTERVALS_MAX: usize = 60;
 impl Applier<'_> {
     /// Applies the stream until a signal arrives or the source is lost.
     pub(super) async fn run(mut self) -> Result<(), Failure> {
-        let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
         let mut stop = async || tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} };
         self.progress.stop_clock();
         let advice = "To cut over, stop writing to the source and press Ctrl-C";
@@ -37,7 +38,9 @@ impl Applier<'_> {
     }
 
     async fn follow(&mut self, stop: &mut impl AsyncFnMut()) -> Result<(), Failure> {
-        let (mut ticks, mut copied_bytes, mut last_error) = (interval(TICK), 0_usize, String::new());
+        let mut ticks = interval(TICK);
+        let mut copied_bytes = 0_usize;
+        let mut last_error = String::new();
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The writes so far have waited for the whole copy.
         let mut end = self.spool.received.get();
@@ -82,7 +85,8 @@ impl Applier<'_> {
     async fn show_lag(&mut self) -> Option<u64> {
         let end = self.source.offset().await.ok();
         let lag = end.map_or("unknown".into(), |end| format!("{} bytes", end.saturating_sub(self.spool.applied.get())));
-        let (stale, writes) = (self.stale.waiting.len(), self.writes);
+        let stale = self.stale.waiting.len();
+        let writes = self.writes;
         self.progress.status(format!("lag {lag}, {stale} keys to copy again, {writes} writes applied"));
         end
     }

@@ -38,7 +38,8 @@ impl Indexes {
                 return Ok(Vec::new());
             }
         };
-        let (mut own, mut left_behind) = (cluster.endpoint.connect().await?, Vec::new());
+        let mut own = cluster.endpoint.connect().await?;
+        let mut left_behind = Vec::new();
         for dropped in self.0.difference(&names) {
             own.pipeline(vec![args!["FT.DROPINDEX", dropped]]).await?;
         }
@@ -87,7 +88,8 @@ fn list<'a>(pairs: &'a [Value], name: &str) -> Option<&'a [Value]> {
 /// The arguments after the name in an `FT.CREATE` that gives this reply to `FT.INFO`.
 fn creation(info: &Value) -> Option<Args> {
     let Value::Array(info) = info else { return None };
-    let (rule, mut command) = (list(info, "index_definition")?, Vec::new());
+    let rule = list(info, "index_definition")?;
+    let mut command = Vec::new();
     for (name, option, default) in RULES {
         command.extend(
             entry(rule, name).map(word).filter(|it| it != default).into_iter().flat_map(|it| args![option, it]),

@@ -158,7 +158,8 @@ impl Migrate {
             require_empty(cluster).await?;
         }
         settings::compare(cluster, &mut source).await;
-        let (shards, addressed) = (source.shards().await?, vec![source.endpoint.server.clone()]);
+        let shards = source.shards().await?;
+        let addressed = vec![source.endpoint.server.clone()];
         let servers = shards.as_ref().map_or_else(|| addressed.clone(), |shards| shards.keys().cloned().collect());
         // With these flags, earlier releases ran once for each primary. Each run would apply every write.
         let is_one_shard = shards.is_some() && self.merge && self.follow;
@@ -178,7 +179,8 @@ impl Migrate {
             Scope { database: self.source.database, is_merge: self.merge, is_cluster: shards.is_some(), is_one_shard };
         let sources = self.connect_all(if is_one_shard { &addressed } else { &servers }, &shards).await?;
         // The keys are then indexed as they arrive.
-        let (mut indexes, has_indexes) = (Indexes::default(), scope.includes(0));
+        let mut indexes = Indexes::default();
+        let has_indexes = scope.includes(0);
         if has_indexes && self.follow {
             for [name, reason] in indexes.copy(cluster, &mut source).await? {
                 report(format_args!("warning: {name} will not be copied: {reason}"));
@@ -197,12 +199,16 @@ impl Migrate {
         }
         if result.is_ok() {
             result = self.users(cluster, &mut source, false).await.map(|left_behind| {
-                left_behind.iter().for_each(|user| progress.lose(&format!("user {}", user.name), &user.reason));
+                for user in left_behind.iter() {
+                    progress.lose(&format!("user {}", user.name), &user.reason);
+                }
             });
         }
         if result.is_ok() && has_indexes {
             result = indexes.copy(cluster, &mut source).await.map(|left_behind| {
-                left_behind.iter().for_each(|[name, reason]| progress.lose(name, reason));
+                for [name, reason] in left_behind.iter() {
+                    progress.lose(name, reason);
+                }
             });
         }
         progress.conclude(cluster.json, result)
@@ -269,7 +275,8 @@ impl Job<'_> {
         stream: Option<(Source, &Spool)>,
     ) -> Result<(Progress, Result<(), Failure>), Failure> {
         let Self { cluster, scope, .. } = *self;
-        let (snapshot, mut filters) = (Verified::check(file, "the source's snapshot").await?, Filters::default());
+        let snapshot = Verified::check(file, "the source's snapshot").await?;
+        let mut filters = Filters::default();
         if scope.is_merge && stream.is_some() {
             filters.existing = existing_keys(cluster).await?;
         }
@@ -281,7 +288,8 @@ impl Job<'_> {
             }
             scope.includes(key.database)
         });
-        let (mut result, mut progress) = (loading.await, loader.progress);
+        let mut result = loading.await;
+        let mut progress = loader.progress;
         if let (Ok(()), Some((source, spool))) = (&result, stream) {
             self.copied.wait().await;
             let applier =
@@ -293,13 +301,16 @@ impl Job<'_> {
 }
 
 async fn existing_keys(cluster: &Cluster) -> Result<NameFilter, Failure> {
-    let (mut node, mut filter) = (cluster.endpoint.connect().await?, NameFilter::default());
+    let mut node = cluster.endpoint.connect().await?;
+    let mut filter = NameFilter::default();
     for database in 0..DATABASES {
         let mut next = Some("0".to_owned());
         while let Some(cursor) = next {
             let replies = node.pipeline(scan_request(database.into(), &cursor)).await?;
             let (cursor, names) = scan_page(&replies).map_err(|reply| Failure::Request(text(reply)))?;
-            names.iter().for_each(|name| filter.insert(name));
+            for name in names.iter() {
+                filter.insert(name);
+            }
             next = cursor;
         }
     }

@@ -58,7 +58,9 @@ async fn handshake(endpoint: &Endpoint, follow: bool, id: &str, offset: &str) ->
     let mut connection = endpoint.connect().await?;
     let mut options =
         vec![args!["REPLCONF", "capa", "eof", "capa", "psync2"], args!["REPLCONF", "version", VALKEY_VERSION]];
-    options.extend((!follow).then(|| args!["REPLCONF", "rdb-only", "1"]));
+    if !follow {
+        options.push(args!["REPLCONF", "rdb-only", "1"]);
+    }
     // A server refuses the options that it does not know.
     connection.pipeline(options).await?;
     connection.send([args!["PSYNC", id, offset]]).await?;
@@ -126,7 +128,8 @@ impl Replica {
     }
 
     async fn receive_stream(&mut self, spool: &Spool) -> Result<Infallible, Failure> {
-        let (mut ticks, mut silent_intervals) = (interval(ACK_INTERVAL), 0);
+        let mut ticks = interval(ACK_INTERVAL);
+        let mut silent_intervals = 0;
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while silent_intervals < SILENT_INTERVALS_MAX {
             spool.push(&self.connection.buf).map_err(temporary_file_failure)?;

@@ -125,7 +125,9 @@ impl Source {
         for database in 0..DATABASES_MAX {
             match &self.pipeline(vec![args!["SELECT", database.to_string()], args!["DBSIZE"]]).await?[..] {
                 [Value::Simple(_), Value::Int(keys)] => {
-                    counts.extend((*keys > 0).then(|| (database, keys.unsigned_abs())))
+                    if *keys > 0 {
+                        counts.insert(database, keys.unsigned_abs());
+                    }
                 }
                 [refusal, Value::Int(_)] if text(refusal).starts_with("ERR") && database > 0 => break,
                 _ => return Ok(None),
@@ -165,7 +167,9 @@ impl Source {
         keys: &[KeyId],
         each: impl Fn(&Bytes) -> Vec<Args>,
     ) -> Result<Vec<Value>, Failure> {
-        let (mut commands, mut last_indices, mut selected) = (Vec::new(), Vec::new(), None);
+        let mut commands = Vec::new();
+        let mut last_indices = Vec::new();
+        let mut selected = None;
         for (database, name) in keys {
             if selected.replace(database) != Some(database) {
                 commands.push(args!["SELECT", database.to_string()]);
@@ -182,13 +186,15 @@ impl Source {
     /// time and offset belong together.
     pub(super) async fn copy(&mut self, keys: &[KeyId], with_offsets: bool) -> Result<Vec<KeyCopy>, Failure> {
         let keys = &keys[..keys.len().min(COPY_KEYS_MAX)];
-        let (sizes, mut bytes) = (self.for_each_key(keys, |name| vec![args!["MEMORY", "USAGE", name]]).await?, 0);
+        let sizes = self.for_each_key(keys, |name| vec![args!["MEMORY", "USAGE", name]]).await?;
+        let mut bytes = 0;
         let fitting = sizes.iter().take_while(|size| {
             let has_room = bytes < COPY_BYTES_MAX;
             bytes += if let Value::Int(size) = size { *size } else { 0 };
             has_room
         });
-        let (keys, expiry) = (&keys[..fitting.count()], if self.has_expire_time { "PEXPIRETIME" } else { "PTTL" });
+        let keys = &keys[..fitting.count()];
+        let expiry = if self.has_expire_time { "PEXPIRETIME" } else { "PTTL" };
         let offset_command = with_offsets.then(|| self.offset_command());
         let transaction = |name: &Bytes| {
             let reads = [args!["MULTI"], args!["DUMP", name], args![expiry, name], args!["TIME"]];

@@ -34,7 +34,8 @@ pub(super) struct Spool {
 
 impl Spool {
     pub(super) fn new(offset: u64) -> Self {
-        let (received, applied) = (offset.into(), offset.into());
+        let received = offset.into();
+        let applied = offset.into();
         Self { segments: RefCell::default(), received, applied, failure: RefCell::default(), changed: Notify::new() }
     }
 
@@ -55,7 +56,8 @@ impl Spool {
     pub(super) fn pop(&self, buf: &mut BytesMut) -> io::Result<u64> {
         let mut segments = self.segments.borrow_mut();
         let Some(first) = segments.front_mut() else { return Ok(0) };
-        let (start, len) = (buf.len(), READ_BYTES_MAX.min(first.written - first.read));
+        let start = buf.len();
+        let len = READ_BYTES_MAX.min(first.written - first.read);
         buf.resize(start + len as usize, 0);
         first.file.read_exact_at(&mut buf[start..], first.read)?;
         first.read += len;
@@ -72,7 +74,8 @@ mod tests {
 
     #[test]
     fn bytes_keep_their_order_across_segments() {
-        let (spool, mut buf) = (Spool::new(7), BytesMut::new());
+        let spool = Spool::new(7);
+        let mut buf = BytesMut::new();
         let block = |number: u8| vec![number; 1 << 20];
         for number in 0..66 {
             spool.push(&block(number)).unwrap();

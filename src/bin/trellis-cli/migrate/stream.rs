@@ -21,7 +21,8 @@ pub(super) struct Stream<'a> {
 
 impl<'a> Stream<'a> {
     pub(super) fn new(spool: &'a Spool, database: u64) -> Self {
-        let (offset, reader) = (spool.applied.get(), ReplyReader::new(COMMAND_BYTES_MAX));
+        let offset = spool.applied.get();
+        let reader = ReplyReader::new(COMMAND_BYTES_MAX);
         Self { spool, buf: BytesMut::new(), reader, buffered: offset, offset, database }
     }
 

@@ -74,7 +74,8 @@ impl Source {
             refusal @ Value::Error(_) => return Err(self.refusal(&refusal)),
             nodes => text(&nodes),
         };
-        let (asked, uses_tls) = (&self.endpoint.server, self.endpoint.host_tls.is_some());
+        let asked = &self.endpoint.server;
+        let uses_tls = self.endpoint.host_tls.is_some();
         let shards: Shards = nodes.lines().filter_map(|line| parse_shard(line, asked, uses_tls)).collect();
         if nodes.contains("->-") || nodes.contains("-<-") { failure(SLOTS_MOVED) } else { Ok(Some(shards)) }
     }

@@ -17,7 +17,8 @@ const EXPIRING_MS: i64 = 5_000;
 
 /// Compares the numbers of keys. If they prove nothing, because keys expire or the cluster has others, compares names.
 pub(super) async fn verify(cluster: &Cluster, sources: &mut [Source], scope: Scope) -> Result<(), Failure> {
-    let (mut total, mut databases) = (0, Vec::new());
+    let mut total = 0;
+    let mut databases = Vec::new();
     for source in sources.iter_mut() {
         let Some(mut counts) = source.databases().await? else {
             report("warning: the keys were not counted, because the source's user may run neither INFO nor DBSIZE");
@@ -54,7 +55,8 @@ async fn find_missing(
     sources: &mut [Source],
     databases: Vec<Vec<u64>>,
 ) -> Result<(usize, Option<Origin>), Failure> {
-    let (mut count, mut example) = (0, None);
+    let mut count = 0;
+    let mut example = None;
     for (source, databases) in sources.iter_mut().zip(databases) {
         for database in databases {
             let mut next = Some("0".to_owned());

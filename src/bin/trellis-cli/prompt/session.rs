@@ -146,7 +146,8 @@ impl<'a> Session<'a> {
         };
         let is_done = !matches!(reply, Value::Error(_));
         if let Some(login) = login_of(name, &args).filter(|_| is_done && !self.is_in_transaction()) {
-            (self.endpoint.login, self.cluster) = (Some(login), None);
+            self.endpoint.login = Some(login);
+            self.cluster = None;
             if name == "auth" {
                 connection.pipeline(vec![args!["HELLO", "3"]]).await?;
             }
@@ -169,7 +170,10 @@ impl<'a> Session<'a> {
                 *self.transaction.as_mut().unwrap_or(&mut self.database) = database;
             }
             ("reset", _) => {
-                (self.database, self.transaction, self.endpoint.login, self.cluster) = (0, None, None, None)
+                self.database = 0;
+                self.transaction = None;
+                self.endpoint.login = None;
+                self.cluster = None;
             }
             _ => {}
         }

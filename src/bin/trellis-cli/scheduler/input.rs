@@ -114,7 +114,8 @@ fn read_source(input: Text) -> io::Result<String> {
 
 fn parse_jobs(source: &str, route: Option<&str>) -> io::Result<Vec<String>> {
     let route = route.map(to_raw_value).transpose()?;
-    let (mut jobs, mut ids) = (Vec::new(), HashSet::new());
+    let mut jobs = Vec::new();
+    let mut ids = HashSet::new();
     for value in Deserializer::from_str(source).into_iter::<&RawValue>() {
         let value = value.map_err(|error| {
             let hint = source.lines().nth(error.line().saturating_sub(1)).and_then(|line| text::hint(line.as_bytes()));

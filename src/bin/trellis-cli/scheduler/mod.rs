@@ -75,7 +75,9 @@ impl Cluster {
         if jobs.is_empty() {
             report("the input has no jobs");
         }
-        let (mut results, mut outcome, mut sent) = (Vec::<Json>::new(), Ok(()), 0);
+        let mut results = Vec::<Json>::new();
+        let mut outcome = Ok(());
+        let mut sent = 0;
         while sent < jobs.len() && outcome.is_ok() {
             let batch = first_batch(&jobs[sent..]);
             let response = self.request("POST", &target(path, &Json::Null), &format!("[{}]", batch.join(","))).await;
@@ -103,7 +105,8 @@ impl Cluster {
     }
 
     async fn list(&self, path: &[&str], mut query: Json, Paging { limit, cursor }: Paging) -> Result<(), Failure> {
-        let (kind, limit) = (path[0], limit.map_or(usize::MAX, usize::from));
+        let kind = path[0];
+        let limit = limit.map_or(usize::MAX, usize::from);
         let mut rows: Vec<Box<RawValue>> = Vec::new();
         query["cursor"] = cursor.into();
         let cursor = loop {

@@ -70,7 +70,9 @@ fn live_members_converge_after_random_faults() {
         let homes = std::array::from_fn(|n| n);
         let mut chaos = Chaos { network: Network::new(seed), lives: 0, homes, log: Vec::new() };
         chaos.network.delay_ms = 0..=50;
-        (0..NODES).for_each(|n| chaos.start(n));
+        for n in 0..NODES {
+            chaos.start(n);
+        }
         for _ in 0..60 {
             chaos.step();
             let wait_ms = chaos.network.rng.random_range(0..6_000);

@@ -46,7 +46,8 @@ fn joins_through_the_only_usable_seed() {
 
 #[test]
 fn joins_seed_through_an_unadvertised_address() {
-    let (mut old, mut new) = (alone(0), alone(1));
+    let mut old = alone(0);
+    let mut new = alone(1);
     new.seeds(0, vec!["127.0.0.1:5000".parse().unwrap()]);
     new.tick(0);
     let (_, hello) = sends(&mut new).pop().unwrap();
@@ -112,10 +113,12 @@ fn member_table_is_bounded() {
 fn duplicate_id_reports_are_rate_limited() {
     let mut gossip = alone(0);
     let mut twin = config(0, &[]);
-    (twin.address, twin.incarnation) = (address(5), 7);
+    twin.address = address(5);
+    twin.incarnation = 7;
     let mut twin = Gossip::new(0, twin, 9).unwrap();
     gossip.seeds(0, vec![address(5)]);
-    let (mut reports, mut answers) = (0, Vec::new());
+    let mut reports = 0;
+    let mut answers = Vec::new();
     for now_ms in 0..100 {
         twin.announce_to(address(0));
         for (_, bytes) in sends(&mut twin) {
@@ -173,7 +176,8 @@ fn new_digest_spreads_with_limited_reports() {
 fn extra_ticks_preserve_determinism() {
     let run = |extra: bool| {
         let mut network = Network::new(42);
-        (network.loss_percent, network.delay_ms) = (20, 0..=30);
+        network.loss_percent = 20;
+        network.delay_ms = 0..=30;
         for n in 0..5 {
             network.start(config(n, &[0]));
         }
@@ -187,7 +191,8 @@ fn extra_ticks_preserve_determinism() {
         network.run(10_000);
         (network.bytes_sent, network.reports)
     };
-    let (first, second) = (run(false), run(true));
+    let first = run(false);
+    let second = run(true);
     assert!(first == second && !first.1.is_empty());
 }
 

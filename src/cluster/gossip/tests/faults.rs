@@ -12,7 +12,8 @@ const AGREED_MS_MAX: u64 = 30_000;
 /// Runs a scenario for each seed and prints how long agreement took.
 fn for_seeds(what: &str, usual: u32, scenario: impl Fn(u64) -> u64) {
     let times = sorted_times(usual, scenario);
-    let (median, max) = (times[times.len() / 2], times[times.len() - 1]);
+    let median = times[times.len() / 2];
+    let max = times[times.len() - 1];
     println!("{what}: agreed after {median} ms (median), {max} ms (max) of {} runs", times.len());
 }
 
@@ -26,7 +27,8 @@ fn again(n: N, seeds: &[N], later_ms: u64) -> GossipConfig {
 fn nodes_join_in_any_order_under_loss() {
     for_seeds("five in random order, 10% loss", 50, |seed| {
         let mut network = Network::new(seed);
-        (network.loss_percent, network.delay_ms) = (10, 0..=50);
+        network.loss_percent = 10;
+        network.delay_ms = 0..=50;
         let mut order: Vec<N> = (0..5).collect();
         order.shuffle(&mut network.rng);
         for n in order {
@@ -207,7 +209,9 @@ fn a_true_failure_report_is_verified_at_once() {
     for seed in 0..seeds(10) {
         let mut network = Network::formed(seed, 20);
         network.crash(&name(19));
-        (1..19).for_each(|n| mark_down(&mut network, n, 19));
+        for n in 1..19 {
+            mark_down(&mut network, n, 19);
+        }
         network.run(1_000);
         assert_ne!(network.gossip(0).member(&name(19)).unwrap().state, MemberState::Alive, "seed {seed}");
     }

@@ -102,7 +102,8 @@ impl Network {
     }
 
     pub(super) fn start(&mut self, config: GossipConfig) {
-        let (id, address) = (config.node.clone(), config.address);
+        let id = config.node.clone();
+        let address = config.address;
         let mut gossip = Gossip::new(self.now_ms, config, self.rng.random()).unwrap();
         gossip.tick(self.now_ms);
         let node = Node { gossip, address, paused: false, backlog: Vec::new() };

@@ -96,7 +96,8 @@ fn broken_link_to_live_member_is_harmless() {
 fn no_false_failures_under_loss() {
     for seed in 0..seeds(5) {
         let mut network = Network::formed(seed, 5);
-        (network.loss_percent, network.delay_ms) = (10, 0..=40);
+        network.loss_percent = 10;
+        network.delay_ms = 0..=40;
         network.reports.clear();
         network.run(600_000);
         for n in 0..5 {

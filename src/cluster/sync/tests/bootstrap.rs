@@ -22,11 +22,14 @@ fn older_bootstrap_wins_without_data_loss() {
     world.start("a", false);
     let older_bootstrap = world.now;
     world.run(5_000);
-    (0..50).for_each(|_| world.write(0));
+    for _ in 0..50 {
+        world.write(0);
+    }
     // `b` bootstrapped separately and has its own data.
     world.start("b", false);
     for key in 1_000..1_050 {
-        let (partition, key) = (Partition((key * 37 % 1024) as u16), (world.now, key));
+        let partition = Partition((key * 37 % 1024) as u16);
+        let key = (world.now, key);
         world.nodes[1].data.entry(partition).or_default().insert(key);
         world.written.insert(key);
     }
@@ -44,7 +47,9 @@ fn older_bootstrap_wins_without_data_loss() {
 fn mutual_seeds_bootstrap_one_cluster() {
     let mut world = World::new(3);
     world.seeds_met = true;
-    ["a", "b", "c"].iter().for_each(|name| world.start(name, true));
+    for name in &["a", "b", "c"] {
+        world.start(name, true);
+    }
     world.assert_converges_in(15_000);
     let bootstrap_ids: BTreeSet<u64> = world.membership.iter().map(|member| member.held.founding).collect();
     assert_eq!(bootstrap_ids.len(), 1);

@@ -6,9 +6,13 @@ use super::*;
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn departure_waits_for_handoff() {
     let mut world = World::bootstrapped(2);
-    ["b", "c"].iter().for_each(|name| world.start(name, true));
+    for name in &["b", "c"] {
+        world.start(name, true);
+    }
     world.run(15_000);
-    (0..300).for_each(|n| world.write(n % 3));
+    for n in 0..300 {
+        world.write(n % 3);
+    }
     world.leave("a");
     assert!(world.membership.joined().all(|member| member.id != id("a")));
     world.cut.push(("a", "b"));
@@ -37,7 +41,8 @@ fn missed_write_blocks_release() {
     let claimed = world.at("b").planner.held();
     let missed: PartitionSet = claimed.iter().take(1).collect();
     let b = world.at("a").view.find(&id("b")).unwrap().0;
-    let (now, node) = (world.now, &mut world.nodes[0]);
+    let now = world.now;
+    let node = &mut world.nodes[0];
     node.planner.diverged(b, &missed);
     for look in 0..50 {
         let now = now + look * TICK_MS;
@@ -59,7 +64,9 @@ fn missed_write_blocks_release() {
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn surplus_replica_is_repaired_before_release() {
     let mut world = World::new(3);
-    ["a", "b", "c"].iter().enumerate().for_each(|(n, name)| world.start(name, n > 0));
+    for (n, name) in ["a", "b", "c"].iter().enumerate() {
+        world.start(name, n > 0);
+    }
     world.assert_converges_in(21_000);
     let put = |world: &mut World, first: u32, written: u64| {
         for partition in Partition::all() {
@@ -78,7 +85,9 @@ fn surplus_replica_is_repaired_before_release() {
     world.cut.extend([("a", "b"), ("b", "c")]);
     let now = world.now;
     put(&mut world, 20_000, now);
-    ["a", "b", "c"].iter().for_each(|name| world.change(name, |member| member.replication = 2));
+    for name in &["a", "b", "c"] {
+        world.change(name, |member| member.replication = 2);
+    }
     world.run(6_000);
     let elsewhere = world.at("a").view.owned().intersection(&world.at("b").view.owned());
     assert!(

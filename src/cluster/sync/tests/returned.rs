@@ -16,7 +16,9 @@ impl World {
 
     fn three() -> Self {
         let mut world = Self::joined_by(3, &["b", "c"], 10_000);
-        (0..100).for_each(|n| world.write(n % 3));
+        for n in 0..100 {
+            world.write(n % 3);
+        }
         world.assert_converged();
         world
     }
@@ -32,7 +34,9 @@ fn single_restart_repairs_before_claiming() {
     let mut world = World::three();
     world.set_up("c", false);
     world.run(1_000);
-    (0..100).for_each(|_| world.write(0));
+    for _ in 0..100 {
+        world.write(0);
+    }
     world.restart("c");
     world.cut = vec![("a", "c"), ("b", "c")];
     world.run(5_000);
@@ -67,11 +71,15 @@ fn restart_repairs_with_live_minority() {
     let mut world = World::three();
     world.set_up("c", false);
     world.run(1_000);
-    (0..100).for_each(|_| world.write(0));
+    for _ in 0..100 {
+        world.write(0);
+    }
     // The end of its log is lost.
     world.restart("b");
     let latest = world.written.iter().next_back().copied().unwrap();
-    world.nodes.last_mut().unwrap().data.values_mut().for_each(|keys| keys.retain(|key| *key != latest));
+    for keys in world.nodes.last_mut().unwrap().data.values_mut() {
+        keys.retain(|key| *key != latest);
+    }
     world.cut = vec![("a", "b")];
     world.run(5_000);
     assert!(world.at("b").planner.held().is_empty(), "a has what b lost");
@@ -83,7 +91,9 @@ fn restart_repairs_with_live_minority() {
 #[test]
 fn joiner_waits_for_restarting_holder() {
     let mut world = World::bootstrapped(1);
-    (0..100).for_each(|_| world.write(0));
+    for _ in 0..100 {
+        world.write(0);
+    }
     world.start("b", true);
     world.run(TICK_MS);
     world.restart("a");
@@ -98,13 +108,17 @@ fn joiners_wait_for_restarting_majority() {
     let mut world = World::three();
     world.set_up("c", false);
     world.run(TICK_MS);
-    (0..100).for_each(|_| world.write(0));
+    for _ in 0..100 {
+        world.write(0);
+    }
     world.set_up("a", false);
     world.set_up("b", false);
     world.set_up("c", true);
     world.run(1_000);
     let joiners = ["d", "e", "f"];
-    joiners.iter().for_each(|name| world.start(name, true));
+    for name in &joiners {
+        world.start(name, true);
+    }
     world.run(5_000);
     world.restart("a");
     world.restart("b");
@@ -120,7 +134,9 @@ fn joiners_wait_for_restarting_majority() {
 #[test]
 fn standalone_node_reclaims_immediately() {
     let mut world = World::bootstrapped(3);
-    (0..10).for_each(|_| world.write(0));
+    for _ in 0..10 {
+        world.write(0);
+    }
     world.restart("a");
     world.run(TICK_MS);
     assert!(world.holds("a"));
@@ -143,7 +159,9 @@ fn new_owners_claim_in_order() {
     world.start("e", true);
     world.run(1_000);
     let deafen = |world: &mut World, deaf| {
-        world.nodes.iter_mut().filter(|node| ["d", "e"].contains(&node.id.as_str())).for_each(|node| node.deaf = deaf);
+        for node in world.nodes.iter_mut().filter(|node| ["d", "e"].contains(&node.id.as_str())) {
+            node.deaf = deaf;
+        }
     };
     deafen(&mut world, true);
     world.run(20_000);

@@ -9,7 +9,8 @@ fn failed_repair_is_retried_after_delay() {
     world.start("b", true);
     world.now += TICK_MS;
     world.refresh_view(1);
-    let (now, node) = (world.now, &mut world.nodes[1]);
+    let now = world.now;
+    let node = &mut world.nodes[1];
     let compare = |node: &mut Node, now| {
         let steps = node.planner.steps(&node.view, (&PartitionSet::EMPTY, &PartitionSet::EMPTY), now);
         steps.into_iter().find_map(|step| if let Step::Compare(peer, set) = step { Some((peer, set)) } else { None })
@@ -27,8 +28,10 @@ fn failed_repair_is_retried_after_delay() {
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn sessions_skip_locked_partitions_and_pause() {
     let mut world = World::joined_by(3, &["b", "c"], 15_000);
-    let (now, node) = (world.now, &mut world.nodes[0]);
-    let (view, planner) = (&node.view, &mut node.planner);
+    let now = world.now;
+    let node = &mut world.nodes[0];
+    let view = &node.view;
+    let planner = &mut node.planner;
     let peers: Vec<PeerIx> = view.others().map(|(peer, _)| peer).collect();
     let [first, second] = [0, 1].map(|n| planner.choose(view, peers[n], &PartitionSet::FULL, now));
     assert_eq!([first, second].map(|set| usize::from(set.count())), [PARTITIONS_PER_SESSION; 2]);

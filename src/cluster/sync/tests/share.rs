@@ -10,7 +10,9 @@ fn world(copies: u16, names: &[&str]) -> World {
         world.start(name, n > 0);
         world.run(12_000);
     }
-    (0..300).for_each(|n| world.write(n % names.len()));
+    for n in 0..300 {
+        world.write(n % names.len());
+    }
     world
 }
 

@@ -129,7 +129,8 @@ fn advance(transaction: &mut Transaction, model: &mut Model, step: Step) {
 proptest! {
     #[test]
     fn any_sequence_of_commands_does_what_redis_does(steps in prop::collection::vec(step(), 0..60)) {
-        let (mut transaction, mut model) = (Transaction::default(), Model::default());
+        let mut transaction = Transaction::default();
+        let mut model = Model::default();
         for step in steps {
             advance(&mut transaction, &mut model, step);
         }

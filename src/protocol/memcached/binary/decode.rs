@@ -43,7 +43,8 @@ impl Header {
         if self.magic != REQUEST_MAGIC {
             return Err(None);
         }
-        let (extras, key) = (self.extras_bytes, self.key_bytes);
+        let extras = self.extras_bytes;
+        let key = self.key_bytes;
         let value = self.body_bytes.checked_sub(extras + key).ok_or(Some(Status::UNKNOWN_COMMAND))?;
         if needs_login && !matches!(kind, Kind::SaslList | Kind::SaslAuth | Kind::Version) {
             return Err(Some(Status::AUTH_FAILED));
@@ -142,7 +143,8 @@ impl Decoder {
         match kind {
             Kind::Get { .. } => Action::Key(Op::new(body.key, OpKind::Item(ItemOpKind::Read))),
             Kind::GetAndTouch { .. } | Kind::Touch => {
-                let (expiry, bare) = (expiry(body.extras.get_u32()), kind == Kind::Touch);
+                let expiry = expiry(body.extras.get_u32());
+                let bare = kind == Kind::Touch;
                 item(ItemOpKind::Touch, body, &ItemOptions { expiry, bare, only: None, ..options })
             }
             Kind::Store(mode @ (Mode::Append | Mode::Prepend)) => {
@@ -151,7 +153,8 @@ impl Decoder {
                 item(ItemOpKind::Store, body, &ItemOptions { mode, bytes_max, ..options })
             }
             Kind::Store(mode) => {
-                let (flags, expiry) = (body.extras.get_u32(), expiry(body.extras.get_u32()));
+                let flags = body.extras.get_u32();
+                let expiry = expiry(body.extras.get_u32());
                 let (op, mode) = match (mode, body.only) {
                     // A CAS unique turns ADD and REPLACE into compare-and-set, as it does SET.
                     (_, Some(_)) => (ItemOpKind::Store, Mode::Set),
@@ -163,7 +166,9 @@ impl Decoder {
             Kind::Delete if body.only.is_none() => Action::Key(Op::new(body.key, OpKind::Delete)),
             Kind::Delete => item(ItemOpKind::Remove, body, &options),
             Kind::Count { down } => {
-                let (delta, initial, seconds) = (body.extras.get_u64(), body.extras.get_u64(), body.extras.get_u32());
+                let delta = body.extras.get_u64();
+                let initial = body.extras.get_u64();
+                let seconds = body.extras.get_u32();
                 let vivify = (seconds != DO_NOT_CREATE).then(|| expiry(seconds));
                 item(ItemOpKind::Count, body, &ItemOptions { vivify, delta, initial, down, ..options })
             }

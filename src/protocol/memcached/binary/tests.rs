@@ -11,7 +11,8 @@ const ITEM_BYTES_MAX: usize = 2048;
 /// Appends a well-formed request with random contents. Its value may be too large.
 fn put_request(rng: &mut StdRng, input: &mut Vec<u8>) {
     let opcode = rng.random_range(0..0x28);
-    let (key, value) = (rng.random_range(1..=250), rng.random_range(0..3_000));
+    let key = rng.random_range(1..=250);
+    let value = rng.random_range(0..3_000);
     let (extras, key, value): (u8, u16, u32) = match Kind::of(opcode).0 {
         Kind::Get { .. } | Kind::Delete | Kind::Stat => (0, key, 0),
         Kind::GetAndTouch { .. } | Kind::Touch => (4, key, 0),
@@ -34,7 +35,9 @@ fn put_request(rng: &mut StdRng, input: &mut Vec<u8>) {
 
 /// Decodes `input` in reads of the given sizes and checks that the buffer stays bounded.
 fn decode(mut input: &[u8], needs_login: bool, mut read_bytes: impl FnMut() -> usize) -> Vec<String> {
-    let (mut decoder, mut buf, mut commands) = (Decoder::new(ITEM_BYTES_MAX), BytesMut::new(), Vec::new());
+    let mut decoder = Decoder::new(ITEM_BYTES_MAX);
+    let mut buf = BytesMut::new();
+    let mut commands = Vec::new();
     while !input.is_empty() {
         let (read, rest) = input.split_at(read_bytes().min(input.len()));
         input = rest;
@@ -55,7 +58,8 @@ fn decode(mut input: &[u8], needs_login: bool, mut read_bytes: impl FnMut() -> u
 fn any_input_decodes_the_same_however_it_is_split() {
     for seed in 0..1_000 {
         let mut rng = StdRng::seed_from_u64(seed);
-        let (mut input, mut starts) = (Vec::new(), Vec::new());
+        let mut input = Vec::new();
+        let mut starts = Vec::new();
         for _ in 0..6 {
             starts.push(input.len());
             put_request(&mut rng, &mut input);

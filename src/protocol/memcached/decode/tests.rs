@@ -13,7 +13,8 @@ use crate::protocol::resp::encode::ReplyBuf;
 const NOW: UnixMs = 1_700_000_000_000;
 
 fn decoded(decoder: &mut Decoder, bytes: &[u8]) -> Vec<Command> {
-    let (mut buf, mut commands) = (BytesMut::from(bytes), Vec::new());
+    let mut buf = BytesMut::from(bytes);
+    let mut commands = Vec::new();
     while decoder.decode(&mut buf, NOW, 3, &mut commands) {}
     commands
 }
@@ -173,7 +174,8 @@ fn commands_ask_for_operations() {
     assert_eq!(op("me YWI= b b\r\n").key, "ab");
     let words = "x ".repeat(18);
     assert_eq!(op(&format!("set a 0 0 1 {words} noreply\r\nx\r\n")).key, "a", "tokens after the 23rd are ignored");
-    let (act, options) = (op("mg a\r\n").act, ItemOptions::split(&op("mg a\r\n").value).unwrap().1);
+    let act = op("mg a\r\n").act;
+    let options = ItemOptions::split(&op("mg a\r\n").value).unwrap().1;
     assert_eq!((act, options), (OpKind::Item(ItemOpKind::Fetch), ItemOptions { bare: true, ..ItemOptions::default() }));
     assert!(op("mg a v\r\n").value.is_empty());
     let cas = op("cas a 1 0 2 99\r\nxy\r\n");
@@ -191,8 +193,11 @@ fn commands_ask_for_operations() {
 
 /// Returns the client's output for these router replies.
 fn encoded(text: &str, answers: &[ReplyRef<'_>]) -> String {
-    let (mut from, mut out) = (ReplyBuf::new(Wire::Item), ReplyBuf::new(Wire::Item));
-    answers.iter().for_each(|answer| from.reply(answer.clone()));
+    let mut from = ReplyBuf::new(Wire::Item);
+    let mut out = ReplyBuf::new(Wire::Item);
+    for answer in answers {
+        from.reply(answer.clone());
+    }
     let Action::Keys(ops, format) = all(text.as_bytes()).remove(0).asked else { panic!("{text:?}") };
     assert_eq!(ops.len(), answers.len());
     format.put(&from, 0..answers.len(), &mut out);
@@ -215,12 +220,10 @@ fn replies_match_memcached() {
     };
     let here = ReplyRef::Item(&item);
     let not = |outcome| ItemReply::only(outcome);
-    let (differs, missing, not_stored, no_number) = (
-        not(ItemOutcome::Differs),
-        not(ItemOutcome::Missing),
-        not(ItemOutcome::NotStored),
-        not(ItemOutcome::NotNumber),
-    );
+    let differs = not(ItemOutcome::Differs);
+    let missing = not(ItemOutcome::Missing);
+    let not_stored = not(ItemOutcome::NotStored);
+    let no_number = not(ItemOutcome::NotNumber);
     let made = ItemReply {
         won: true,
         marks: ItemMetadata::default(),
@@ -285,7 +288,8 @@ fn large_values_are_not_copied() {
         value: Some(ItemValue::Shared(&value)),
         ..ItemReply::only(ItemOutcome::Done)
     };
-    let (mut from, mut out) = (ReplyBuf::new(Wire::Item), ReplyBuf::new(Wire::Item));
+    let mut from = ReplyBuf::new(Wire::Item);
+    let mut out = ReplyBuf::new(Wire::Item);
     from.reply(ReplyRef::Item(&item));
     let Action::Keys(_, format) = all(b"get a\r\n").remove(0).asked else { panic!() };
     format.put(&from, 0..1, &mut out);
@@ -353,8 +357,11 @@ proptest! {
     ) {
         let bytes = lines.concat();
         let whole = all(&bytes);
-        let (mut decoder, mut buf, mut commands) = (Decoder::new(1 << 20), BytesMut::new(), Vec::new());
-        let (mut left, mut cuts) = (&bytes[..], cuts.iter().cycle());
+        let mut decoder = Decoder::new(1 << 20);
+        let mut buf = BytesMut::new();
+        let mut commands = Vec::new();
+        let mut left = &bytes[..];
+        let mut cuts = cuts.iter().cycle();
         while !left.is_empty() {
             let (part, rest) = left.split_at(left.len().min(*cuts.next().unwrap()));
             buf.extend_from_slice(part);

@@ -195,9 +195,12 @@ impl<W: Write> Writer<W> {
         self.out.string(name)
     }
 
-    fn strings<'a>(&mut self, mut strings: impl ExactSizeIterator<Item = &'a [u8]>) -> Result<()> {
+    fn strings<'a>(&mut self, strings: impl ExactSizeIterator<Item = &'a [u8]>) -> Result<()> {
         self.out.count(strings.len())?;
-        strings.try_for_each(|string| self.out.string(string))
+        for string in strings {
+            self.out.string(string)?;
+        }
+        Ok(())
     }
 
     fn sorted_set(&mut self, set: CollectionRef<'_>) -> Result<()> {
@@ -262,11 +265,14 @@ fn assemble(payloads: Vec<Bytes>) -> Option<Collection> {
     if let Some(whole) = dump::unpack_collection(first) {
         return Some(whole.to_collection());
     }
-    let (mut collection, mut checksum, mut wall_ms) = (Collection::new(dump::collection_type(first)?), None, 0);
+    let mut collection = Collection::new(dump::collection_type(first)?);
+    let mut checksum = None;
+    let mut wall_ms = 0;
     for payload in payloads {
         let (_, part) = Part::unpack(&payload)?;
         collection.apply_encoded(part.edits)?;
-        (checksum, wall_ms) = (part.checksum, part.wall.0);
+        checksum = part.checksum;
+        wall_ms = part.wall.0;
     }
     (checksum? == collection.view().checksum()).then_some(())?;
     shift_times(&mut collection.edit(None), wall_ms);

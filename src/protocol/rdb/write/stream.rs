@@ -17,8 +17,10 @@ const SAME_FIELDS: i64 = 2;
 
 /// Returns true if a field or value has a length for which the servers expect different encodings.
 pub(super) fn write<W: Write>(out: &mut Output<W>, stream: CollectionRef<'_>, target: Target) -> Result<bool> {
-    let (entries, lengths) = (stream.section(ENTRIES), node_lengths(stream));
-    let (mut rest, mut has_ambiguous_length) = (entries.iter(), false);
+    let entries = stream.section(ENTRIES);
+    let lengths = node_lengths(stream);
+    let mut rest = entries.iter();
+    let mut has_ambiguous_length = false;
     out.count(lengths.len())?;
     for len in lengths {
         let decoded = rest.by_ref().take(len).map(|entry| (entry_id(entry), fields(stream, entry.value).collect()));
@@ -52,7 +54,8 @@ fn write_id<W: Write>(out: &mut Output<W>, id: Id) -> Result<()> {
 
 /// Divides the entries into nodes, and returns the number in each.
 fn node_lengths(stream: CollectionRef<'_>) -> Vec<usize> {
-    let (mut lengths, mut bytes) = (Vec::new(), 0);
+    let mut lengths = Vec::new();
+    let mut bytes = 0;
     for entry in stream.section(ENTRIES).iter() {
         bytes += entry.value.len();
         match lengths.last_mut() {
@@ -69,10 +72,15 @@ fn node_lengths(stream: CollectionRef<'_>) -> Vec<usize> {
 /// Encodes entries, each an ID with alternating names and values, relative to the first.
 fn node(entries: &[(Id, Vec<&[u8]>)], target: Target) -> Listpack {
     let (base, first) = &entries[0];
-    let (mut node, names) = (Listpack::new(target), first.iter().step_by(2));
+    let mut node = Listpack::new(target);
+    let names = first.iter().step_by(2);
     // The numbers of live entries, deleted entries and shared names.
-    [entries.len(), 0, names.len()].into_iter().for_each(|count| node.count(count));
-    names.clone().for_each(|name| node.string(name));
+    for count in [entries.len(), 0, names.len()] {
+        node.count(count);
+    }
+    for name in names.clone() {
+        node.string(name);
+    }
     node.integer(0);
     for (id, fields) in entries {
         let is_shared = fields.iter().step_by(2).eq(names.clone());
@@ -81,11 +89,15 @@ fn node(entries: &[(Id, Vec<&[u8]>)], target: Target) -> Listpack {
         node.integer(id.sequence().wrapping_sub(base.sequence()).cast_signed());
         // An entry ends with the number of its other elements.
         if is_shared {
-            fields.iter().skip(1).step_by(2).for_each(|value| node.string(value));
+            for value in fields.iter().skip(1).step_by(2) {
+                node.string(value);
+            }
             node.count(3 + names.len());
         } else {
             node.count(fields.len() / 2);
-            fields.iter().for_each(|string| node.string(string));
+            for string in fields {
+                node.string(string);
+            }
             node.count(4 + fields.len());
         }
     }
@@ -96,7 +108,8 @@ fn write_group<W: Write>(out: &mut Output<W>, stream: CollectionRef<'_>, group: 
     out.string(group.name)?;
     write_id(out, group.last_id)?;
     out.number(group.entries_read.unwrap_or(u64::MAX))?;
-    let (pending, consumers) = (group.pending(stream, None, Id::ZERO), group.consumers(stream));
+    let pending = group.pending(stream, None, Id::ZERO);
+    let consumers = group.consumers(stream);
     out.count(pending.len())?;
     for entry in pending {
         out.bytes(&raw_id(entry.id))?;
@@ -108,9 +121,11 @@ fn write_group<W: Write>(out: &mut Output<W>, stream: CollectionRef<'_>, group: 
         out.string(consumer.name)?;
         out.time(Some(consumer.seen_at))?;
         out.time(consumer.active_at)?;
-        let mut owned = group.pending(stream, Some(consumer.number), Id::ZERO);
+        let owned = group.pending(stream, Some(consumer.number), Id::ZERO);
         out.count(owned.len())?;
-        owned.try_for_each(|entry| out.bytes(&raw_id(entry.id)))?;
+        for entry in owned {
+            out.bytes(&raw_id(entry.id))?;
+        }
     }
     Ok(())
 }

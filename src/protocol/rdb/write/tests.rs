@@ -82,15 +82,26 @@ fn stream() -> BoxedStrategy<Collection> {
 
 fn collection() -> BoxedStrategy<Collection> {
     let list = vec(string(), 1..80).prop_map(|all| {
-        build(CollectionType::List, |list| all.iter().for_each(|it| list.push(list::ELEMENTS, it, b"")))
+        build(CollectionType::List, |list| {
+            for it in &all {
+                list.push(list::ELEMENTS, it, b"");
+            }
+        })
     });
-    let set = btree_set(string(), 1..80)
-        .prop_map(|all| build(CollectionType::Set, |set| all.iter().for_each(|it| _ = dict::put(set, it, b""))));
+    let set = btree_set(string(), 1..80).prop_map(|all| {
+        build(CollectionType::Set, |set| {
+            for it in &all {
+                dict::put(set, it, b"");
+            }
+        })
+    });
     let hash = btree_map(string(), (string(), option::weighted(0.1, 1..=TIME_MAX)), 1..30).prop_map(|all| {
         build(CollectionType::Hash, |hash| {
             for (field, (value, at)) in all {
                 dict::put(hash, &field, &value);
-                at.into_iter().for_each(|at| set_expiry(hash, &field, at));
+                if let Some(at) = at {
+                    set_expiry(hash, &field, at);
+                }
             }
         })
     });
@@ -110,11 +121,17 @@ proptest! {
         keys in vec((0..DATABASES, string(), option::of(0..TIME_MAX), option::weighted(0.8, collection())), 0..4),
         is_in_parts: bool,
     ) {
-        let (mut writer, mut expected) = (Writer::new(Vec::new(), target).unwrap(), Vec::new());
+        let mut writer = Writer::new(Vec::new(), target).unwrap();
+        let mut expected = Vec::new();
         for (database, name, at, collection) in keys {
-            let (key, name) = (stored_key(database, &name), Bytes::from(name));
+            let key = stored_key(database, &name);
+            let name = Bytes::from(name);
             let value = if let Some(it) = collection {
-                let payloads = if is_in_parts { dump::pack_parts(it.view(), Default::default()).collect() } else { vec![payload(&it)] };
+                let payloads = if is_in_parts {
+                    dump::pack_parts(it.view(), Default::default()).collect()
+                } else {
+                    vec![payload(&it)]
+                };
                 writer.collection(&key, at, payloads, 0).unwrap();
                 let dumped = super::payload::collection(it.view(), 0, WallOffset::default()).unwrap().unwrap();
                 prop_assert_eq!(decode_dump(&dumped, 0).unwrap().unwrap(), Value::Collection(payload(&it), None));
@@ -173,7 +190,11 @@ fn a_dump_has_wall_times_and_omits_expired_fields() {
 #[test]
 fn a_collection_that_lacks_a_part_is_refused() {
     let element = vec![0; dump::PART_BYTES];
-    let list = build(CollectionType::List, |list| (0..3).for_each(|_| list.push(list::ELEMENTS, &element, b"")));
+    let list = build(CollectionType::List, |list| {
+        for _ in 0..3 {
+            list.push(list::ELEMENTS, &element, b"");
+        }
+    });
     let parts: Vec<_> = dump::pack_parts(list.view(), Default::default()).collect();
     assert!(assemble(parts.clone()).is_some());
     for missing in 0..parts.len() {

@@ -24,15 +24,19 @@ fn multibulk(args: &[Vec<u8>]) -> Vec<u8> {
 }
 
 fn whole(bytes: &[u8]) -> (Vec<Vec<Vec<u8>>>, Result<(), ProtocolError>) {
-    let (mut buf, mut out) = (BytesMut::from(bytes), Vec::new());
+    let mut buf = BytesMut::from(bytes);
+    let mut out = Vec::new();
     let result = Decoder::new(VALUE_BYTES_DEFAULT).decode(&mut buf, usize::MAX, &mut out);
     (owned(&out), result)
 }
 
 /// Feeds `bytes` in pieces of the given sizes, as a connection does.
 fn in_pieces(bytes: &[u8], sizes: &[usize], ops_max: usize) -> (Vec<Vec<Vec<u8>>>, Result<(), ProtocolError>) {
-    let (mut decoder, mut buf, mut out) = (Decoder::new(VALUE_BYTES_DEFAULT), BytesMut::new(), Vec::new());
-    let (mut rest, mut sizes) = (bytes, sizes.iter().cycle());
+    let mut decoder = Decoder::new(VALUE_BYTES_DEFAULT);
+    let mut buf = BytesMut::new();
+    let mut out = Vec::new();
+    let mut rest = bytes;
+    let mut sizes = sizes.iter().cycle();
     while !rest.is_empty() {
         let large = matches!(decoder.state, State::Large { .. });
         let target = decoder.read_target(&mut buf);
@@ -55,16 +59,22 @@ fn in_pieces(bytes: &[u8], sizes: &[usize], ops_max: usize) -> (Vec<Vec<Vec<u8>>
 
 #[test]
 fn a_command_with_an_oversized_argument_is_replaced_and_its_rest_discarded() {
-    let (ping, large) = (vec![b"PING".to_vec()], vec![b'v'; 101]);
+    let ping = vec![b"PING".to_vec()];
+    let large = vec![b'v'; 101];
     let commands =
         [&ping[..], &[b"MSET".to_vec(), b"a".to_vec(), large.clone(), Vec::new(), large.clone()], &[large], &ping];
-    let (sent, refused) = (commands.map(multibulk).concat(), vec![OVERSIZED.to_vec()]);
+    let sent = commands.map(multibulk).concat();
+    let refused = vec![OVERSIZED.to_vec()];
     for (piece, ops_max) in [(1, 1), (7, 2), (150, 1), (sent.len(), 9)] {
-        let (mut decoder, mut buf, mut out) = (Decoder::new(100), BytesMut::new(), Vec::new());
+        let mut decoder = Decoder::new(100);
+        let mut buf = BytesMut::new();
+        let mut out = Vec::new();
         decoder.replaces_oversized = true;
         for bytes in sent.chunks(piece) {
             buf.extend_from_slice(bytes);
-            (0..4).for_each(|_| decoder.decode(&mut buf, ops_max, &mut out).unwrap());
+            for _ in 0..4 {
+                decoder.decode(&mut buf, ops_max, &mut out).unwrap();
+            }
             assert!(buf.len() < 40, "discarded bytes are not kept");
         }
         assert!(owned(&out).iter().eq([&ping, &refused, &refused, &ping]) && decoder.is_idle(&buf), "{piece}");
@@ -74,7 +84,9 @@ fn a_command_with_an_oversized_argument_is_replaced_and_its_rest_discarded() {
 #[test]
 fn unauthenticated_input_is_bounded() {
     let first = |input: &[u8]| {
-        let (mut decoder, mut buf, mut out) = (Decoder::new(VALUE_BYTES_DEFAULT), BytesMut::from(input), Vec::new());
+        let mut decoder = Decoder::new(VALUE_BYTES_DEFAULT);
+        let mut buf = BytesMut::from(input);
+        let mut out = Vec::new();
         decoder.set_unauthenticated(true);
         decoder.decode(&mut buf, 1, &mut out).map(|()| out.len())
     };
@@ -86,7 +98,9 @@ fn unauthenticated_input_is_bounded() {
     let large = vec![b'v'; 20_000];
     let sent =
         [multibulk(&[b"AUTH".to_vec(), b"pw".to_vec()]), multibulk(&[b"SET".to_vec(), b"k".to_vec(), large])].concat();
-    let (mut decoder, mut buf, mut out) = (Decoder::new(VALUE_BYTES_DEFAULT), BytesMut::from(&sent[..]), Vec::new());
+    let mut decoder = Decoder::new(VALUE_BYTES_DEFAULT);
+    let mut buf = BytesMut::from(&sent[..]);
+    let mut out = Vec::new();
     decoder.set_unauthenticated(true);
     assert_eq!((decoder.decode(&mut buf, 1, &mut out), out.len()), (Ok(()), 1));
     decoder.set_unauthenticated(false);
@@ -135,7 +149,8 @@ fn empty_requests_are_ignored() {
 
 #[test]
 fn commands_before_a_broken_one_are_decoded_and_none_after() {
-    let (mut buf, mut out) = (BytesMut::from(&b"PING\r\n*1\r\n$4\r\nECHO\r\n*x\r\nPING\r\n"[..]), Vec::new());
+    let mut buf = BytesMut::from(&b"PING\r\n*1\r\n$4\r\nECHO\r\n*x\r\nPING\r\n"[..]);
+    let mut out = Vec::new();
     let mut decoder = Decoder::new(VALUE_BYTES_DEFAULT);
     for _ in 0..2 {
         assert_eq!(decoder.decode(&mut buf, usize::MAX, &mut out), Err(ProtocolError::MultibulkLength));
@@ -145,8 +160,8 @@ fn commands_before_a_broken_one_are_decoded_and_none_after() {
 
 #[test]
 fn a_batch_shares_one_buffer() {
-    let (mut buf, mut out) =
-        (BytesMut::from(&b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n*2\r\n$3\r\nGET\r\n$1\r\nb\r\n*2"[..]), Vec::new());
+    let mut buf = BytesMut::from(&b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n*2\r\n$3\r\nGET\r\n$1\r\nb\r\n*2"[..]);
+    let mut out = Vec::new();
     let base = buf.as_ptr();
     Decoder::new(VALUE_BYTES_DEFAULT).decode(&mut buf, usize::MAX, &mut out).unwrap();
     assert_eq!(out[0][0].as_ptr(), base.wrapping_add(8));
@@ -156,7 +171,8 @@ fn a_batch_shares_one_buffer() {
 
 #[test]
 fn a_batch_ends_at_its_limit() {
-    let (mut buf, mut out) = (BytesMut::from(&b"PING\r\n".repeat(5)[..]), Vec::new());
+    let mut buf = BytesMut::from(&b"PING\r\n".repeat(5)[..]);
+    let mut out = Vec::new();
     let mut decoder = Decoder::new(VALUE_BYTES_DEFAULT);
     decoder.decode(&mut buf, 3, &mut out).unwrap();
     assert_eq!((out.len(), buf.len(), decoder.is_idle(&buf)), (3, 12, false));
@@ -168,8 +184,8 @@ fn a_batch_ends_at_its_limit() {
 fn a_large_value_is_read_into_memory_of_its_own_that_grows_as_it_arrives() {
     let mut decoder = Decoder::new(VALUE_BYTES_DEFAULT);
     let len = 1_000_000;
-    let (mut buf, mut out) =
-        (BytesMut::from(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${len}\r\nabc").as_str()), Vec::new());
+    let mut buf = BytesMut::from(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${len}\r\nabc").as_str());
+    let mut out = Vec::new();
     decoder.decode(&mut buf, 1, &mut out).unwrap();
     assert!(decoder.held_bytes() < 2 * LARGE_START_BYTES);
     let mut sent = 3;
@@ -279,7 +295,9 @@ proptest! {
 #[test]
 fn the_read_buffer_does_not_keep_the_size_of_a_long_command() {
     let input = format!("*200000\r\n{}*1\r\n$4\r\nPI", "$3\r\nabc\r\n".repeat(200_000));
-    let (mut decoder, mut buf, mut out) = (Decoder::new(VALUE_BYTES_DEFAULT), BytesMut::from(&input[..]), Vec::new());
+    let mut decoder = Decoder::new(VALUE_BYTES_DEFAULT);
+    let mut buf = BytesMut::from(&input[..]);
+    let mut out = Vec::new();
     decoder.decode(&mut buf, usize::MAX, &mut out).unwrap();
     assert_eq!(out.pop().unwrap().len(), 200_000);
     assert!(!buf.try_reclaim(BUFFER_BYTES_KEPT));

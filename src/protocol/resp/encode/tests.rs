@@ -72,7 +72,8 @@ fn clearing_leaves_nothing() {
 
 #[test]
 fn buffer_stays_bounded_with_a_lagging_reader() {
-    let (mut buf, value) = (ReplyBuf::new(Wire::Resp2), Bytes::from(vec![b'x'; LARGE_VALUE_BYTES]));
+    let mut buf = ReplyBuf::new(Wire::Resp2);
+    let value = Bytes::from(vec![b'x'; LARGE_VALUE_BYTES]);
     let round = value.len() + 10 + 8;
     for n in 1i64..=10_000 {
         buf.reply(ReplyRef::Shared(&value));
@@ -149,9 +150,13 @@ proptest! {
         let mut target = ReplyBuf::new(Wire::Resp2);
         let mut expected = Vec::new();
         for (a, b) in picks {
-            let (a, b) = (a.index(samples.len()), b.index(samples.len()));
+            let a = a.index(samples.len());
+            let b = b.index(samples.len());
             let range = a.min(b)..a.max(b) + 1;
-            prop_assert_eq!(source.slices(range.clone()).flatten().copied().collect::<Vec<u8>>(), encoded[range.clone()].concat());
+            prop_assert_eq!(
+                source.slices(range.clone()).flatten().copied().collect::<Vec<u8>>(),
+                encoded[range.clone()].concat()
+            );
             target.append(&source, range.clone());
             expected.extend(encoded[range].concat());
         }
@@ -213,7 +218,9 @@ fn local_and_remote_items_round_trip() {
         ItemReply::only(ItemOutcome::NotNumber),
     ];
     let mut here = ReplyBuf::new(Wire::Item);
-    replies.iter().for_each(|reply| here.reply(ReplyRef::Item(reply)));
+    for reply in &replies {
+        here.reply(ReplyRef::Item(reply));
+    }
     here.reply(ReplyRef::Error("BUSY no".into()));
     here.reply(ReplyRef::Null);
     let mut elsewhere = ReplyBuf::new(Wire::Item);

@@ -143,7 +143,8 @@ impl<'a> Parser<'a> {
 
     /// What follows `@`.
     fn in_fields(&mut self, outer: TextFields) -> Parsed {
-        let (start, mut named) = (self.input, vec![self.field()?]);
+        let start = self.input;
+        let mut named = vec![self.field()?];
         while self.input.take_adjacent("|") {
             named.push(self.field()?);
         }
@@ -166,7 +167,8 @@ impl<'a> Parser<'a> {
             if !start.is_first_dialect && self.input.take_keyword("VECTOR_RANGE") {
                 return self.vector_range(with_type("VECTOR")?).map(Some);
             }
-            let (at, mut operands) = (self.input, Vec::new());
+            let at = self.input;
+            let mut operands = Vec::new();
             while operands.len() < 4
                 && let Some(operand) = self.operand_value()?
             {
@@ -195,7 +197,8 @@ impl<'a> Parser<'a> {
     }
 
     fn comparison(&mut self, field: Option<usize>, sign: &str) -> Result<Node, ErrorText> {
-        let (at, value) = (self.input, self.operand_value()?.unwrap_or_default());
+        let at = self.input;
+        let value = self.operand_value()?.unwrap_or_default();
         let excluded = [b"(", &value[..]].concat();
         let node = match sign {
             "<" => range(field, b"-inf", &excluded),
@@ -279,7 +282,8 @@ impl<'a> Parser<'a> {
 
     fn text(&mut self, fields: TextFields) -> Parsed {
         let is_searched = |it: &Field| matches!(it.kind, Kind::Text { ordinal, .. } if fields >> ordinal & 1 == 1);
-        let (mut ahead, last) = (self.input, self.definition.fields.iter().rposition(is_searched));
+        let mut ahead = self.input;
+        let last = self.definition.fields.iter().rposition(is_searched);
         if ahead.take("*") && !ahead.take_adjacent("$") && ahead.word().is_none() {
             return if fields == self.syntax.fields {
                 self.input.expect("*").map(|()| Some(Node::All))
@@ -293,7 +297,9 @@ impl<'a> Parser<'a> {
         } else if self.input.take("%") {
             let edits = 1 + (1..FUZZY_EDITS_MAX).take_while(|_| self.input.take_adjacent("%")).count();
             let word = self.plain_word()?.ok_or_else(|| self.input.syntax_error())?;
-            (0..edits).try_for_each(|_| self.input.expect("%"))?;
+            for _ in 0..edits {
+                self.input.expect("%")?;
+            }
             return Ok(self.text_node(&word, Pattern::Fuzzy(edits), fields, false));
         } else if !self.input.is_first_dialect && self.input.take("ismissing(") {
             self.input.expect("@")?;
@@ -340,7 +346,9 @@ impl<'a> Parser<'a> {
         if !field.has(Flag::IndexEmpty) && tags.iter().any(|tag| tag.text.is_empty() && tag.pattern == Pattern::Exact) {
             return Err(NO_EMPTY.into());
         } else if !field.has(Flag::CaseSensitive) {
-            tags.iter_mut().for_each(|tag| tag.text = lowercase(&tag.text));
+            for tag in &mut tags {
+                tag.text = lowercase(&tag.text);
+            }
         }
         tags.retain(|tag| !is_too_short(tag));
         Ok(Node::Tags(position, tags))
@@ -372,11 +380,12 @@ impl<'a> Parser<'a> {
             self.input.expect("$")?;
             let name = self.input.word().unwrap_or_default();
             self.input.expect(":")?;
-            let (at, value) = (self.input, self.operand_value()?.unwrap_or_default());
+            let at = self.input;
+            let value = self.operand_value()?.unwrap_or_default();
             let number = double::parse(&value).filter(|number| number.is_finite());
             let truth = ["FALSE", "TRUE"].iter().position(|word| *word == keyword(&value)).map(|n| n as f64).or(number);
-            let (mut unused, clause) =
-                (Proximity::default(), if let Some(Node::Near(at)) = node { Some(at) } else { None });
+            let mut unused = Proximity::default();
+            let clause = if let Some(Node::Near(at)) = node { Some(at) } else { None };
             let proximity = if let Some(Node::And(_, proximity)) = &mut node { proximity } else { &mut unused };
             match (&*keyword(&name), number, truth) {
                 ("WEIGHT", Some(0.0..), _) => weight = number,
@@ -418,7 +427,8 @@ pub(in crate::search) fn range(field: Option<usize>, min: &[u8], max: &[u8]) -> 
         };
         text.strip_prefix(b"(").map_or_else(|| number(text), |text| number(text).map(inward))
     };
-    let (min, max) = (bound(min, f64::next_up)?, bound(max, f64::next_down)?);
+    let min = bound(min, f64::next_up)?;
+    let max = bound(max, f64::next_down)?;
     Some(field.map_or(Node::NOTHING, |field| Node::Range(field, min, max)))
 }
 

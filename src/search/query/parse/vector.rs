@@ -32,7 +32,8 @@ impl Parser<'_> {
         if self.input.peek() != Some(b'$') {
             return Err(self.input.syntax_error());
         }
-        let (blob, expected) = (self.required_operand()?, spec.blob_bytes());
+        let blob = self.required_operand()?;
+        let expected = spec.blob_bytes();
         let target = spec.decode(&blob).ok_or_else(|| {
             let size = blob.len();
             invalid_query(&format!(
@@ -43,14 +44,16 @@ impl Parser<'_> {
             return Err(invalid_query(&format!("a query may have at most {CLAUSES_MAX} vectors")));
         }
         let goal = if let Goal::Within(radius) = goal { Goal::Within(spec.round_distance(radius)) } else { goal };
-        let (width, epsilon) = (spec.graph.map(|it| it.search_width), spec.graph.map_or(0.0, |it| it.epsilon));
+        let width = spec.graph.map(|it| it.search_width);
+        let epsilon = spec.graph.map_or(0.0, |it| it.epsilon);
         self.vectors.push(VectorQuery { field, target, goal, width, epsilon, name: None });
         Ok(self.vectors.len() - 1)
     }
 
     /// What follows `[VECTOR_RANGE`.
     pub(super) fn vector_range(&mut self, field: Option<(usize, &Field)>) -> Result<Node, ErrorText> {
-        let (at, text) = (self.input, self.required_operand()?);
+        let at = self.input;
+        let text = self.required_operand()?;
         let radius = double::parse(&text).ok_or_else(|| at.syntax_error())?;
         if radius < 0.0 {
             return Err(invalid_query(&format!("negative radius ({}) given in a range query", shown(&text))));
@@ -74,7 +77,8 @@ impl Parser<'_> {
         let field = self.field()?;
         let clause = self.add_clause(field, Goal::Nearest(count))?;
         while let Some(name) = self.input.operand() {
-            let (name, value) = (keyword(name), self.required_operand()?);
+            let name = keyword(name);
+            let value = self.required_operand()?;
             self.vector_option(clause, if name == "AS" { "YIELD_DISTANCE_AS" } else { &name }, value)?;
         }
         self.input.expect("]")?;

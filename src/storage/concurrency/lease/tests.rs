@@ -15,7 +15,8 @@ fn ballot(ms: u64, origin: u32) -> Version {
 #[test]
 fn a_lease_ends_and_the_next_holder_stamps_above_it() {
     let mut leases = Leases::new(7);
-    let (ours, theirs) = (ballot(T0, 1), ballot(T0 + 10, 2));
+    let ours = ballot(T0, 1);
+    let theirs = ballot(T0 + 10, 2);
     assert_eq!(leases.acquire(b"k", ours, T0), Ok(()));
     assert_eq!(leases.acquire(b"k", theirs, T0 + 10), Err(Leased { above: version_limit(ours) }));
     assert_eq!(leases.acquire(b"other", theirs, T0 + 10), Ok(()));
@@ -180,7 +181,8 @@ impl World {
             return;
         }
         let ballot = me.hlc.stamp(at, me.above);
-        let (mut promised, mut newest) = (0, me.held.clone());
+        let mut promised = 0;
+        let mut newest = me.held.clone();
         let mut above = me.above;
         for (_, replica) in self.replicas.iter_mut().enumerate().filter(|(n, _)| *n == by || reaches[*n]) {
             let now = self.now + replica.skew_ms;
@@ -213,7 +215,9 @@ impl World {
         me.held.1.push(which);
         let (version, list) = me.held.clone();
         self.appends.push(Append { version, list, ballot: Some(ballot), accepted_by: vec![by] });
-        (0..3).filter(|n| reaches[*n]).for_each(|n| self.arrive(which, n));
+        for n in (0..3).filter(|n| reaches[*n]) {
+            self.arrive(which, n);
+        }
     }
 
     fn replace(&mut self, by: usize, reaches: [bool; 3]) {
@@ -226,7 +230,9 @@ impl World {
         me.held = (me.hlc.stamp(at, me.held.0), vec![which]);
         let (version, list) = me.held.clone();
         self.appends.push(Append { version, list, ballot: None, accepted_by: vec![by] });
-        (0..3).filter(|n| reaches[*n]).for_each(|n| self.arrive(which, n));
+        for n in (0..3).filter(|n| reaches[*n]) {
+            self.arrive(which, n);
+        }
     }
 
     fn arrive(&mut self, which: usize, at: usize) {
@@ -244,7 +250,8 @@ impl World {
     }
 
     fn repair(&mut self, from: usize, to: usize) {
-        let (held, replica) = (self.replicas[from].held.clone(), &mut self.replicas[to]);
+        let held = self.replicas[from].held.clone();
+        let replica = &mut self.replicas[to];
         let now = self.now + replica.skew_ms;
         if held > replica.held
             && !replica.leases.is_held_by_other(b"k", held.0.origin, now)
@@ -299,7 +306,8 @@ impl World {
 #[test]
 fn lease_does_not_admit_holders_earlier_write() {
     let mut world = World::new([78, 0, 0]);
-    let (nobody, last) = ([false; 3], [false, false, true]);
+    let nobody = [false; 3];
+    let last = [false, false, true];
     for step in [
         Step::Replace { by: 0, reaches: nobody },
         Step::PrepareAndAppend { by: 1, prepares: last, ms: 0, reaches: nobody },
@@ -325,14 +333,17 @@ proptest! {
         steps in prop::collection::vec(step(), 1..120),
     ) {
         let mut world = World::new(skews);
-        steps.iter().for_each(|step| world.take(step));
+        for step in &steps {
+            world.take(step);
+        }
         world.check()?;
     }
 }
 
 #[test]
 fn a_raised_round_trip_lengthens_the_lease_and_its_versions() {
-    let (mut leases, far) = (Leases::new(1), RoundTrip::new(std::time::Duration::from_millis(300)));
+    let mut leases = Leases::new(1);
+    let far = RoundTrip::new(std::time::Duration::from_millis(300));
     leases.round_trip = far;
     let ours = ballot(T0, 1);
     assert_eq!(leases.acquire(b"k", ours, T0), Ok(()));

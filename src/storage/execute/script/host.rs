@@ -100,7 +100,8 @@ impl Host for ScriptHost<'_> {
     }
 
     fn check_time(&mut self) -> Result<(), ErrorText> {
-        let (now, scripts) = (self.now_us() / 1_000, &self.store.scripts);
+        let now = self.now_us() / 1_000;
+        let scripts = &self.store.scripts;
         let started = *self.started_ms.get_or_insert(now);
         self.timer.check(&scripts.control, self.op, Duration::from_millis(now.saturating_sub(started)))?;
         let slice_ends = started + BLOCKING_MS_MAX;
@@ -276,7 +277,9 @@ impl<'a> ScriptHost<'a> {
         self.admit(&op.key)?;
         let is_first_key = op.key == self.target.key.bytes;
         let target = if is_first_key { self.target } else { self.store.target(&op.key, self.target.now) };
-        generic::other_stored_keys(op).try_for_each(|key| self.admit(&key))?;
+        for key in generic::other_stored_keys(op) {
+            self.admit(&key)?;
+        }
         // An undeclared key can have a hook, whose event needs memory too.
         if self.store.may_be_observed(op) {
             self.store.begin_observed(op, self.target.now)?;
@@ -294,7 +297,9 @@ impl<'a> ScriptHost<'a> {
             self.writes.push((if key == op.key { op.key.clone() } else { self.calls.arena.copy(key) }, entry));
         });
         std::mem::swap(&mut self.rng, self.store.execution.rng());
-        self.store.scripts.visited.take().iter().flatten().try_for_each(|key| self.admit(key))?;
+        for key in self.store.scripts.visited.take().iter().flatten() {
+            self.admit(key)?;
+        }
         // Redis never fails for lack of memory after a script's first write, so scripts do not expect to end halfway.
         if !self.writes.is_empty()
             && replies.error(replies.replies() - 1).is_some_and(|error| error.kind == Kind::OutOfMemory)
@@ -325,7 +330,8 @@ impl<'a> ScriptHost<'a> {
         if *key == self.op.key {
             return Ok(());
         }
-        let (store, partition) = (&*self.store, Partition::of(key));
+        let store = &*self.store;
+        let partition = Partition::of(key);
         if !may_access && store.policy.keyspaces().scope(key) != store.policy.keyspaces().scope(&self.op.key) {
             return Err(self.leave_store(store.policy.keyspaces().cross_slot([&self.op.key, key])));
         }
@@ -361,12 +367,15 @@ impl<'a> ScriptHost<'a> {
 }
 
 fn copy_reply(replies: &ReplyBuf, n: usize, out: &mut Vec<u8>) {
-    replies.slices(n..n + 1).for_each(|slice| out.extend_from_slice(slice));
+    for slice in replies.slices(n..n + 1) {
+        out.extend_from_slice(slice);
+    }
 }
 
 /// Builds the reply of a command such as `DEL` or `MGET` from those of its operations.
 fn combine(gather: Gather, replies: &ReplyBuf, out: &mut Vec<u8>) {
-    let (all, wire) = (0..replies.replies(), replies.wire());
+    let all = 0..replies.replies();
+    let wire = replies.wire();
     match (gather, steps::failed(replies, all.clone())) {
         (Gather::Array, _) => {
             header(out, b'*', all.len());

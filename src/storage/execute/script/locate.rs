@@ -29,7 +29,9 @@ impl Store {
             shards: PARTITIONS,
             ..StoreConfig::unlimited(VALUE_BYTES_MAX, 0)
         };
-        let (mut store, mut reply, now) = (Self::new(config, Hlc::new(1, 0)), ReplyBuf::default(), clock() / 1_000);
+        let mut store = Self::new(config, Hlc::new(1, 0));
+        let mut reply = ReplyBuf::default();
+        let now = clock() / 1_000;
         store.policy.set_keyspaces(keyspaces);
         store.execution = Execution::new(seed);
         store.scripts.clock = Some(Box::new(clock));

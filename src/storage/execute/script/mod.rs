@@ -26,7 +26,8 @@ impl Store {
         let Some(call) = Call::decode_any(op) else { return send(&Err("ERR malformed operation".into()), sink) };
         let mut buffer = std::mem::take(&mut self.scripts.buffer);
         let bytes_max = self.scripts.memory_bytes_max.map(|max| max.max(self.memory_bytes()));
-        let (live_bytes, savepoint) = (self.usage().live_bytes, self.savepoint());
+        let live_bytes = self.usage().live_bytes;
+        let savepoint = self.savepoint();
         self.reads.is_untouched |= call.client.is_untouched;
         let mut host = ScriptHost::new(self, target, op, &call);
         let mut result = script::execute(&call, Some(&mut host), sink.encoding(), &mut buffer);
@@ -59,7 +60,9 @@ impl Store {
             self.data.roll_back(savepoint);
         } else {
             self.data.release(savepoint);
-            writes.iter().for_each(|(key, entry)| mutated(key, entry.as_ref()));
+            for (key, entry) in &writes {
+                mutated(key, entry.as_ref());
+            }
             self.scripts.messages.extend(messages);
             self.scripts.messages.extend(monitored);
         }
@@ -91,12 +94,15 @@ impl Store {
         // The real run must see the same time and make the same random choices.
         self.scripts.trial_us = self.scripts.clock.as_ref().map(|clock| clock());
         let rng = self.execution.rng().clone();
-        let (trial, mut sequence, mut found) = (self.savepoint(), Sequence::new(true), None);
+        let trial = self.savepoint();
+        let mut sequence = Sequence::new(true);
+        let mut found = None;
         let mut ignored = ReplyBuf::default();
         while found.is_none()
             && let Some(n) = sequence.next(self, &ops[..=last], &mut ignored)
         {
-            let (op, target) = (&ops[n], self.target(&ops[n].key, now));
+            let op = &ops[n];
+            let target = self.target(&ops[n].key, now);
             if is_script(op)
                 && let Some(call) = Call::decode(op)
             {

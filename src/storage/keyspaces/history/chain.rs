@@ -52,7 +52,8 @@ impl StoredChain {
         let Summary { keyspace, checkpoint, head, exists, expires_at } =
             record(store, &prefix, 0).unwrap_or_else(|| Summary { keyspace: rule.name.clone(), ..Summary::default() });
         let (db, key) = database::split(stored_key);
-        let (key, keyspace_id) = (Data(Bytes::copy_from_slice(key)), Hex(rule.id.to_be_bytes()));
+        let key = Data(Bytes::copy_from_slice(key));
+        let keyspace_id = Hex(rule.id.to_be_bytes());
         let chain = Chain { keyspace, keyspace_id, db, key, checkpoint, head, ..Chain::default() };
         Self { chain, exists, expires_at, prefix, retention: rule.history }
     }
@@ -75,8 +76,8 @@ impl StoredChain {
         let stated = is_expiry.then(|| self.entry(store, self.chain.head.height)?.expires_at()).flatten();
         entry.time_ms = stated.unwrap_or_else(|| store.wall.to_wall(time));
         entry.hash = self.chain.hash(&entry);
-        (self.chain.head, self.expires_at) =
-            (entry.position(), (entry.ttl_ms > 0).then(|| time.saturating_add(entry.ttl_ms)));
+        self.chain.head = entry.position();
+        self.expires_at = (entry.ttl_ms > 0).then(|| time.saturating_add(entry.ttl_ms));
         self.exists = !matches!(entry.operation, Operation::Delete | Operation::Expire);
         self.put(store, entry.height, &encode(&entry));
         self.trim(store);

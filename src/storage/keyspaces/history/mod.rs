@@ -81,7 +81,8 @@ impl Store {
         out: &mut ReplyBuf,
         mutated: Mutated<'_>,
     ) {
-        let (mut changes, now) = (Vec::new(), to.now);
+        let mut changes = Vec::new();
+        let now = to.now;
         self.execute_observed(to, op, out, &mut |key, entry| {
             changes.push((key.to_vec(), describe(entry, now)));
             mutated(key, entry);
@@ -105,7 +106,8 @@ impl Store {
         for (rule, key) in expired.collect::<Vec<_>>() {
             StoredChain::load(self, &rule, &key).expire(self, UnixMs::MAX);
         }
-        (self.execution.history_bytes, self.execution.is_history_full) = (0, false);
+        self.execution.history_bytes = 0;
+        self.execution.is_history_full = false;
     }
 }
 

@@ -27,7 +27,8 @@ impl Store {
         request: Request,
         mutated: Mutated<'_>,
     ) -> Result<Vec<u8>, ErrorText> {
-        let (key, now) = (Bytes::copy_from_slice(to.key.bytes), to.now);
+        let key = Bytes::copy_from_slice(to.key.bytes);
+        let now = to.now;
         let mut stored = StoredChain::load(self, rule, &key);
         let exists = self.locate(to.table, to.key, now, false).is_some();
         stored.expire(self, now);
@@ -54,7 +55,9 @@ impl Store {
     }
 
     fn history_page(&self, stored: StoredChain, after: u64, limit: usize, values: bool) -> Chain {
-        let (mut last, mut entries, mut bytes) = (after.max(stored.chain.checkpoint.height), Vec::new(), 0);
+        let mut last = after.max(stored.chain.checkpoint.height);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         while last < stored.chain.head.height && entries.len() < limit.min(PAGE_ENTRIES_MAX) && bytes < PAGE_BYTES {
             last += 1;
             if let Some(entry) = stored.entry(self, last) {
@@ -66,7 +69,8 @@ impl Store {
     }
 
     fn string_at(&self, stored: &StoredChain, height: u64) -> Result<Data, String> {
-        let (trimmed, head) = (stored.chain.checkpoint.height, stored.chain.head.height);
+        let trimmed = stored.chain.checkpoint.height;
+        let head = stored.chain.head.height;
         if (1..=trimmed).contains(&height) {
             return Err(format!("TRIMMED retention has removed the heights up to {trimmed}"));
         }

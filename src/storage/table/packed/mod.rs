@@ -86,7 +86,8 @@ unsafe fn mark_volatile(at: NonNull<u8>) {
     // SAFETY: guaranteed by the caller. Every entry has flags, and an expiry time follows the key.
     unsafe {
         let entry = PackedRef::new(at);
-        let (flags, (key_at, key_len)) = (entry.flags(), entry.key_span());
+        let flags = entry.flags();
+        let (key_at, key_len) = entry.key_span();
         if flags & TOMBSTONE != 0 {
             at.add(FLAGS_AT).write(flags | HIT);
         } else if let Some(bits) = entry.deadline_bits() {

@@ -177,7 +177,9 @@ impl Slot {
         stamp: impl FnOnce(Version) -> Version,
     ) -> Option<(Version, Version)> {
         let entry = self.get()?;
-        let (at, old, previous) = (entry.at, entry.shape(), entry.version());
+        let at = entry.at;
+        let old = entry.shape();
+        let previous = entry.version();
         let new = Shape::of(old.key_len, &Content { version: previous, body });
         let is_inline = new.flags & (SHARED | COLD) == 0;
         if !is_inline || new.flags != old.flags || new.total != old.total && new.memory() != old.memory() {
@@ -200,7 +202,8 @@ impl Slot {
     pub(crate) fn edit_collection(&mut self, edit: impl FnOnce(&mut Collection) -> Option<Version>) {
         let entry =
             self.get().filter(|entry| entry.large_collection().is_some()).expect("the caller has checked the value");
-        let (at, shape) = (entry.at, entry.shape());
+        let at = entry.at;
+        let shape = entry.shape();
         // SAFETY: the offset holds a `Collection`, as checked above, and `&mut self` excludes other borrows of it.
         if let Some(version) = edit(unsafe { at.add(shape.value_at).cast().as_mut() }) {
             // SAFETY: as in `restamp`.
@@ -246,7 +249,9 @@ impl Slot {
             unreachable!("tombstones have no expiry time")
         };
         let content = Content { version, body: ContentBody::Live { value, deadline, marks } };
-        let (shape, new, was_hit) = (entry.shape(), Shape::of(entry.key().len(), &content), entry.was_hit());
+        let shape = entry.shape();
+        let new = Shape::of(entry.key().len(), &content);
+        let was_hit = entry.was_hit();
         if shape == new {
             let at = entry.at;
             // SAFETY: as in `overwrite`; the shapes are equal, so only the header and a deadline differ.
@@ -269,12 +274,14 @@ impl Slot {
     /// Offers the entry and its shared value, if any, for relocation.
     pub(crate) fn defragment(&mut self, pages: &mut PageUsage) {
         if let Some(value) = self.get().and_then(PackedRef::shared) {
-            let (address, bytes) = (value.as_ptr().addr(), size::allocation(value.len()));
+            let address = value.as_ptr().addr();
+            let bytes = size::allocation(value.len());
             pages.visit(address, bytes, || self.reallocate(true).value().as_ptr().addr());
         }
         if let Some(entry) = self.get() {
             pages.collections.extend(entry.large_collection().map(|_| (entry.key().into(), (0, 0))));
-            let (address, bytes) = (entry.at.addr().get(), entry.shape().memory());
+            let address = entry.at.addr().get();
+            let bytes = entry.shape().memory();
             pages.visit(address, bytes, || self.reallocate(false).at.addr().get());
         }
     }
@@ -282,7 +289,9 @@ impl Slot {
     /// Copies the entry to a new allocation, and with `copy_shared` also its shared value.
     fn reallocate(&mut self, copy_shared: bool) -> PackedRef<'_> {
         let entry = self.get().expect("the slot is full");
-        let (mut content, was_hit, is_volatile) = (entry.content(), entry.was_hit(), entry.is_volatile());
+        let mut content = entry.content();
+        let was_hit = entry.was_hit();
+        let is_volatile = entry.is_volatile();
         if copy_shared && let ContentBody::Live { value, .. } = &mut content.body {
             *value = Value::Copied(value.bytes());
         }

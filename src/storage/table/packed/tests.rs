@@ -30,7 +30,8 @@ fn entries_read_back_as_written_around_every_boundary() {
         for value_len in values {
             for deadline in deadlines {
                 for flags in [0, u32::MAX] {
-                    let (key, value) = (vec![b'k'; key_len], vec![b'v'; value_len]);
+                    let key = vec![b'k'; key_len];
+                    let value = vec![b'v'; value_len];
                     let content = live(Value::Copied(&value), deadline, flags);
                     let packed = Packed::new(&key, &content);
                     assert_eq!(packed.get().key(), key);
@@ -147,7 +148,8 @@ fn a_large_value_is_shared_and_released() {
 #[test]
 fn a_slot_without_an_entry_is_empty_or_marked() {
     let content = live(Value::Copied(b"v"), Some(1), 0);
-    let (mut cleared, mut erased) = (slot(b"k", &content), slot(b"k", &content));
+    let mut cleared = slot(b"k", &content);
+    let mut erased = slot(b"k", &content);
     assert!(cleared.clear().is_some() && erased.erase().is_some());
     assert!(cleared.is_empty() && !erased.is_empty() && Slot::EMPTY.is_empty());
     for mut vacant in [cleared, erased, Slot::EMPTY] {

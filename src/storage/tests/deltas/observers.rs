@@ -47,7 +47,8 @@ fn run_and_undo(store: &mut Store, rng: &mut SmallRng, now: UnixMs, depth: u32) 
         values.retain(|_, (_, (_, deadline, _))| deadline.is_none_or(|at| at > now));
         values
     };
-    let (before, savepoint) = (live(store), store.savepoint());
+    let before = live(store);
+    let savepoint = store.savepoint();
     for n in 0..6 {
         let key = KEYS[rng.random_range(0..KEYS.len())];
         run(store, &parse(&random_command(rng, key), now), now);
@@ -61,14 +62,19 @@ fn run_and_undo(store: &mut Store, rng: &mut SmallRng, now: UnixMs, depth: u32) 
 
 fn change(store: &mut Store, other: &mut Store, cold: &mut ColdValues, rng: &mut SmallRng, now: UnixMs) {
     let key = KEYS[rng.random_range(0..KEYS.len())];
-    let (command, partition) = (random_command(rng, key), Partition::of(key.as_bytes()));
-    KEYS.iter().for_each(|key| load(store, cold, key.as_bytes()));
+    let command = random_command(rng, key);
+    let partition = Partition::of(key.as_bytes());
+    for key in &KEYS {
+        load(store, cold, key.as_bytes());
+    }
     match rng.random_range(0..40u32) {
         0..=15 => _ = run(store, &parse(&command, now), now),
         16..=21 => {
             let entry = call(other, &command, now);
-            if entry.is_some_and(|entry| store.merge(key.as_bytes(), &entry, true, now).is_none()) {
-                other.snapshot_value(key.as_bytes()).inspect(|value| _ = store.install(key.as_bytes(), value, now));
+            if entry.is_some_and(|entry| store.merge(key.as_bytes(), &entry, true, now).is_none())
+                && let Some(value) = &other.snapshot_value(key.as_bytes())
+            {
+                store.install(key.as_bytes(), value, now);
             }
         }
         22..=24 => {
@@ -76,7 +82,9 @@ fn change(store: &mut Store, other: &mut Store, cold: &mut ColdValues, rng: &mut
             call(other, &command, now);
             let journal = other.take_journal();
             let mut rest = &journal[..];
-            std::iter::from_fn(|| Change::take(&mut rest)).for_each(|change| store.replay(&change, now));
+            for change in std::iter::from_fn(|| Change::take(&mut rest)) {
+                store.replay(&change, now);
+            }
         }
         25..=27 => run_and_undo(store, rng, now, 1),
         28..=31 => {
@@ -102,15 +110,21 @@ fn change(store: &mut Store, other: &mut Store, cold: &mut ColdValues, rng: &mut
 fn observers_match_the_data_after_every_cause() {
     let mut seen = BTreeSet::new();
     for seed in 0..24 {
-        let (mut rng, mut now, mut cold) = (SmallRng::seed_from_u64(seed), T0, ColdValues::new());
-        let (mut store, mut other, mirror) = (logged_store(), store_of(2, 0, true), Mirror::default());
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut now = T0;
+        let mut cold = ColdValues::new();
+        let mut store = logged_store();
+        let mut other = store_of(2, 0, true);
+        let mirror = Mirror::default();
         other.set_replicated(true);
         other.enable_journal();
         store.set_budget(200_000, if seed % 2 == 0 { Eviction::Lru } else { Eviction::Disk });
         store.set_replicated(seed % 3 > 0);
         store.set_eviction_tombstones(seed % 3 > 1);
         store.data.mirror = Some(Box::new(mirror.clone()));
-        KEYS.iter().for_each(|key| _ = store.partition_digest(Partition::of(key.as_bytes())));
+        for key in &KEYS {
+            store.partition_digest(Partition::of(key.as_bytes()));
+        }
         for step in 0..400 {
             now += if rng.random_bool(0.01) { 6_000 } else { rng.random_range(0..20) };
             change(&mut store, &mut other, &mut cold, &mut rng, now);
@@ -128,8 +142,11 @@ fn a_search_index_matches_the_data_after_every_cause() {
     const COMMANDS: [&str; 2] = ["PREFIX 2 {a} {b} SCHEMA 0 TEXT 1 TAG 2 TEXT", "3 TAG 4 TEXT"];
     let mut verified = 0;
     for seed in 0..24 {
-        let (mut rng, mut now, mut cold) = (SmallRng::seed_from_u64(seed), T0, ColdValues::new());
-        let (mut store, mut other) = (logged_store(), store_of(2, 0, true));
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut now = T0;
+        let mut cold = ColdValues::new();
+        let mut store = logged_store();
+        let mut other = store_of(2, 0, true);
         other.set_replicated(true);
         other.enable_journal();
         store.set_budget(400_000, if seed % 2 == 0 { Eviction::Lru } else { Eviction::Disk });
@@ -150,7 +167,8 @@ fn a_search_index_matches_the_data_after_every_cause() {
 }
 
 fn script(source: &str) -> Op {
-    let (sha, source) = (sha1_hex(source.as_bytes()), Bytes::copy_from_slice(source.as_bytes()));
+    let sha = sha1_hex(source.as_bytes());
+    let source = Bytes::copy_from_slice(source.as_bytes());
     let script = Script { sha, source, function: None, declares_writes: None };
     Invocation { writes: true, ..Invocation::new(&script, &[]) }.to_op(&[b"bits"], &mut Arena::default())
 }
@@ -163,8 +181,10 @@ fn a_script_changes_a_large_string_in_place() {
         put(&mut store, "bits", &"\0".repeat(1 << 20), T0);
         store.take_journal();
         let address = |store: &Store| store.stored(b"bits").unwrap().value().as_ptr();
-        let (before, source) = (address(&store), "for n = 0, 999 do redis.call('SETBIT', 'bits', n, 1) end return 1");
-        let (savepoint, mut replies) = (store.savepoint(), Replies::default());
+        let before = address(&store);
+        let source = "for n = 0, 999 do redis.call('SETBIT', 'bits', n, 1) end return 1";
+        let savepoint = store.savepoint();
+        let mut replies = Replies::default();
         store.execute(&script(source), T0, &mut replies, &mut |_, _| {});
         assert_eq!(run(&mut store, &parse("BITCOUNT bits", T0), T0).0, "1000", "{:?}", replies.0);
         assert!(address(&store) == before && store.data.undo.bytes < 200_000);

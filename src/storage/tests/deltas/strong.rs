@@ -46,7 +46,8 @@ fn data(machine: &mut StateMachine) -> [Option<Content>; 6] {
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn undoing_entries_restores_the_earlier_data() {
     for seed in 0..40 {
-        let (mut rng, mut now) = (SmallRng::seed_from_u64(seed), T0);
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut now = T0;
         let [mut leader, mut follower] = [1, 2].map(machine);
         // Each entry of the log, and the data after it.
         let mut log = vec![(Bytes::new(), data(&mut leader))];
@@ -67,22 +68,25 @@ fn undoing_entries_restores_the_earlier_data() {
             }
             assert!(data(&mut leader) == log[log.len() - 1].1, "seed {seed}, call {sequence}");
         }
-        log.iter().for_each(|(entry, _)| follower.apply(entry).unwrap());
+        for (entry, _) in &log {
+            follower.apply(entry).unwrap();
+        }
         assert!(data(&mut follower) == data(&mut leader), "seed {seed}");
     }
 }
 
 #[test]
 fn parts_restore_a_collection_only_if_none_is_missing() {
-    let (mut source, mut sequence) = (machine(1), 0..);
+    let mut source = machine(1);
+    let mut sequence = 0..;
     let mut run = |machine: &mut StateMachine, op| execute(machine, &call_of(vec![op], sequence.next().unwrap()), T0);
     for n in 0..20 {
         run(&mut source, parse(&format!("RPUSH {{a}}l {n}{}", "x".repeat(400_000)), T0));
     }
     let (table, key) = source.store.find(b"{a}l");
     let list = source.store.data.tables[table].peek(key).and_then(collection_of).unwrap();
-    let (parts, read): (Vec<_>, _) =
-        (dump::pack_parts(list, Default::default()).collect(), parse("LRANGE {a}l 0 -1", T0));
+    let parts: Vec<_> = dump::pack_parts(list, Default::default()).collect();
+    let read = parse("LRANGE {a}l 0 -1", T0);
     let elements = run(&mut source, read.clone());
     assert_eq!(parts.len(), 4);
     for (order, is_whole) in [(&[0, 1, 2, 3][..], true), (&[0, 1, 0, 1, 1, 2, 3], true), (&[0, 1, 3], false)] {
@@ -102,8 +106,11 @@ fn parts_restore_a_collection_only_if_none_is_missing() {
 fn a_concurrent_snapshot_and_the_log_reproduce_the_leader() {
     for seed in 0..40 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let ([mut leader, mut follower, mut restored], mut now) = ([1, 2, 3].map(machine), T0);
-        let (mut log, mut answered, mut cursor) = (Vec::new(), Vec::new(), SnapshotCursor::default());
+        let [mut leader, mut follower, mut restored] = [1, 2, 3].map(machine);
+        let mut now = T0;
+        let mut log = Vec::new();
+        let mut answered = Vec::new();
+        let mut cursor = SnapshotCursor::default();
         for sequence in 0..100 {
             now += rng.random_range(0..12u64);
             let call = random_call(&mut rng, sequence, now);
@@ -128,8 +135,12 @@ fn a_concurrent_snapshot_and_the_log_reproduce_the_leader() {
         let expected = contents(&mut leader.store, &ColdValues::new(), T0);
         // A leader's snapshot starts before its uncommitted entries.
         for (replica, entries) in [(&mut follower, &log[..]), (&mut restored, &log[69..])] {
-            entries.iter().for_each(|entry| replica.apply(entry).unwrap());
-            answered.iter().for_each(|(reply, call)| assert_eq!(execute(replica, call, now), *reply));
+            for entry in entries {
+                replica.apply(entry).unwrap();
+            }
+            for (reply, call) in &answered {
+                assert_eq!(execute(replica, call, now), *reply);
+            }
             assert!(contents(&mut replica.store, &ColdValues::new(), T0) == expected, "seed {seed}");
         }
     }

@@ -141,7 +141,9 @@ fn the_deepest_query_fits_the_stack_and_a_deeper_one_is_refused() {
 #[test]
 fn a_query_ends_at_its_timeout() {
     let mut stores = Stores::new(1, SCHEMA);
-    (0..3_000).for_each(|n| stores.run(&split(&format!("HSET\t{n}\tn\t{n}"))));
+    for n in 0..3_000 {
+        stores.run(&split(&format!("HSET\t{n}\tn\t{n}")));
+    }
     let readings = std::sync::atomic::AtomicU64::new(0);
     let clock = move || readings.fetch_add(10_000, std::sync::atomic::Ordering::Relaxed);
     stores.all[0].scripts.clock = Some(Box::new(clock));
@@ -152,7 +154,9 @@ fn a_query_ends_at_its_timeout() {
 #[test]
 fn only_queries_that_need_an_added_field_wait_for_it() {
     let mut stores = Stores::new(1, "SCHEMA t TEXT");
-    (0..3_000).for_each(|n| stores.run(&split(&format!("HSET\t{n}\tt\told\tu\tnew"))));
+    for n in 0..3_000 {
+        stores.run(&split(&format!("HSET\t{n}\tt\told\tu\tnew")));
+    }
     while stores.all[0].maintain_indexes(T0) {}
     define(&mut stores.all[0], 1, &["SCHEMA t TEXT", "u TEXT"]);
     let revision = Definitions::single(1, &["SCHEMA t TEXT", "u TEXT"]).revision;

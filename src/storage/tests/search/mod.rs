@@ -46,7 +46,9 @@ struct Stores {
 impl Stores {
     fn new(count: u32, schema: &str) -> Self {
         let mut all = Vec::from_iter((1..=count).map(|origin| store_of(origin, 0, true)));
-        all.iter_mut().for_each(|store| define(store, 1, &[schema]));
+        for store in &mut all {
+            define(store, 1, &[schema]);
+        }
         Self { all, now: T0 }
     }
 
@@ -65,10 +67,13 @@ impl Stores {
     }
 
     fn ask(&mut self, revision: u64, task: Task) -> Vec<Reply> {
-        let (request, now) = (Request { revision, task }, self.now);
+        let request = Request { revision, task };
+        let now = self.now;
         let ask = |store: &mut Store| {
             while store.maintain_indexes(now) {}
-            store.start_linking(1).into_iter().for_each(crate::search::Linking::run);
+            if let Some(item) = store.start_linking(1) {
+                item.run();
+            }
             let Searched::Reply(reply) = store.search_index(&request, None, now, UnixMs::MAX) else { unreachable!() };
             reply
         };

@@ -50,8 +50,10 @@ fn value(field: &str, rng: &mut SmallRng) -> String {
 
 /// Changes a document, and returns the command that does the same at `now`.
 fn change(all: &mut BTreeMap<String, Document>, keys: u32, now: UnixMs, rng: &mut SmallRng) -> String {
-    let (key, field) = (format!("doc:{}", rng.random_range(0..keys)), *["t", "u", "g", "n"].choose(rng).unwrap());
-    let (document, at) = (all.entry(key.clone()).or_default(), now + rng.random_range(1..200));
+    let key = format!("doc:{}", rng.random_range(0..keys));
+    let field = *["t", "u", "g", "n"].choose(rng).unwrap();
+    let document = all.entry(key.clone()).or_default();
+    let at = now + rng.random_range(1..200);
     match rng.random_range(0..20u32) {
         0 => {
             document.fields.clear();
@@ -88,8 +90,11 @@ type Test = Box<dyn Fn(&Document) -> bool>;
 
 /// A query that means the same in both dialects, and its test.
 fn query(depth: u32, rng: &mut SmallRng) -> (String, Test) {
-    let (first, second, tag) = (word(rng), word(rng), *TAGS.choose(rng).unwrap());
-    let (field, low) = (*["t", "u"].choose(rng).unwrap(), rng.random_range(-20..20i64));
+    let first = word(rng);
+    let second = word(rng);
+    let tag = *TAGS.choose(rng).unwrap();
+    let field = *["t", "u"].choose(rng).unwrap();
+    let low = rng.random_range(-20..20i64);
     let anywhere =
         |it: &Document, test: &dyn Fn(&&str) -> bool| ["t", "u"].iter().any(|f| it.parts(f, ' ').iter().any(test));
     match rng.random_range(if depth == 0 { 0..7 } else { 0..16u32 }) {
@@ -110,7 +115,8 @@ fn query(depth: u32, rng: &mut SmallRng) -> (String, Test) {
             Box::new(move |it| it.number().is_some_and(|n| low < n && n <= low + 9)),
         ),
         choice => {
-            let ((a, is_a), (b, is_b)) = (query(depth - 1, rng), query(depth - 1, rng));
+            let (a, is_a) = query(depth - 1, rng);
+            let (b, is_b) = query(depth - 1, rng);
             match choice {
                 7..=9 => (format!("({a}) ({b})"), Box::new(move |it| is_a(it) && is_b(it))),
                 10..=12 => (format!("({a})|({b})"), Box::new(move |it| is_a(it) || is_b(it))),
@@ -123,10 +129,8 @@ fn query(depth: u32, rng: &mut SmallRng) -> (String, Test) {
 
 fn check(all: &BTreeMap<String, Document>, [one, several]: &mut [Stores; 2], rng: &mut SmallRng) {
     let (text, test) = query(3, rng);
-    let (head, found) = (
-        format!("{text}\tDIALECT\t{}", rng.random_range(1..3u32)),
-        Vec::from_iter(all.iter().filter(|(_, it)| it.is_indexed() && test(it))),
-    );
+    let head = format!("{text}\tDIALECT\t{}", rng.random_range(1..3u32));
+    let found = Vec::from_iter(all.iter().filter(|(_, it)| it.is_indexed() && test(it)));
     let mut ask = |verb, options: &str| {
         let args = split(&format!("{head}\t{options}"));
         let reply = one.query(verb, &args);
@@ -154,13 +158,16 @@ fn random_queries_match_a_scan_on_one_store_and_on_several() {
     // The larger runs have lists of several chunks.
     let sizes: &[(u32, u32)] = if cfg!(unoptimized) { &[(30, 300)] } else { &[(30, 600), (900, 9_000)] };
     for (seed, (keys, steps)) in (0..6).zip(sizes.iter().cycle()) {
-        let (mut rng, mut all) = (SmallRng::seed_from_u64(seed), BTreeMap::new());
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut all = BTreeMap::new();
         let mut stores = [1, 3].map(|count| Stores::new(count, SCHEMA));
         for step in 0..*steps {
             let now = stores[0].now + 1;
             expire(&mut all, now);
             let command = split(&change(&mut all, *keys, now, &mut rng));
-            stores.iter_mut().for_each(|stores| stores.run(&command));
+            for stores in &mut stores {
+                stores.run(&command);
+            }
             expire(&mut all, now);
             // The index is built from the keys of the first steps.
             if step > steps / 4 && step % (steps / 60) == 0 {
@@ -175,14 +182,17 @@ fn random_queries_match_a_scan_on_one_store_and_on_several() {
 
 #[test]
 fn removed_documents_leave_no_memory_behind() {
-    let (mut stores, mut rng) = (Stores::new(1, SCHEMA), SmallRng::seed_from_u64(0));
+    let mut stores = Stores::new(1, SCHEMA);
+    let mut rng = SmallRng::seed_from_u64(0);
     let bytes = [0, 1].map(|round| {
         stores.query(Verb::Search, &split("*"));
         for n in 0..600 {
             stores.run(&split(&format!("HSET\tdoc:{{0}}{n}\tt\t{} unique{round}x{n}\tg\t{n}\tn\t{n}", word(&mut rng))));
         }
         assert!(stores.all[0].data.search.bytes > 100_000);
-        (0..600).for_each(|n| stores.run(&split(&format!("DEL\tdoc:{{0}}{n}"))));
+        for n in 0..600 {
+            stores.run(&split(&format!("DEL\tdoc:{{0}}{n}")));
+        }
         check_accounts(&mut stores.all[0]);
         stores.all[0].data.search.bytes
     });

@@ -106,7 +106,9 @@ fn exact_queries_match_a_scan_even_where_codes_cannot_tell_vectors_apart() {
         let all = Vec::from_iter((0..150).map(|_| point()));
         let mut stores = [1, 3].map(|count| Stores::new(count, &schema("FLAT", 3, metric)));
         for (n, vector) in all.iter().enumerate() {
-            stores.iter_mut().for_each(|stores| set(stores, &n.to_string(), &format!("t{}", n % 5), vector));
+            for stores in &mut stores {
+                set(stores, &n.to_string(), &format!("t{}", n % 5), vector);
+            }
         }
         for (filter, step) in [("*", 1), ("@g:{t0}", 5)].repeat(5) {
             let target = point();
@@ -123,9 +125,9 @@ fn exact_queries_match_a_scan_even_where_codes_cannot_tell_vectors_apart() {
             let range = format!("{filter} @v:[VECTOR_RANGE {radius} $p]=>{{$YIELD_DISTANCE_AS: d}}");
             for query in [format!("{filter}=>[KNN 7 @v $p AS d]")].into_iter().chain((radius > 0.0).then_some(range)) {
                 let query = format!("{query}\tSORTBY\td\tNOCONTENT");
-                stores
-                    .iter_mut()
-                    .for_each(|it| assert_eq!(ask(it, Verb::Search, &query, &target), expected, "{metric} {query}"));
+                for it in &mut stores {
+                    assert_eq!(ask(it, Verb::Search, &query, &target), expected, "{metric} {query}");
+                }
             }
         }
     }

@@ -56,8 +56,12 @@ fn a_retried_incr_counts_once_although_its_first_coordinator_was_two_seconds_beh
     };
     attempt(&nodes[0], false);
     // After a restart the replicas have the value but not the request ID, as they do after repair.
-    nodes.iter_mut().for_each(Embedded::stop);
-    nodes.iter_mut().for_each(|node| node.start(0));
+    for node in nodes.iter_mut() {
+        node.stop();
+    }
+    for node in nodes.iter_mut() {
+        node.start(0);
+    }
     await_replicated(&nodes);
     attempt(&nodes[1], true);
     assert_eq!(run(&nodes[1], "quorum", &format!("INCRBY {key} 0")), ":1");
@@ -70,12 +74,18 @@ fn a_flush_survives_an_outage_after_which_the_first_node_has_an_old_clock() {
     assert_eq!(run(&nodes[0], "all", "SET flushed 1"), "+OK");
     nodes[0].stop();
     // The other two run for another hour.
-    nodes[1..].iter().for_each(|node| node.handles().clock.move_by(HOUR_MS));
+    for node in nodes[1..].iter() {
+        node.handles().clock.move_by(HOUR_MS);
+    }
     until("the flush", || (run(&nodes[1], "quorum", "FLUSHALL") == "+OK").then_some(()));
     until("a later write", || (run(&nodes[1], "quorum", "SET later 1") == "+OK").then_some(()));
-    nodes.iter_mut().for_each(Embedded::stop);
+    for node in nodes.iter_mut() {
+        node.stop();
+    }
     nodes[0].start(0);
-    nodes[1..].iter_mut().for_each(|node| node.start(HOUR_MS));
+    for node in nodes[1..].iter_mut() {
+        node.start(HOUR_MS);
+    }
     for (key, expected) in [("flushed", ":0"), ("later", ":1")] {
         let read = || Some(run(&nodes[0], "all", &format!("EXISTS {key}"))).filter(|reply| reply.starts_with(':'));
         assert_eq!(until("a read of all replicas", read), expected, "{key}");

@@ -63,9 +63,13 @@ fn two_empty_nodes_wait_for_the_third_and_a_recovery_returns_its_keys() {
 #[cfg_attr(unoptimized, ignore = "slow")]
 fn nodes_that_name_each_other_form_one_cluster_and_never_report_lww() {
     let (mut machines, all) = (Machines::new(&STRONG), ["a", "b", "c"]);
-    all.into_iter().for_each(|id| machines.start(id, &[SILENT_SEED]));
+    for id in all {
+        machines.start(id, &[SILENT_SEED]);
+    }
     machines.kill(&all);
-    all.into_iter().for_each(|id| machines.start(id, &all));
+    for id in all {
+        machines.start(id, &all);
+    }
     until("the cluster", || {
         assert_eq!(machines.status("a")["mode"], "strong");
         machines.is_ready("a").then_some(())
@@ -90,7 +94,9 @@ fn with_second_cluster() -> Machines {
 fn a_younger_cluster_without_writes_joins_the_older() {
     let mut machines = with_second_cluster();
     machines.nodes["a"].expect_restart();
-    ["b", "c"].into_iter().for_each(|id| machines.start(id, &[]));
+    for id in ["b", "c"] {
+        machines.start(id, &[]);
+    }
     // The node restarts, and has another admin port afterwards.
     until("the node to join", || (machines.status("b")["safe_to_stop"] == true).then_some(()));
     machines.await_reply("a", "GET lock", "first");
@@ -101,7 +107,9 @@ fn a_younger_cluster_without_writes_joins_the_older() {
 fn a_younger_cluster_with_writes_stops_until_the_operator_chooses() {
     let mut machines = with_second_cluster();
     machines.write("a", "stray", 3);
-    ["b", "c"].into_iter().for_each(|id| machines.start(id, &[]));
+    for id in ["b", "c"] {
+        machines.start(id, &[]);
+    }
     machines.await_text("a", "not_ready", "has stopped serving");
     machines.await_text("a", "problems", "has 1 keys, and this one is");
     assert!(machines.await_text("b", "problems", "has 3 keys, and this one is").contains("to keep one of them"));
@@ -122,8 +130,12 @@ fn a_younger_cluster_with_writes_stops_until_the_operator_chooses() {
 fn a_younger_cluster_that_was_restored_keeps_serving() {
     let mut machines = with_second_cluster();
     assert!(cli(&machines.nodes["a"].main, "restore tests/data/0.4.0/backup").status.success());
-    ["b", "c"].into_iter().for_each(|id| machines.start(id, &[]));
-    ["a", "b"].into_iter().for_each(|id| drop(machines.await_text(id, "problems", "another cluster is named")));
+    for id in ["b", "c"] {
+        machines.start(id, &[]);
+    }
+    for id in ["a", "b"] {
+        machines.await_text(id, "problems", "another cluster is named");
+    }
     assert_eq!((machines.ask("a", "LLEN jobs"), machines.is_ready("a")), (":2".into(), true));
 }
 

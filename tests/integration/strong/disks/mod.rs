@@ -67,7 +67,9 @@ impl Machines {
     }
 
     fn kill(&mut self, ids: &[&str]) {
-        ids.iter().for_each(|id| drop(self.nodes.remove(*id)));
+        for id in ids.iter() {
+            self.nodes.remove(*id);
+        }
     }
 
     fn stop(&mut self, id: &str) {
@@ -128,7 +130,9 @@ impl Machines {
     /// Writes each key as a log entry of its own.
     fn write(&self, id: &str, prefix: &str, count: usize) {
         let mut client = Client::of(&self.nodes[id].main);
-        (0..count).for_each(|n| assert_eq!(client.ask(&format!("SET {prefix}:{n} {prefix}-value")), "+OK"));
+        for n in 0..count {
+            assert_eq!(client.ask(&format!("SET {prefix}:{n} {prefix}-value")), "+OK");
+        }
     }
 
     /// Returns true if a file that the node has set aside contains `text`.

@@ -75,18 +75,24 @@ fn writes_that_a_restored_majority_lacks_are_served_or_set_aside() {
     machines.kill(&["a", "b", "c"]);
     machines.copy_disk("a", "old-a");
     machines.copy_disk("b", "old-b");
-    ["a", "b", "c"].into_iter().for_each(|id| machines.start(id, &[]));
+    for id in ["a", "b", "c"] {
+        machines.start(id, &[]);
+    }
     machines.await_whole();
     machines.write("c", "order", 20);
     assert_eq!(machines.ask("c", "WAIT 2 0"), ":2");
-    ["c", "a", "b"].into_iter().for_each(|id| machines.stop(id));
+    for id in ["c", "a", "b"] {
+        machines.stop(id);
+    }
     for (id, copy) in [("a", "old-a"), ("b", "old-b")] {
         machines.restore_disk(id, copy);
         machines.start(id, &[]);
     }
     machines.await_reply("a", "DBSIZE", ":0");
     machines.write("a", "later", 100);
-    ["a", "b"].into_iter().for_each(|id| drop(machines.ask(id, "BGREWRITEAOF")));
+    for id in ["a", "b"] {
+        machines.ask(id, "BGREWRITEAOF");
+    }
     machines.start("c", &[]);
     machines.await_whole();
     for (prefix, holders) in [("order", &["c"][..]), ("later", &["a", "b"])] {
@@ -110,7 +116,9 @@ fn a_voter_that_synced_more_before_a_power_cut_keeps_its_vote() {
     for (log, length) in synced {
         std::fs::File::options().write(true).open(log).unwrap().set_len(length).unwrap();
     }
-    ["a", "b"].into_iter().for_each(|id| machines.start(id, &[]));
+    for id in ["a", "b"] {
+        machines.start(id, &[]);
+    }
     machines.await_reply("a", "SET later 1", "+OK");
     machines.kill(&["b"]);
     machines.start("c", &[]);
@@ -142,7 +150,9 @@ fn logs_without_their_snapshot_are_set_aside() {
     machines.write("a", "order", 1);
     machines.kill(&["a"]);
     let files = std::fs::read_dir(machines.path("a/raft")).unwrap().map(|file| file.unwrap().path());
-    files.filter(|path| path.extension() == Some("snapshot".as_ref())).for_each(|it| std::fs::remove_file(it).unwrap());
+    for it in files.filter(|path| path.extension() == Some("snapshot".as_ref())) {
+        std::fs::remove_file(it).unwrap();
+    }
     machines.start("a", &[]);
     machines.await_text("a", "problems", "their snapshot is missing");
     assert!(machines.has_set_aside("a", "order-value"));

@@ -43,7 +43,9 @@ impl Run {
         while statuses.iter().any(Json::is_null) && self.sim.elapsed() < deadline {
             self.step().then_some(())?;
             for (host, status) in self.up().zip(&mut statuses) {
-                host.status.take().into_iter().for_each(|answer| *status = answer);
+                for answer in host.status.take() {
+                    *status = answer;
+                }
             }
         }
         Some(statuses)

@@ -29,7 +29,9 @@ impl Script<'_> {
         }
         self.exempt_recent_writes();
         let (stopped_at, loses_power, mut emptied) = (self.run.sim.elapsed(), self.rng.chance(30), Vec::new());
-        stopped.iter().for_each(|n| self.apply(if loses_power { Fault::PowerOff(*n) } else { Fault::Crash(*n) }));
+        for n in stopped.iter() {
+            self.apply(if loses_power { Fault::PowerOff(*n) } else { Fault::Crash(*n) });
+        }
         for n in replaced.iter().copied() {
             if self.rng.chance(50) {
                 self.apply(Fault::LoseDisk(n, false));

@@ -70,7 +70,9 @@ impl Script<'_> {
         let damaged = if self.rng.chance(50) { leader } else { self.rng.pick(&others) };
         if damaged == leader {
             // With one more entry than the others, it wins the next election.
-            others.iter().for_each(|n| self.apply(Fault::Crash(*n)));
+            for n in others.iter() {
+                self.apply(Fault::Crash(*n));
+            }
             let (node, write) = (load.targets.borrow()[0], format!("SET {} 1", load.ledger.key("extra")));
             self.finish(async move { clients::call(&mut None, node, &[write]).await })?;
         }

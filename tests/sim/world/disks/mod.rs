@@ -99,12 +99,16 @@ impl Script<'_> {
         self.run.spawn(counted(load.clone(), clients::work(load.clone())));
         self.load_for(200..500)?;
         let sole_voter = self.run.disks.save(&self.directory(0));
-        (1..VOTERS).for_each(|n| self.run.start(n));
+        for n in 1..VOTERS {
+            self.run.start(n);
+        }
         self.await_voters(VOTERS)?;
         if self.rng.chance(50) {
             // As `trellis init` writes them. Otherwise the first node has no seeds, as in the guides.
             let seeds = Vec::from_iter((0..VOTERS).map(|n| cluster::address(&self.run.sim, n).to_string()));
-            self.run.hosts[..VOTERS].iter().for_each(|host| host.seeds.borrow_mut().clone_from(&seeds));
+            for host in self.run.hosts[..VOTERS].iter() {
+                host.seeds.borrow_mut().clone_from(&seeds);
+            }
         }
         self.load_for(300..800)?;
         Ok(sole_voter)

@@ -126,7 +126,9 @@ impl Script<'_> {
         if self.run.plan.fsync != Fsync::Always {
             self.exempt_recent_writes();
         }
-        nodes.iter().for_each(|n| self.apply(Fault::PowerOff(*n)));
+        for n in nodes.iter() {
+            self.apply(Fault::PowerOff(*n));
+        }
         // Under load, a replica that returns late downloads a snapshot, which would hide a difference.
         let is_loading = self.rng.chance(40);
         self.set_load(is_loading);

@@ -102,7 +102,9 @@ impl Run {
             let is_idle = self.load.running.get() == 0;
             let keys = self.load.history.events().into_iter().map(|event| event.key);
             let keys: Vec<String> = keys.filter(|key| key.starts_with(TRANSIENT)).collect();
-            self.up().for_each(|host| host.request_inspection(&keys));
+            for host in self.up() {
+                host.request_inspection(&keys);
+            }
             if !self.steps(Duration::from_secs(1)) {
                 return;
             }

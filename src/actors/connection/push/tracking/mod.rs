@@ -103,10 +103,9 @@ pub(in crate::actors::connection) fn query(
     let options = client.as_ref().map(|client| &client.options);
     if let [arg] = args {
         syntax::check_caching(options, arg)?;
-        client
-            .iter_mut()
-            .filter(|client| client.caching == Caching::None)
-            .for_each(|client| client.caching = Caching::Next);
+        for client in client.iter_mut().filter(|client| client.caching == Caching::None) {
+            client.caching = Caching::Next;
+        }
         Ok(Value::OK)
     } else if command.special == Special::GetRedirect {
         Ok(syntax::redirect(options))
@@ -159,14 +158,17 @@ pub(in crate::actors::connection) fn begin(
     commands: &[&'static Command],
 ) -> Vec<Write> {
     let Some(client) = &mut *entry.tracking.borrow_mut() else { return Vec::new() };
-    let (id, mut table, mut writes) =
-        (entry.session.borrow().id(), context.handles.services().tracking.table(), Vec::new());
+    let id = entry.session.borrow().id();
+    let mut table = context.handles.services().tracking.table();
+    let mut writes = Vec::new();
     for (n, (request, command)) in
         requests[requests.len().saturating_sub(commands.len())..].iter().zip(commands).enumerate()
     {
         let is_cached = !client.options.broadcast && client.options.opt_in == (client.caching != Caching::None);
         if is_cached && !command.writes() {
-            keys_of(request).for_each(|key| table.begin_read(id, &key));
+            for key in keys_of(request) {
+                table.begin_read(id, &key);
+            }
         }
         if may_write(command) {
             let keys = keys_of(request).map(|key| (key.clone(), table.begin_write(id, &key))).collect();
@@ -202,7 +204,8 @@ pub(in crate::actors::connection) fn finish(
     out: &ReplyBuf,
 ) {
     let no_loop = entry.tracking.borrow().as_ref().is_some_and(|client| client.options.no_loop);
-    let (id, mut table) = (entry.session.borrow().id(), context.handles.services().tracking.table());
+    let id = entry.session.borrow().id();
+    let mut table = context.handles.services().tracking.table();
     for Write { command, from_end, returns_old, keys } in writes {
         let reply = out.replies().checked_sub(from_end).and_then(|n| out.kind(n)).unwrap_or(ReplyKind::Error);
         let has_changed = !returns_old && syntax::proves_change(command, keys.len(), reply);

@@ -73,7 +73,8 @@ async fn run(handles: Handles, cursors: Vec<(PeerIx, MemberCursor)>) {
 
 /// Invalidates the keys that a member has logged since `cursor`, or all keys if some may be missing.
 async fn poll(handles: &Handles, peer: PeerIx, cursor: MemberCursor) -> (PeerIx, MemberCursor) {
-    let (started, tracking) = (handles.clock.monotonic(), &handles.services().tracking);
+    let started = handles.clock.monotonic();
+    let tracking = &handles.services().tracking;
     let poll = Poll { prefix: Bytes::from_static(INVALIDATIONS), from: cursor.position, waits: true };
     let Some(pages) = handles.poll_member(peer, &poll).await else {
         // A member that is not down may still answer reads.
@@ -89,7 +90,9 @@ async fn poll(handles: &Handles, peer: PeerIx, cursor: MemberCursor) -> (PeerIx,
         sleep_until(started + INTERVAL).await;
     } else {
         let mut table = tracking.table();
-        pages.iter().flat_map(|page| &page.changes).for_each(|(_, change)| table.changed(&change.key));
+        for (_, change) in pages.iter().flat_map(|page| &page.changes) {
+            table.changed(&change.key);
+        }
     }
     let position = Position { origin: pages[0].origin, next: pages.iter().map(|page| page.end).collect() };
     (peer, MemberCursor { position: Some(position), is_unreachable: false })

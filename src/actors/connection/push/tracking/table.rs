@@ -55,13 +55,16 @@ impl Table {
         for options in self.broadcasts.values() {
             prefixes.extend(options.prefixes.iter().cloned().chain(options.prefixes.is_empty().then(Bytes::new)));
         }
-        let (clients, items) = (self.clients.len(), self.interests.len());
+        let clients = self.clients.len();
+        let items = self.interests.len();
         TrackingSizes { clients, keys: self.keys, items, prefixes: prefixes.len() }
     }
 
     pub(super) fn add_client(&mut self, id: u64, mailbox: Arc<Mailbox>, options: &Options) {
         self.clients.insert(id, Client { mailbox, is_flushed: false, own_writes: BTreeMap::new(), own_bytes: 0 });
-        self.broadcasts.extend(options.broadcast.then(|| (id, options.clone())));
+        if options.broadcast {
+            self.broadcasts.insert(id, options.clone());
+        }
     }
 
     pub(super) fn remove_client(&mut self, id: u64) {

@@ -147,7 +147,8 @@ impl Server {
         let tls = (url.scheme() == "https").then(|| HostTls::new(host, ca, None)).transpose()?;
         let address = format!("{host}:{}", url.port_or_known_default().unwrap_or_default());
         let own = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (runtime, (stop, stopped)) = (own.handle().clone(), oneshot::channel());
+        let runtime = own.handle().clone();
+        let (stop, stopped) = oneshot::channel();
         std::thread::Builder::new().name("s3".into()).spawn(move || own.block_on(stopped))?;
         Ok(Self { address, tls, idle: Mutex::new(None), is_down: AtomicBool::new(false), runtime, _stops_thread: stop })
     }
@@ -170,7 +171,8 @@ impl Server {
 
     fn attempt(&self, operation: &'static str, prepare: &dyn Fn() -> io::Result<Call>) -> Result<Reply, Error> {
         let call = prepare().map_err(Error::Credentials)?;
-        let (method, transfer) = (call.method, Duration::from_secs(call.body.len() as u64 / BYTES_PER_SECOND_MIN));
+        let method = call.method;
+        let transfer = Duration::from_secs(call.body.len() as u64 / BYTES_PER_SECOND_MIN);
         let time_max = if method == Method::Post { POST_MAX } else { ATTEMPT_MAX + transfer };
         let idle = || self.idle.lock().expect("nothing panics under the lock");
         let exchange = exchange(idle().take(), self.address.clone(), self.tls.clone(), call);

@@ -52,7 +52,8 @@ impl Upload {
         if self.sent.len() == PARTS_MAX {
             return Err(io::Error::other("is too large for one object"));
         }
-        let (id, part) = (self.start()?, self.unsent.split().freeze());
+        let id = self.start()?;
+        let part = self.unsent.split().freeze();
         self.sent.push(self.bucket.upload_part(&self.key, &id, self.sent.len() + 1, part)?);
         Ok(())
     }
@@ -134,7 +135,8 @@ impl Read for Download {
         }
         if !(self.start..self.start + self.range.len() as u64).contains(&self.position) {
             // Free the old range before the new one arrives.
-            (self.range, self.start) = (Bytes::new(), self.position);
+            self.range = Bytes::new();
+            self.start = self.position;
             self.range = self.bucket.get(&self.key, self.position, PART_BYTES)?.0;
         }
         let read = (&self.range[(self.position - self.start) as usize..]).read(buffer)?;

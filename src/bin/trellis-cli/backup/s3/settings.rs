@@ -57,8 +57,8 @@ impl Settings {
 
     /// The URL of `s3` or `sts`, and whether it is AWS's default.
     pub(super) fn endpoint(&self, service: &str) -> io::Result<(Url, bool)> {
-        let (own_variable, own_name) =
-            (format!("AWS_ENDPOINT_URL_{}", service.to_uppercase()), format!("{service}.endpoint_url"));
+        let own_variable = format!("AWS_ENDPOINT_URL_{}", service.to_uppercase());
+        let own_name = format!("{service}.endpoint_url");
         let chosen = self.get(&[&own_variable, "AWS_ENDPOINT_URL"], &[&own_name, "endpoint_url"]);
         let region = self.region()?;
         let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
@@ -92,7 +92,9 @@ fn read(path_variable: &str, name: &str) -> io::Result<String> {
 
 /// The settings in the sections whose header has these words. One that is indented below `s3 =` is named `s3.NAME`.
 fn section(text: &str, header: &[&str]) -> Vec<(String, String)> {
-    let (mut settings, mut is_inside, mut parent) = (Vec::new(), false, None);
+    let mut settings = Vec::new();
+    let mut is_inside = false;
+    let mut parent = None;
     for line in text.trim_start_matches('\u{feff}').lines() {
         let content = line.trim_start();
         let indent = line.len() - content.len();
@@ -104,7 +106,8 @@ fn section(text: &str, header: &[&str]) -> Vec<(String, String)> {
                 continue;
             }
             let value = [" #", " ;"].iter().fold(value, |rest, mark| rest.split_once(*mark).map_or(rest, |it| it.0));
-            let (name, value) = (name.trim().to_lowercase(), value.trim().to_owned());
+            let name = name.trim().to_lowercase();
+            let value = value.trim().to_owned();
             parent = parent.filter(|(_, depth): &(String, usize)| indent > *depth);
             match &parent {
                 Some((group, _)) => settings.push((format!("{group}.{name}"), value)),
