@@ -1,71 +1,28 @@
 //! Offloads values to disk and fetches them on demand. A message that needs an offloaded value waits while the store
 //! serves others. The rules are in `storage::memory::cold` and the I/O in `disk::cold`.
 
-use std::cell::RefCell;
-use std::collections::VecDeque;
-use std::io;
-use std::rc::Rc;
-
 use actix::prelude::*;
 use bytes::Bytes;
 
-use super::persistence::{FallibleReply, ReplyState};
+use super::deferred::{Dispatch, FallibleReply, Fetch, Fetched, NeedsValues, Queue, ReplyState};
 use super::{
     DeferredReply, Execute, Executed, Flush, Held, Merge, Merged, Peek, PurgeStale, QuorumRead, QuorumReadReply,
     Record, Restamp, StoreActor, Unread,
 };
 use crate::base::counters::Counter;
-use crate::base::encoding::{CollectionType, Encoding};
+use crate::base::encoding::Encoding;
 use crate::base::entry::Entry;
 use crate::base::hlc::Version;
 use crate::base::limits::BATCH_REPLY_BYTES_MAX;
 use crate::commands::generic;
 use crate::disk::ColdStore;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{LoadedValue, is_blind};
+use crate::storage::is_blind;
 
 const UNREADABLE: &str = "MISCONF the disk of this node can't be read, applied: no";
 const TOO_MUCH: &str = "BUSY too much is being read from disk, ask for fewer keys at a time, applied: no";
 /// Maximum bytes being fetched per store; messages beyond it are refused. A single value may exceed it.
 const FETCHED_BYTES_MAX: usize = BATCH_REPLY_BYTES_MAX;
-
-/// Lets generic code call a message's handler without repeating the bound on [`StoreActor`].
-pub trait Dispatch: Message + Sized {
-    /// Passes the message to its handler.
-    fn dispatch(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self>;
-}
-
-impl<M: Message> Dispatch for M
-where
-    StoreActor: Handler<M, Result = DeferredReply<M>, Context = Context<StoreActor>>,
-{
-    fn dispatch(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
-        store.handle(self, ctx)
-    }
-}
-
-/// A message that may need offloaded values.
-pub trait NeedsValues: Dispatch + Message<Result: FallibleReply> + Send + 'static {
-    /// Messages of this type wait in the [`MergeQueue`] while one of them fetches values.
-    const IS_MERGE: bool = false;
-
-    /// The keys whose values must be in memory.
-    fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        std::iter::empty()
-    }
-    /// Further such keys, which the message does not hold in stored form.
-    fn other_keys(&self) -> impl Iterator<Item = Bytes> {
-        std::iter::empty()
-    }
-
-    /// The keys of blind writes, whose values are needed only if they are immutable.
-    fn overwritten_keys(&self) -> impl Iterator<Item = &Bytes> {
-        std::iter::empty()
-    }
-
-    /// Builds the reply for when the values are unavailable.
-    fn refused(&self, why: &'static str) -> Self::Result;
-}
 
 impl NeedsValues for Execute {
     fn overwritten_keys(&self) -> impl Iterator<Item = &Bytes> {
@@ -154,51 +111,12 @@ impl NeedsValues for Flush {
     }
 }
 
-type Respond<M> = Box<dyn FnOnce(<M as Message>::Result) + Send>;
-pub(super) type Queue<M> = Rc<RefCell<VecDeque<(M, Respond<M>)>>>;
-
 /// Keeps merges in order while one of them fetches values, so that no delta overtakes its base. The peers' limits on
 /// unacknowledged records bound it.
 #[derive(Default)]
 pub(super) struct MergeQueue {
     pub(super) is_fetching: bool,
     waiting: Queue<Merge>,
-}
-
-/// A message that waits for values.
-pub(super) struct Fetch<M> {
-    message: M,
-    wanted: Vec<(Bytes, Version)>,
-    bytes: usize,
-    /// The type of each wanted value, so that the reader thread can decode it.
-    kinds: Vec<Option<CollectionType>>,
-    from: ColdStore,
-    me: Addr<StoreActor>,
-}
-
-impl<M: NeedsValues> Fetch<M> {
-    /// Fetches the values, then dispatches the message.
-    pub(super) fn begin(self, respond: Respond<M>) {
-        let Self { message, wanted, bytes, kinds, from, me } = self;
-        let requested = wanted.clone();
-        let then = move |values: Vec<io::Result<Option<Bytes>>>| {
-            let values = values.into_iter().zip(kinds);
-            let values = values.map(|(value, kind)| Ok(value?.map(|bytes| LoadedValue::decode(kind, bytes)))).collect();
-            me.do_send(Fetched { message, wanted: requested, bytes, values, respond });
-        };
-        from.fetch(wanted, Box::new(then));
-    }
-}
-
-/// The result of a fetch, with the message that needs it.
-#[derive(Message)]
-#[rtype(result = "()")]
-struct Fetched<M: NeedsValues> {
-    message: M,
-    wanted: Vec<(Bytes, Version)>,
-    bytes: usize,
-    values: Vec<io::Result<Option<LoadedValue>>>,
-    respond: Respond<M>,
 }
 
 impl<M: NeedsValues> Handler<Fetched<M>> for StoreActor {

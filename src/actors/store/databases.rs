@@ -4,9 +4,9 @@ use actix::{Message, MessageResult};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::cold::NeedsValues;
+use super::deferred::{FallibleReply, NeedsValues};
 use super::outbound::Outbound;
-use super::persistence::{FallibleReply, Persistence};
+use super::persistence::Persistence;
 use super::{DeferredReply, Executed, Flush, Keys, StoreActor};
 use crate::base::formats::Formats;
 use crate::protocol::resp::encode::ReplyBuf;

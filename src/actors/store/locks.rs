@@ -10,8 +10,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::cold::NeedsValues;
-use super::persistence::ReplyState;
+use super::deferred::{NeedsValues, ReplyState};
 use super::{DeferredReply, Execute, Executed, LATE, Restamp, StoreActor};
 use crate::base::id::RequestId;
 use crate::base::lock::{LockActivity, LockMode, SlotSet};

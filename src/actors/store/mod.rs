@@ -44,6 +44,7 @@ mod cold;
 mod cold_gc;
 pub(crate) mod conversion;
 mod databases;
+mod deferred;
 mod defrag;
 mod events;
 mod eviction;
@@ -75,6 +76,8 @@ mod watch;
 
 pub(crate) use blocking::{UpdateWaits, WakeWaits};
 use cold_gc::ColdGc;
+pub use deferred::DeferredReply;
+use deferred::{NeedsValues, OnStall};
 pub(crate) use defrag::{Defrag, adjust_purging, purge_free_pages};
 #[doc(hidden)]
 pub use defrag::{enable_defrag, enable_eager_purging};
@@ -83,14 +86,12 @@ pub(crate) use eviction::{Backfill, Discard, MakeRoom, SetPolicy};
 pub(crate) use merge_frame::MergeFrame;
 pub use messages::*;
 use outbound::Outbound;
-pub use persistence::DeferredReply;
 pub(crate) use tokens::ReleaseTokens;
 pub(crate) use transfer::{MayHaveEvicted, ReadChunk, is_partial};
 
 use persistence::Persistence;
 pub(crate) use persistence::READ_ONLY;
 pub(crate) use persistence::stall::DiskStalled;
-use persistence::stall::OnStall;
 
 /// Maximum interval between background ticks.
 const TICK_EVERY_MS: u64 = 100;
@@ -320,9 +321,9 @@ impl StoreActor {
                 .on_stall(OnStall::Decline);
         }
         if self.lost_bootstrap.is_some() {
-            return self.after_persist(cold::NeedsValues::refused(batch, bootstrap::JOINING));
+            return self.after_persist(batch.refused(bootstrap::JOINING));
         } else if self.is_misrouted(&batch.ops) {
-            return self.after_persist(cold::NeedsValues::refused(batch, LATE));
+            return self.after_persist(batch.refused(LATE));
         }
         if let Some(error) = self.refusal(batch, monotonic) {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);

@@ -6,20 +6,14 @@
 
 pub(super) mod stall;
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use actix::dev::{MessageResponse, OneshotSender};
 use actix::prelude::*;
 use tokio::sync::oneshot;
 
-use self::stall::OnStall;
-use super::cold::{Fetch, NeedsValues, Queue};
+use super::deferred::{DeferredReply, FallibleReply, Gate, NeedsValues, ReplyState, Waiting};
 use super::{Executed, Held, Merged, QuorumReadReply, StoreActor, Unread};
-use crate::actors::runtime::task::spawn;
 use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
 use crate::base::op::Op;
@@ -56,10 +50,6 @@ pub(super) struct Persistence {
     /// Set when the log writer has consumed the previous page.
     page_consumed: Arc<AtomicBool>,
 }
-
-/// Deferred replies by commit batch.
-type Waiting = Rc<RefCell<BTreeMap<u64, Vec<(OnStall, Respond)>>>>;
-type Respond = Box<dyn FnOnce(Result<(), PersistError>)>;
 
 /// Submits the commit batch after the messages queued ahead of this one.
 #[derive(Message)]
@@ -120,7 +110,7 @@ impl Persistence {
     }
 
     fn gate_of(&self, batch: u64) -> Gate {
-        Gate { waiting: self.waiting.clone(), batch, ignore_disk_failure: false, on_stall: OnStall::Wait }
+        Gate::new(self.waiting.clone(), batch)
     }
 
     /// Sends the pending changes to the log writer.
@@ -172,26 +162,6 @@ impl Persistence {
     }
 }
 
-/// Delays a reply until a commit batch is persisted.
-pub(super) struct Gate {
-    waiting: Waiting,
-    batch: u64,
-    /// The answer stays the same if the disk fails.
-    ignore_disk_failure: bool,
-    on_stall: OnStall,
-}
-
-impl Gate {
-    /// Queues `answer`. If the disk fails, an unknown outcome is reported instead, unless `ignore_disk_failure` is set.
-    pub(super) fn pass<T: FallibleReply>(self, answer: T, respond: impl FnOnce(T) + 'static) {
-        let ignore_disk_failure = self.ignore_disk_failure;
-        let then = move |result: Result<(), PersistError>| {
-            respond(if ignore_disk_failure || result.is_ok() { answer } else { answer.in_doubt() });
-        };
-        self.waiting.borrow_mut().entry(self.batch).or_default().push((self.on_stall, Box::new(then)));
-    }
-}
-
 handlers!(
     fn handle(self: &mut StoreActor, _: SubmitBatch) {
         if let Some(persistence) = &mut self.persistence {
@@ -208,12 +178,6 @@ handlers!(
         }
     }
 );
-
-/// A reply that can report a persistence failure.
-pub trait FallibleReply: Send + 'static {
-    /// Returns the reply to send when the changes may not have been persisted.
-    fn in_doubt(self) -> Self;
-}
 
 impl FallibleReply for Executed {
     fn in_doubt(self) -> Self {
@@ -242,60 +206,6 @@ impl FallibleReply for QuorumReadReply {
         // `OtherRoute` makes the coordinator discount this replica.
         let held = self.held.iter().map(|_| Held::OtherRoute).collect();
         Self { held, answered: Vec::new(), ..self }
-    }
-}
-
-/// A reply that may have to wait for persistence or for offloaded values.
-pub struct DeferredReply<M: Message>(pub(super) ReplyState<M>);
-
-/// The state of a deferred reply.
-pub(super) enum ReplyState<M: Message> {
-    /// The reply is computed, and may be waiting for a commit batch.
-    Answer(M::Result, Option<Gate>),
-    /// Values must be fetched first. Boxed to keep the common case cheap to move.
-    Cold(Box<Fetch<M>>),
-    /// The message waits for values from other replicas.
-    Later(oneshot::Receiver<M::Result>),
-    /// The message must wait behind one that is fetching values.
-    Queued(Box<M>, Queue<M>),
-}
-
-impl<M: Message> DeferredReply<M> {
-    /// Creates a reply that is sent immediately.
-    pub(super) fn now(answer: M::Result) -> Self {
-        Self(ReplyState::Answer(answer, None))
-    }
-}
-
-impl<M: NeedsValues> DeferredReply<M> {
-    /// Marks a read-only reply, which is sent unchanged if the disk fails.
-    pub(super) fn ignore_disk_failure(mut self) -> Self {
-        if let ReplyState::Answer(_, Some(gate)) = &mut self.0 {
-            gate.ignore_disk_failure = true;
-        }
-        self
-    }
-
-    /// Calls `respond` with the reply once it is ready.
-    pub(super) fn deliver(self, respond: impl FnOnce(M::Result) + Send + 'static) {
-        match self.0 {
-            ReplyState::Answer(answer, None) => respond(answer),
-            ReplyState::Answer(answer, Some(gate)) => gate.pass(answer, respond),
-            ReplyState::Cold(fetch) => fetch.begin(Box::new(respond)),
-            ReplyState::Later(answer) => Self::deliver_later(answer, Box::new(respond)),
-            ReplyState::Queued(message, queue) => queue.borrow_mut().push_back((*message, Box::new(respond))),
-        }
-    }
-
-    fn deliver_later(answer: oneshot::Receiver<M::Result>, respond: Box<dyn FnOnce(M::Result)>) {
-        spawn(async { drop(answer.await.map(respond)) });
-    }
-}
-
-impl<M: NeedsValues> MessageResponse<StoreActor, M> for DeferredReply<M> {
-    fn handle(self, _: &mut Context<StoreActor>, to: Option<OneshotSender<M::Result>>) {
-        // The caller may have disconnected.
-        self.deliver(move |answer| drop(to.map(|to| to.send(answer))));
     }
 }
 

@@ -4,8 +4,8 @@
 use actix::prelude::*;
 use tokio::sync::oneshot;
 
+use super::deferred::OnStall;
 use super::persistence::Persistence;
-use super::persistence::stall::OnStall;
 use super::{
     Ballot, DeferredReply, Execute, Executed, Held, KeyQuery, MergeResult, Outbound, QuorumContext, QuorumRead,
     QuorumReadReply, Restamp, StoreActor,

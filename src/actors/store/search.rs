@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use actix::prelude::*;
 use bytes::Bytes;
 
-use super::cold::NeedsValues;
+use super::deferred::NeedsValues;
 use super::shards::{Gone, Local};
 use super::{DeferredReply, StoreActor, Unread};
 use crate::actors::runtime::indexing;

@@ -10,8 +10,7 @@ use actix::prelude::*;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use super::cold::NeedsValues;
-use super::persistence::ReplyState;
+use super::deferred::{NeedsValues, ReplyState};
 use super::{DeferredReply, Execute, Executed, StoreActor};
 use crate::actors::replication::{AwaitDelivery, call_peer, notify_peer};
 use crate::actors::runtime::task::{join_all, spawn};

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use actix::prelude::*;
 
-use super::{DeferredReply, Persistence, ReplyState, StoreActor};
+use super::{Persistence, StoreActor};
 use crate::actors::replication::AwaitDelivery;
+use crate::actors::store::deferred::OnStall;
 use crate::base::level::Level;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, View};
@@ -16,25 +17,6 @@ use crate::disk::PersistError;
 
 /// How long one check waits for the other replicas. The next tick checks again.
 const DELIVERY_MAX: Duration = Duration::from_millis(100);
-
-/// What happens to a waiting reply when the disk stalls.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::actors::store) enum OnStall {
-    Wait,
-    /// Reply as if the disk had failed. For requests that the sender retries.
-    Decline,
-    /// Reply normally once other replicas have persisted this shard's writes at this level.
-    UseReplicas(Level),
-}
-
-impl<M: Message> DeferredReply<M> {
-    pub(in crate::actors::store) fn on_stall(mut self, action: OnStall) -> Self {
-        if let ReplyState::Answer(_, Some(gate)) = &mut self.0 {
-            gate.on_stall = action;
-        }
-        self
-    }
-}
 
 impl Persistence {
     /// Sends the selected replies of all commit batches up to `last`.

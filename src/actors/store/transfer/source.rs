@@ -3,7 +3,7 @@
 use actix::prelude::*;
 use bytes::Bytes;
 
-use crate::actors::store::cold::NeedsValues;
+use crate::actors::store::deferred::NeedsValues;
 use crate::actors::store::{DeferredReply, StoreActor, Unread};
 use crate::base::counters::Counter;
 use crate::base::hlc::UnixMs;

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::SLOW_AFTER_MS;
-use crate::actors::store::persistence::ReplyState;
+use crate::actors::store::deferred::ReplyState;
 use crate::actors::store::tokens::needs_token;
 use crate::actors::store::{DeferredReply, Execute, Executed, Merge, MergeResult, Merged, Record, StoreActor};
 use crate::base::op::{Op, OpKind};
