@@ -14,8 +14,10 @@ impl GossipActor {
     pub(super) fn announce_if_busy(&mut self) {
         self.clock.freezes().note_running(self.clock.uptime());
         let Some(view) = self.view.as_ref().map(|view| view.load_full()) else { return };
+
         let notice = self.clock.busy.check(view.supports(Feature::LongRequests), self.clock.uptime());
         let Some(notice) = notice else { return };
+
         let bytes = notice.encode(self.identity.cluster.fingerprint(), &self.identity.node);
         let receivers = view
             .others()
@@ -30,7 +32,10 @@ impl GossipActor {
         let Some((sender, notice)) = BusyNotice::decode(self.identity.cluster.fingerprint(), bytes) else {
             return false;
         };
-        if let Some(peer) = self.view.as_ref().and_then(|view| Some(view.load().find(&sender)?.0)) {
+
+        if let Some(view) = &self.view
+            && let Some((peer, _)) = view.load().find(&sender)
+        {
             self.clock.busy.receive(peer, notice, self.clock.uptime());
         }
         true

@@ -15,6 +15,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use futures_util::FutureExt;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::access::seal::{Refused, Seals};
@@ -72,9 +74,10 @@ pub struct GossipStats {
     pub alone: Option<String>,
 }
 
+/// Received datagrams with their senders, and the signal that they have been processed.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Datagrams(Vec<(SocketAddr, Vec<u8>)>, tokio::sync::oneshot::Sender<()>);
+struct Datagrams(Vec<(SocketAddr, Vec<u8>)>, oneshot::Sender<()>);
 
 #[derive(Message)]
 #[rtype(result = "()")]
@@ -95,13 +98,15 @@ pub struct GossipActor {
     /// `None` on an outbound-only node.
     socket: Option<Rc<Udp>>,
     names: names::Names,
-    outgoing: tokio::sync::mpsc::UnboundedSender<(SocketAddr, Vec<u8>)>,
-    to_send: Option<tokio::sync::mpsc::UnboundedReceiver<(SocketAddr, Vec<u8>)>>,
+    outgoing: mpsc::UnboundedSender<(SocketAddr, Vec<u8>)>,
+    /// The other end of `outgoing`, until the writer task takes it.
+    to_send: Option<mpsc::UnboundedReceiver<(SocketAddr, Vec<u8>)>>,
     ring: Addr<RingActor>,
     seeds: Vec<String>,
     watch: SeedWatch,
     /// The address of another process with this node's ID, and when it was last seen.
     duplicate: Option<(SocketAddr, Instant)>,
+    /// The core's next deadline, and the timer that is set for it.
     timer: Option<(Instant, SpawnHandle)>,
     counters: Counters,
     /// Datagrams that the writer task could not send.
@@ -122,8 +127,9 @@ impl GossipActor {
         seeds: Vec<String>,
     ) -> Self {
         // The channel needs no bound: the core limits its output per tick, and the writer task drains it at once.
-        let (outgoing, to_send) = tokio::sync::mpsc::unbounded_channel();
+        let (outgoing, to_send) = mpsc::unbounded_channel();
         let seals = identity.guard.is_some().then(|| Seals::new(rand::random()));
+
         Self {
             dialer: Dialer::direct(identity.clone(), clock.round_trip),
             names: names::Names::new(core.address()),
@@ -156,29 +162,39 @@ impl GossipActor {
         while let Some(effect) = self.core.next_effect() {
             self.perform(effect);
         }
+
         if self.core.take_rejoined() {
             self.clock.freezes().note_replaced(self.clock.uptime(), "the other members marked this node down");
         }
+
         let faults = self.core.faults() - self.counters.count(Counter::GossipFaults);
         if faults > 0 {
             self.counters.add(Counter::GossipFaults, faults);
             tracing::error!(faults, "internal error in the failure detector");
         }
-        let wanted = self.core.next_deadline().map(|at| self.started + Duration::from_millis(at));
-        if self.timer.as_ref().map(|(at, _)| *at) == wanted {
+
+        self.reset_timer(ctx);
+    }
+
+    fn reset_timer(&mut self, ctx: &mut Context<Self>) {
+        let deadline = self.core.next_deadline().map(|deadline_ms| self.started + Duration::from_millis(deadline_ms));
+        let scheduled = self.timer.map(|(scheduled, _)| scheduled);
+        if scheduled == deadline {
             return;
         }
+
         if let Some((_, handle)) = self.timer.take() {
             ctx.cancel_future(handle);
         }
-        if let Some(at) = wanted {
-            let handle = ctx.run_later(at.saturating_duration_since(self.clock.monotonic()), |actor, ctx| {
-                actor.timer = None;
-                actor.core.tick(actor.now_ms());
-                actor.run_effects(ctx);
-            });
-            self.timer = Some((at, handle));
-        }
+
+        let Some(deadline) = deadline else { return };
+        let delay = deadline.saturating_duration_since(self.clock.monotonic());
+        let handle = ctx.run_later(delay, |actor, ctx| {
+            actor.timer = None;
+            actor.core.tick(actor.now_ms());
+            actor.run_effects(ctx);
+        });
+        self.timer = Some((deadline, handle));
     }
 
     fn perform(&mut self, effect: Effect) {
@@ -195,13 +211,8 @@ impl GossipActor {
                     Refusal::Cluster => Counter::DatagramsCluster,
                     Refusal::Full => Counter::MembersRefused,
                 });
-                if log && refusal == Refusal::Cluster {
-                    // Datagrams carry only a hash of the cluster name. The sender's TCP probe reveals the name itself.
-                    tracing::warn!(%from, ours = %self.identity.cluster, "datagram refused: from another cluster name");
-                } else if log && refusal == Refusal::Version(VERSION_SEALED) {
-                    tracing::warn!(%from, "datagram refused: it is sealed, and this node has no --cluster-key-file or password");
-                } else if log {
-                    tracing::warn!(%from, reason = ?refusal, "datagram refused");
+                if log {
+                    self.log_refusal(refusal, from);
                 }
             }
             Effect::Twin { address, incarnation } => {
@@ -211,9 +222,24 @@ impl GossipActor {
         }
     }
 
+    fn log_refusal(&self, refusal: Refusal, from: SocketAddr) {
+        match refusal {
+            Refusal::Cluster => {
+                // Datagrams carry only a hash of the cluster name. The sender's TCP probe reveals the name itself.
+                tracing::warn!(%from, ours = %self.identity.cluster, "datagram refused: from another cluster name");
+            }
+            Refusal::Version(VERSION_SEALED) => tracing::warn!(
+                %from,
+                "datagram refused: it is sealed, and this node has no --cluster-key-file or password"
+            ),
+            _ => tracing::warn!(%from, reason = ?refusal, "datagram refused"),
+        }
+    }
+
     fn send(&mut self, to: SocketAddr, bytes: Vec<u8>) {
         self.counters.inc(Counter::DatagramsSent);
         let (by_udp, by_tunnel) = self.carriers(to);
+
         // Each copy has its own seal, or the second would count as a replay.
         if by_tunnel {
             let sealed = self.sealed(bytes.clone());
@@ -232,10 +258,15 @@ impl GossipActor {
         }
     }
 
+    /// Handles an unsealed datagram: a busy notice, a clock report, or else a message for the failure detector.
     fn receive(&mut self, from: SocketAddr, bytes: &[u8]) {
-        if !self.receive_notice(bytes) && !self.receive_clock_report(bytes) {
-            self.core.receive(self.now_ms(), from, bytes);
+        if self.receive_notice(bytes) {
+            return;
         }
+        if self.receive_clock_report(bytes) {
+            return;
+        }
+        self.core.receive(self.now_ms(), from, bytes);
     }
 
     /// Authenticates and unseals a datagram. Returns `None` if it is rejected.
@@ -245,6 +276,7 @@ impl GossipActor {
             Ok(bytes) => return Some(bytes),
             Err(refused) => refused,
         };
+
         self.counters.inc(match refused {
             Refused::Open | Refused::Key => Counter::DatagramsForeign,
             Refused::Forged => Counter::DatagramsForged,
@@ -265,21 +297,33 @@ impl GossipActor {
         }
     }
 
-    fn resolve(&self, ctx: &mut Context<Self>) {
+    fn resolve_seeds(&self, ctx: &mut Context<Self>) {
+        if self.seeds.is_empty() {
+            return;
+        }
+
         let net = self.identity.net;
         let seeds = self.seeds.clone();
         let me = ctx.address();
-        let own = self.names.family;
-        if seeds.is_empty() {
-            return;
-        }
+        let family = self.names.family;
         spawn(async move {
             // Resolve concurrently, because each lookup may have to time out.
-            let found = join_all(seeds.into_iter().map(async |name| {
-                let found = net.resolve_for(own, &name).await.map_err(|error| error.to_string());
+            let lookups = join_all(seeds.into_iter().map(async |name| {
+                let found = net.resolve_for(family, &name).await.map_err(|error| error.to_string());
                 NamedSeed { name, found }
             }));
-            me.do_send(Resolved(found.await));
+            me.do_send(Resolved(lookups.await));
+        });
+    }
+
+    /// Finds out over TCP why seeds do not answer.
+    fn probe_seeds(&mut self, ctx: &Context<Self>) {
+        let dialer = self.dialer.clone();
+        let to_ask = self.watch.to_ask();
+        let me = ctx.address();
+        spawn(async move {
+            let probes = to_ask.iter().map(async |address| (*address, probe::diagnose(&dialer, *address).await));
+            me.do_send(SeedsProbed(join_all(probes).await));
         });
     }
 }
@@ -296,23 +340,26 @@ fn liveness_update(member: Member) -> LivenessChanged {
 
 /// Sends received datagrams to the actor in batches, waiting until each batch is processed.
 async fn receive(socket: Rc<Udp>, to: Addr<GossipActor>) {
+    // The extra byte distinguishes a truncated datagram from one of the maximum size.
     let mut buf = [0; DATAGRAM_BYTES_MAX + 1];
     loop {
         let mut batch = Vec::new();
         match socket.receive(&mut buf).await {
-            Ok((bytes, from)) => batch.push((from, buf[..bytes].to_vec())),
+            Ok((len, from)) => batch.push((from, buf[..len].to_vec())),
             // An earlier send reached a closed port. This socket is still usable.
             Err(_) => {
                 tokio::task::yield_now().await;
                 continue;
             }
         }
+
         while batch.len() < DATAGRAMS_PER_BATCH
-            && let Some(Ok((bytes, from))) = futures_util::FutureExt::now_or_never(socket.receive(&mut buf))
+            && let Some(Ok((len, from))) = socket.receive(&mut buf).now_or_never()
         {
-            batch.push((from, buf[..bytes].to_vec()));
+            batch.push((from, buf[..len].to_vec()));
         }
-        let (processed, wait) = tokio::sync::oneshot::channel();
+
+        let (processed, wait) = oneshot::channel();
         to.do_send(Datagrams(batch, processed));
         if wait.await.is_err() {
             return;
@@ -322,7 +369,7 @@ async fn receive(socket: Rc<Udp>, to: Addr<GossipActor>) {
 
 async fn send_all(
     socket: Rc<Udp>,
-    mut datagrams: tokio::sync::mpsc::UnboundedReceiver<(SocketAddr, Vec<u8>)>,
+    mut datagrams: mpsc::UnboundedReceiver<(SocketAddr, Vec<u8>)>,
     unsent: Rc<Cell<u64>>,
 ) {
     while let Some((to, bytes)) = datagrams.recv().await {
@@ -343,10 +390,12 @@ impl Actor for GossipActor {
             spawn(receive(socket.clone(), ctx.address()));
             spawn(send_all(socket, to_send, self.unsent.clone()));
         }
+
         self.resolve_members_later(ctx);
         ctx.run_interval(CHECK_EVERY, |actor, _| actor.announce_if_busy());
         ctx.run_interval(REPORT_EVERY, |actor, _| actor.follow_system_clocks());
-        self.resolve(ctx);
+
+        self.resolve_seeds(ctx);
         self.core.tick(self.now_ms());
         self.run_effects(ctx);
     }
@@ -357,35 +406,35 @@ handlers!(
         self.counters.add(Counter::Datagrams, batch.len() as u64);
         // Tick first, so that a reply that was queued while this node was paused does not count as late.
         self.core.tick(self.now_ms());
+
         for (from, bytes) in batch {
             if let Some(bytes) = self.opened(from, bytes) {
                 self.dialer.table.with(from, |state| state.udp.received += 1);
                 self.receive(from, &bytes);
             }
         }
+
         self.run_effects(ctx);
         let _ = processed.send(());
     }
 
     fn handle(self: &mut GossipActor, Resolved(seeds): Resolved, ctx: &mut Context<Self>) {
         let now_ms = self.now_ms();
-        self.names.seeds = seeds.iter().flat_map(|seed| seed.found.iter().flatten().copied()).take(SEEDS_MAX).collect();
+        let addresses = || seeds.iter().flat_map(|seed| seed.found.iter().flatten().copied());
+        self.names.seeds = addresses().take(SEEDS_MAX).collect();
         self.share_addresses();
-        self.core.seeds(now_ms, seeds.iter().flat_map(|seed| seed.found.iter().flatten().copied()).collect());
+        self.core.seeds(now_ms, addresses().collect());
         self.run_effects(ctx);
-        if self.watch.look(now_ms, &seeds, self.core.address(), self.core.answered()) {
-            let dialer = self.dialer.clone();
-            let to_ask = self.watch.to_ask();
-            let me = ctx.address();
-            spawn(async move {
-                let probes = to_ask.iter().map(async |address| (*address, probe::diagnose(&dialer, *address).await));
-                me.do_send(SeedsProbed(join_all(probes).await));
-            });
+
+        let should_probe = self.watch.look(now_ms, &seeds, self.core.address(), self.core.answered());
+        if should_probe {
+            self.probe_seeds(ctx);
         }
         self.ring.do_send(SeedsResolved(seeds, self.core.address()));
+
         let has_cluster = self.view.as_ref().is_none_or(|view| view.load().bootstrap().is_some());
         let pause = if self.core.connected() && has_cluster { RESOLVE_EVERY } else { RESOLVE_EVERY_ALONE };
-        ctx.run_later(pause, |actor, ctx| actor.resolve(ctx));
+        ctx.run_later(pause, |actor, ctx| actor.resolve_seeds(ctx));
     }
 
     fn handle(self: &mut GossipActor, SeedsProbed(findings): SeedsProbed) {

@@ -31,6 +31,13 @@ impl Names {
     }
 }
 
+/// The result of resolving one member's name.
+struct Lookup {
+    is_this_node: bool,
+    /// Empty if the lookup failed.
+    addresses: Vec<SocketAddr>,
+}
+
 impl GossipActor {
     pub(super) fn share_addresses(&self) {
         let seeds = self.names.seeds.iter().chain(&self.names.lost).copied().collect();
@@ -45,35 +52,48 @@ impl GossipActor {
         let Some(view) = self.view.as_ref().map(|view| view.load_full()) else { return };
         let named = || view.current_members().filter(|(_, peer)| peer.member.address.parse::<SocketAddr>().is_err());
         let lost = Vec::from_iter(named().filter(|(_, peer)| peer.liveness != Liveness::Alive));
+
+        // Each round takes the next members, so that all get their turn.
         self.names.round += 1;
         let first = self.names.round * LOOKUPS_MAX % lost.len().max(1);
         let lost = lost.iter().cycle().skip(first).take(LOOKUPS_MAX.min(lost.len())).copied();
+
         let net = self.identity.net;
         let family = self.names.family;
-        let lookups = Vec::from_iter(named().filter(|(ix, _)| *ix == view.me).chain(lost).map(|(ix, peer)| {
-            let is_own = ix == view.me;
+        let this_node = named().filter(|(index, _)| *index == view.me);
+        let lookups = Vec::from_iter(this_node.chain(lost).map(|(index, peer)| {
+            let is_this_node = index == view.me;
             let name = peer.member.address.clone();
-            async move { (is_own, net.resolve_for(family, &name).await.unwrap_or_default()) }
+            async move {
+                let addresses = net.resolve_for(family, &name).await.unwrap_or_default();
+                Lookup { is_this_node, addresses }
+            }
         }));
-        ctx.spawn(join_all(lookups).into_actor(self).map(|found, gossip, ctx| {
-            gossip.follow(found);
+
+        ctx.spawn(join_all(lookups).into_actor(self).map(|lookups, gossip, ctx| {
+            gossip.follow(lookups);
             gossip.run_effects(ctx);
             gossip.resolve_members_later(ctx);
         }));
     }
 
-    /// Each result has the addresses of a name, and says whether it is this node's.
-    fn follow(&mut self, found: Vec<(bool, Vec<SocketAddr>)>) {
-        let before = (self.core.address(), std::mem::take(&mut self.names.lost));
-        for (is_own, addresses) in found {
-            if !is_own {
+    /// Adopts this node's new address, if it has one, and announces the node where the other names point.
+    fn follow(&mut self, lookups: Vec<Lookup>) {
+        let old_address = self.core.address();
+        let old_lost = std::mem::take(&mut self.names.lost);
+
+        for Lookup { is_this_node, addresses } in lookups {
+            if !is_this_node {
                 self.names.lost.extend(addresses.into_iter().take(ADDRESSES_MAX));
-            } else if let Some(address) = addresses.first().filter(|_| !addresses.contains(&before.0)) {
+            } else if !addresses.contains(&old_address)
+                && let Some(address) = addresses.first()
+            {
                 tracing::info!(%address, "the advertised name has a new address");
                 self.core.move_to(self.now_ms(), *address);
             }
         }
-        if (self.core.address(), &self.names.lost) != (before.0, &before.1) {
+
+        if self.core.address() != old_address || self.names.lost != old_lost {
             self.share_addresses();
         }
         self.core.announce_at(self.names.lost.clone());

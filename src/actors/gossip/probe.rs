@@ -14,6 +14,7 @@ pub(super) async fn diagnose(dialer: &Dialer, address: SocketAddr) -> String {
     let identity = &dialer.identity;
     let timeout = dialer.round_trip.allow(HANDSHAKE_TIMEOUT, 4);
     let connected = tokio::time::timeout(timeout, dialer.client(address)).await.unwrap_or_else(|late| Err(late.into()));
+
     match connected.map(|client| client.welcomed) {
         Ok(welcomed) if welcomed.node == identity.node.as_str() => "the seed has this node's id".into(),
         Ok(welcomed) if welcomed.was_challenged && identity.guard.is_none() => {

@@ -20,10 +20,11 @@ impl GossipActor {
         let Some((sender, report)) = ClockReport::decode(self.identity.cluster.fingerprint(), bytes) else {
             return false;
         };
-        if let Some(view) = self.view.as_ref().map(|view| view.load_full())
-            && let Some((peer, _)) = view.find(&sender)
-            && self.clock.with_system_clocks(|clocks| clocks.receive(peer, report, self.clock.uptime()))
-        {
+        let Some(view) = self.view.as_ref().map(|view| view.load_full()) else { return true };
+        let Some((peer, _)) = view.find(&sender) else { return true };
+
+        let should_reply = self.clock.with_system_clocks(|clocks| clocks.receive(peer, report, self.clock.uptime()));
+        if should_reply {
             self.report_clock(&view, peer);
         }
         true

@@ -10,7 +10,9 @@ use crate::cluster::paths::is_outbound_only;
 impl GossipActor {
     /// Enables the tunnel. `bound` is the address on which the node listens.
     pub(crate) fn with_dialer(mut self, dialer: Dialer, bound: SocketAddr) -> Self {
-        self.socket.take_if(|_| is_outbound_only(self.core.address()));
+        if is_outbound_only(self.core.address()) {
+            self.socket = None;
+        }
         self.names.family = bound;
         Self { dialer, ..self }
     }

@@ -19,9 +19,12 @@ const REPLY_NOT_CACHED: &str =
 impl StoreActor {
     /// Executes `batch` in order. Skipped operations reply with null.
     pub(super) fn execute_atomic(&mut self, batch: &Execute, now: UnixMs, replies: &mut ReplyBuf, out: &mut Outbound) {
-        if batch.request_ids().any(|request| self.earlier_result(batch, request, now).is_some()) {
-            return self.replay_replies(batch, now, replies);
+        let is_retry = batch.request_ids().any(|request| self.earlier_result(batch, request, now).is_some());
+        if is_retry {
+            self.replay_replies(batch, now, replies);
+            return;
         }
+
         if self.core.is_disk_full {
             if batch.holder().is_none() && batch.ops.iter().any(adds_data) {
                 for _ in &batch.ops {
@@ -36,12 +39,15 @@ impl StoreActor {
             }
             return;
         }
+
         if self.postpone_transaction(batch, now, replies) {
             return;
         }
+
         let mut sequence = Sequence::new(true);
-        while let Some(n) = sequence.next(&mut self.core, &batch.ops, replies) {
-            self.execute_one(n, sequence.locate(&self.core, &batch.ops), batch, now, replies, out);
+        while let Some(index) = sequence.next(&mut self.core, &batch.ops, replies) {
+            let location = sequence.locate(&self.core, &batch.ops);
+            self.execute_one(index, location, batch, now, replies, out);
         }
     }
 
@@ -49,12 +55,17 @@ impl StoreActor {
     fn has_capacity_for(&self, batch: &Execute) -> bool {
         let capacity = self.core.capacity(false);
         let writes = || batch.ops.iter().filter(|op| op.act.writes());
+        let is_unlimited = capacity.bytes == u64::MAX;
+        if is_unlimited || writes().nth(1).is_none() {
+            return true;
+        }
+
         let estimate = |op: &Op| match op.act {
             OpKind::Command { .. } | OpKind::Append => estimate_growth(op),
             _ => (estimate_growth(op) - self.core.memory_of(&op.key) as i64).max(0),
         };
         let add = |growth: Growth, op| growth.with(estimate(op), self.core.policy.keyspaces().protects(&op.key));
-        capacity.bytes == u64::MAX || writes().nth(1).is_none() || capacity.fits(writes().fold(Growth::default(), add))
+        capacity.fits(writes().fold(Growth::default(), add))
     }
 
     /// Returns the earlier result of a request. At `quorum` or `all`, only the quorum read counts, because a local
@@ -73,8 +84,8 @@ impl StoreActor {
 
     /// Answers a retried transaction. Only replies of operations that changed data are cached; the rest get an error.
     fn replay_replies(&mut self, batch: &Execute, now: UnixMs, replies: &mut ReplyBuf) {
-        for n in 0..batch.ops.len() {
-            let request = batch.requests.get(n).and_then(Option::as_ref);
+        for index in 0..batch.ops.len() {
+            let request = batch.requests.get(index).and_then(Option::as_ref);
             match request.and_then(|request| self.earlier_result(batch, request, now)) {
                 Some(earlier_result) => replies.push_encoded(earlier_result.reply.clone(), earlier_result.kind),
                 None => replies.reply(ReplyRef::Error(REPLY_NOT_CACHED.into())),

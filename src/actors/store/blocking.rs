@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 
-use super::StoreActor;
+use super::{StoreActor, is_first_serving};
 use crate::base::op::Op;
 use crate::base::slot::Partition;
 use crate::cluster::view::PeerIx;
@@ -42,7 +42,11 @@ handlers!(
 impl StoreActor {
     #[inline]
     pub(super) fn wake_blocked(&mut self, now: u64) {
-        let Some(waker) = self.blocked_waker.as_ref().filter(|_| !self.blocked.is_empty()) else { return };
+        let Some(waker) = &self.blocked_waker else { return };
+        if self.blocked.is_empty() {
+            return;
+        }
+
         for (node, waits) in self.blocked.take_ready(now, |key| self.core.describe_collection(key)) {
             waker.do_send(WakeWaits(node, waits));
         }
@@ -51,11 +55,8 @@ impl StoreActor {
     /// Only the coordinator reacts at once. Other replicas would repeat the wake-ups that it sends for its writes.
     #[inline]
     pub(super) fn note_merge_for_blocked(&mut self, key: &[u8]) {
-        if !self.blocked.is_empty() {
-            let view = self.view.load();
-            if view.route(Partition::of(key)).serving.first() == Some(&view.me) {
-                self.blocked.note_write(key);
-            }
+        if !self.blocked.is_empty() && is_first_serving(&self.view.load(), Partition::of(key)) {
+            self.blocked.note_write(key);
         }
     }
 

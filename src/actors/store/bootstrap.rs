@@ -21,13 +21,18 @@ impl StoreActor {
         if view.lost_bootstrap.is_none() || view.lost_bootstrap == previous {
             return;
         }
+
         if !self.core.is_empty() {
             tracing::warn!(keys = self.core.len(), "joined an existing cluster; its values replace local ones");
         }
         self.transfers.cancel(PartitionSet::FULL);
+
         let now = self.clock.unix_ms();
-        let offloaded = self.core.partitions().flat_map(|partition| self.core.demote(partition, now)).collect();
-        if let Some(cold) = self.persistence.as_ref().and_then(|persistence| persistence.cold.clone()) {
+        let mut offloaded = Vec::new();
+        for partition in self.core.partitions() {
+            offloaded.extend(self.core.demote(partition, now));
+        }
+        if let Some(cold) = self.cold_store().cloned() {
             self.reloading = Some(spawn(reload(offloaded, cold, ctx.address())));
         }
     }
@@ -38,12 +43,13 @@ async fn reload(offloaded: Vec<Offloaded>, cold: ColdStore, store: Addr<StoreAct
     for Offloaded { key, stored_as, mut entry } in offloaded {
         let (sender, fetched) = oneshot::channel();
         cold.fetch(vec![(key.clone(), stored_as)], Box::new(move |mut values| _ = sender.send(values.pop())));
-        if let (Ok(Some(Ok(Some(stored)))), Body::Live { value, .. }) = (fetched.await, &mut entry.body) {
-            *value = stored;
-            // This fails only when the node is stopping.
-            let _ = store.send(Merge(vec![(0, Record::Known { key, entry, answered: None })])).await;
-        } else {
+        let (Ok(Some(Ok(Some(stored)))), Body::Live { value, .. }) = (fetched.await, &mut entry.body) else {
             tracing::error!("cannot read an offloaded value; its key is dropped");
-        }
+            continue;
+        };
+
+        *value = stored;
+        // This fails only when the node is stopping.
+        let _ = store.send(Merge(vec![(0, Record::Known { key, entry, answered: None })])).await;
     }
 }

@@ -5,6 +5,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 
 use super::deferred::{Dispatch, FallibleReply, Fetch, Fetched, NeedsValues, Queue, ReplyState};
+use super::persistence::Persistence;
 use super::{
     DeferredReply, Execute, Executed, Flush, Held, Merge, Merged, Peek, PurgeStale, QuorumRead, QuorumReadReply,
     Record, Restamp, StoreActor, Unread,
@@ -101,7 +102,7 @@ impl NeedsValues for Merge {
     }
 
     fn refused(&self, _: &'static str) -> Merged {
-        Merged { numbers: self.0.iter().map(|(n, _)| *n).collect(), ..Merged::default() }.in_doubt()
+        Merged { numbers: self.0.iter().map(|(number, _)| *number).collect(), ..Merged::default() }.in_doubt()
     }
 }
 
@@ -123,8 +124,12 @@ impl<M: NeedsValues> Handler<Fetched<M>> for StoreActor {
     type Result = ();
 
     fn handle(&mut self, fetched: Fetched<M>, ctx: &mut Self::Context) {
-        self.merges.is_fetching &= !M::IS_MERGE;
+        if M::IS_MERGE {
+            self.merges.is_fetching = false;
+        }
         self.dispatch_fetched(fetched, ctx);
+
+        // A queued merge may start another fetch, which keeps the rest waiting.
         while !self.merges.is_fetching {
             let Some((merge, respond)) = self.merges.waiting.borrow_mut().pop_front() else { break };
             merge.dispatch(self, ctx).deliver(respond);
@@ -133,16 +138,18 @@ impl<M: NeedsValues> Handler<Fetched<M>> for StoreActor {
 }
 
 impl StoreActor {
+    /// Loads the fetched values, handles the message that needs them, and unloads them again.
     fn dispatch_fetched<M: NeedsValues>(&mut self, fetched: Fetched<M>, ctx: &mut Context<Self>) {
         let Fetched { message, wanted, bytes, values, respond } = fetched;
         self.fetched_bytes -= bytes;
-        let mut warm = Vec::new();
+
+        let mut loaded = Vec::new();
         for ((key, version), value) in wanted.into_iter().zip(values) {
             match value {
                 Ok(Some(value)) => {
                     self.counters.inc(Counter::ColdReads);
                     if self.core.load_decoded(&key, version, &value) {
-                        warm.push((key, version));
+                        loaded.push((key, version));
                     }
                 }
                 // The key was overwritten or dropped meanwhile. The message sees its current state.
@@ -153,21 +160,27 @@ impl StoreActor {
                 }
                 Err(error) => {
                     tracing::error!(%error, "cannot read an offloaded value from disk");
-                    return respond(message.refused(UNREADABLE));
+                    respond(message.refused(UNREADABLE));
+                    return;
                 }
             }
         }
-        if message.keys().cloned().chain(message.other_keys()).any(|key| self.core.is_cold(&key).is_some()) {
+
+        let lacks_values =
+            message.keys().cloned().chain(message.other_keys()).any(|key| self.core.is_cold(&key).is_some());
+        if lacks_values {
             // Other required values were offloaded meanwhile. Fetch all of them together to avoid a livelock.
-            for (key, version) in warm.drain(..) {
+            for (key, version) in loaded.drain(..) {
                 self.core.unload_value(&key, version, false);
             }
         }
+
         self.has_fetched_values = true;
         message.dispatch(self, ctx).deliver(respond);
         self.has_fetched_values = false;
+
         let may_stay = self.cold_store().is_some_and(ColdStore::keeps_up);
-        for (key, version) in &warm {
+        for (key, version) in &loaded {
             self.core.unload_value(key, *version, may_stay);
         }
         self.offload();
@@ -190,31 +203,50 @@ impl StoreActor {
         if !self.core.has_cold() {
             return Ok(message);
         }
-        let mut wanted: Vec<(Bytes, Version)> =
-            message.keys().filter_map(|key| Some((key.clone(), self.core.is_cold(key)?))).collect();
-        wanted.extend(message.other_keys().filter_map(|key| Some((key.clone(), self.core.is_cold(&key)?))));
-        let immutable = message.overwritten_keys().filter(|key| self.core.policy.keyspaces().immutable(key).is_some());
-        wanted.extend(immutable.filter_map(|key| Some((key.clone(), self.core.is_cold(key)?))));
-        wanted.sort_unstable();
-        wanted.dedup();
-        let (Some(from), false) = (self.cold_store().cloned(), wanted.is_empty()) else { return Ok(message) };
+
+        let wanted = self.offloaded_values(&message);
+        if wanted.is_empty() {
+            return Ok(message);
+        }
+        let Some(from) = self.cold_store().cloned() else { return Ok(message) };
+
         let bytes = wanted.iter().map(|(key, _)| self.core.value_bytes(key)).sum();
         let is_alone = self.fetched_bytes == 0 && wanted.len() == 1;
         if self.fetched_bytes + bytes > FETCHED_BYTES_MAX && !is_alone {
             self.counters.inc(Counter::Busy);
             return Err(DeferredReply::now(message.refused(TOO_MUCH)));
         }
+
         self.fetched_bytes += bytes;
-        self.merges.is_fetching |= M::IS_MERGE;
+        if M::IS_MERGE {
+            self.merges.is_fetching = true;
+        }
         let kinds = wanted.iter().map(|(key, _)| self.core.stored_type(key)).collect();
-        Err(DeferredReply(ReplyState::Cold(Box::new(Fetch { message, wanted, bytes, kinds, from, me: ctx.address() }))))
+        let fetch = Fetch { message, wanted, bytes, kinds, from, me: ctx.address() };
+        Err(DeferredReply(ReplyState::Cold(Box::new(fetch))))
+    }
+
+    /// The key and version of each offloaded value that `message` needs, without duplicates.
+    fn offloaded_values(&self, message: &impl NeedsValues) -> Vec<(Bytes, Version)> {
+        let offloaded = |key: &Bytes| Some((key.clone(), self.core.is_cold(key)?));
+        let mut wanted: Vec<_> = message.keys().filter_map(offloaded).collect();
+        wanted.extend(message.other_keys().filter_map(|key| offloaded(&key)));
+        let immutable = message.overwritten_keys().filter(|key| self.core.policy.keyspaces().immutable(key).is_some());
+        wanted.extend(immutable.filter_map(offloaded));
+
+        wanted.sort_unstable();
+        wanted.dedup();
+        wanted
     }
 
     /// Offloads values if the store is over its memory budget. Returns true if there were any.
     pub(super) fn offload(&mut self) -> bool {
+        let Some(Persistence { cold: Some(cold), .. }) = &self.persistence else { return false };
         // Temporarily fetched values are released first.
-        let cold = self.persistence.as_ref().and_then(|persistence| persistence.cold.as_ref());
-        let Some(cold) = cold.filter(|_| !self.has_fetched_values) else { return false };
+        if self.has_fetched_values {
+            return false;
+        }
+
         let offloaded = self.core.offload(!cold.is_failed());
         let has_offloaded = !offloaded.is_empty();
         if has_offloaded {

@@ -57,16 +57,26 @@ struct LogSynced {
 
 handlers!(
     fn handle(self: &mut StoreActor, Scanned(keys): Scanned, ctx: &mut Context<Self>) {
-        let (Some(persistence), Ok(keys)) = (&mut self.persistence, keys) else { return self.abort_scan() };
+        let (Some(persistence), Ok(keys)) = (&mut self.persistence, keys) else {
+            self.abort_scan();
+            return;
+        };
+
         let gc = &mut self.cold_gc;
         let last = keys.last().cloned();
-        for (key, version) in keys.into_iter().filter(|(key, version)| !self.core.needs_cold_value(key, *version)) {
-            gc.garbage_bytes += size_of::<ColdKey>() + key.len();
-            gc.garbage.push((key, version));
+        for (key, version) in keys {
+            if !self.core.needs_cold_value(&key, version) {
+                gc.garbage_bytes += size_of::<ColdKey>() + key.len();
+                gc.garbage.push((key, version));
+            }
         }
-        if gc.garbage.is_empty() || (last.is_some() && gc.garbage_bytes < BATCH_BYTES) {
-            return self.resume_scan(last, ctx);
+
+        let is_batch_complete = last.is_none() || gc.garbage_bytes >= BATCH_BYTES;
+        if gc.garbage.is_empty() || !is_batch_complete {
+            self.resume_scan(last, ctx);
+            return;
         }
+
         let me = ctx.address();
         persistence.post(&mut self.core);
         persistence.sync(Box::new(move |result| me.do_send(LogSynced { result, last })));
@@ -75,10 +85,16 @@ handlers!(
     fn handle(self: &mut StoreActor, LogSynced { result, last }: LogSynced, ctx: &mut Context<Self>) {
         let mut garbage = std::mem::take(&mut self.cold_gc.garbage);
         self.cold_gc.garbage_bytes = 0;
+
         let is_reloading = self.reloading.as_ref().is_some_and(|task| !task.is_finished());
-        let Some(cold) = self.cold_store().filter(|cold| result.is_ok() && !is_reloading && !cold.is_failed()) else {
-            return self.abort_scan();
+        let cold = match self.cold_store() {
+            Some(cold) if result.is_ok() && !is_reloading && !cold.is_failed() => cold,
+            _ => {
+                self.abort_scan();
+                return;
+            }
         };
+
         // Repair may have restored a version meanwhile.
         garbage.retain(|(key, version)| !self.core.needs_cold_value(key, *version));
         cold.delete(garbage);
@@ -90,7 +106,11 @@ impl StoreActor {
     /// Starts a scan if one is due. An idle node scans once after its start.
     pub(super) fn collect_cold_garbage(&mut self, now: UnixMs, ctx: &Context<Self>) {
         let gc = &self.cold_gc;
-        let Some(cold) = self.cold_store().filter(|_| gc.started.is_none()) else { return };
+        let Some(cold) = self.cold_store() else { return };
+        if gc.started.is_some() {
+            return;
+        }
+
         let activity = Activity {
             keys: self.core.len(),
             bases: self.core.cold_bases(),
@@ -101,7 +121,9 @@ impl StoreActor {
             let written = activity.written_bytes - before.written_bytes;
             activity.keys < before.keys / 2 || written * 100 > cold.disk_bytes() * WRITTEN_PERCENT
         });
-        if is_urgent || (gc.scanned != Some(activity) && now >= gc.pause_until) {
+        let is_due = gc.scanned != Some(activity) && now >= gc.pause_until;
+
+        if is_urgent || is_due {
             self.cold_gc.started = Some(now);
             self.cold_gc.scanned = Some(activity);
             self.request_page(None, ctx);
@@ -113,14 +135,17 @@ impl StoreActor {
     }
 
     fn request_page(&self, after: Option<ColdKey>, ctx: &Context<Self>) {
-        let (Some(cold), me) = (self.cold_store(), ctx.address()) else { return };
+        let Some(cold) = self.cold_store() else { return };
+        let me = ctx.address();
         cold.scan(self.core.partitions().collect(), after, Box::new(move |keys| me.do_send(Scanned(keys))));
     }
 
     fn resume_scan(&mut self, last: Option<ColdKey>, ctx: &Context<Self>) {
         if last.is_some() {
-            return self.request_page(last, ctx);
+            self.request_page(last, ctx);
+            return;
         }
+
         let now = self.clock.unix_ms();
         let took_ms = self.cold_gc.started.take().map_or(0, |started| now.saturating_sub(started));
         self.cold_gc.pause_until = now + (took_ms * PAUSE_FACTOR).max(PAUSE_MS_MIN);

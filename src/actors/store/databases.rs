@@ -27,18 +27,23 @@ handlers!(
         let (monotonic, now) = self.clock.both();
         let started = started.unwrap_or(monotonic);
         self.clock.note_progress(started);
+
         let (found, next) = self.core.keys_from(|p| keys.partitions.contains(p), &keys.pattern, from, now);
         MessageResult((found, next.map(|from| KeysFrom { keys, from, started: Some(started) })))
     }
 
     fn handle(self: &mut StoreActor, flush: Flush) -> DeferredReply<Flush> {
-        let executed = self.flush(None, flush);
-        executed.map_or_else(|| DeferredReply::now(Executed::default().in_doubt()), |done| self.after_persist(done))
+        match self.flush(None, flush) {
+            Some(executed) => self.after_persist(executed),
+            None => DeferredReply::now(Executed::default().in_doubt()),
+        }
     }
 
     fn handle(self: &mut StoreActor, FlushIn(database, flush): FlushIn) -> DeferredReply<FlushIn> {
-        let executed = self.flush(database, flush);
-        executed.map_or_else(|| DeferredReply::now(Executed::default().in_doubt()), |done| self.after_persist(done))
+        match self.flush(database, flush) {
+            Some(executed) => self.after_persist(executed),
+            None => DeferredReply::now(Executed::default().in_doubt()),
+        }
     }
 );
 
@@ -49,7 +54,8 @@ pub(super) struct FlushIn(pub(super) Option<u8>, pub(super) Flush);
 
 impl NeedsValues for FlushIn {
     fn refused(&self, text: &'static str) -> Executed {
-        self.1.refused(text)
+        let Self(_, flush) = self;
+        flush.refused(text)
     }
 }
 
@@ -57,19 +63,22 @@ impl StoreActor {
     /// Returns `None` if the flush is refused.
     fn flush(&mut self, database: Option<u8>, flush: Flush) -> Option<Executed> {
         let now = self.clock.unix_ms();
-        if now > flush.begin_by
-            || self.lost_bootstrap.is_some()
-            || self.persistence.as_ref().is_some_and(Persistence::is_failed)
-            || !self.core.stamps_above(flush.above, now)
-        {
+        let has_disk_failed = || self.persistence.as_ref().is_some_and(Persistence::is_failed);
+        if now > flush.begin_by || self.lost_bootstrap.is_some() || has_disk_failed() {
             return None;
         }
+        let has_advanced_clock = self.core.stamps_above(flush.above, now);
+        if !has_advanced_clock {
+            return None;
+        }
+
         // Flushing whole partitions needs no records of format 4. That is safe only on a single node, because
         // another replica may already have keys in other databases.
         let has_databases = self.replicated
             || self.core.formats().contains(Formats::V4)
             || self.view.load().formats().get().contains(Formats::V4);
         let database = database.filter(|database| has_databases || *database != 0);
+
         let mut out = Outbound::default();
         for partition in self.core.partitions().filter(|p| flush.partitions.contains(*p)) {
             if let Some(database) = database {
@@ -78,12 +87,13 @@ impl StoreActor {
                     out.entry(partition.0.into(), &key, record, None, None);
                 }
             } else {
-                let floor = self.core.flush(partition, now);
+                let flush_version = self.core.flush(partition, now);
                 if self.replicated {
-                    out.floor(partition, floor);
+                    out.flush(partition, flush_version);
                 }
             }
         }
+
         if matches!(database, None | Some(0)) {
             self.core.watch_log().record_flush();
         }

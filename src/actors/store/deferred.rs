@@ -69,14 +69,22 @@ impl<M: NeedsValues> DeferredReply<M> {
     }
 
     fn deliver_later(answer: oneshot::Receiver<M::Result>, respond: Box<dyn FnOnce(M::Result)>) {
-        spawn(async { drop(answer.await.map(respond)) });
+        spawn(async {
+            if let Ok(answer) = answer.await {
+                respond(answer);
+            }
+        });
     }
 }
 
 impl<M: NeedsValues> MessageResponse<StoreActor, M> for DeferredReply<M> {
     fn handle(self, _: &mut Context<StoreActor>, to: Option<OneshotSender<M::Result>>) {
-        // The caller may have disconnected.
-        self.deliver(move |answer| drop(to.map(|to| to.send(answer))));
+        self.deliver(move |answer| {
+            if let Some(to) = to {
+                // The caller may have disconnected.
+                let _ = to.send(answer);
+            }
+        });
     }
 }
 

@@ -81,7 +81,9 @@ impl Defrag {
     pub(crate) fn tick(&mut self, store: &mut Store, now: UnixMs) -> Option<UnixMs> {
         let purge = PURGE.get()?;
         let before = std::mem::replace(&mut self.reported_bytes, store.memory_bytes());
+        // The addition wraps too, so this subtracts if the store has shrunk.
         STORED_BYTES.fetch_add(self.reported_bytes.wrapping_sub(before), Ordering::Relaxed);
+
         if now >= self.check_at {
             self.check_at = now + CHECK_EVERY_MS;
             if self.pass.is_some() {
@@ -91,6 +93,7 @@ impl Defrag {
                 self.pass = Some((DefragPass::default(), now));
             }
         }
+
         let (pass, started) = self.pass.as_mut()?;
         match pass.step(store) {
             DefragStep::Pending => return Some(now + STEP_PAUSE_MS),
@@ -103,6 +106,7 @@ impl Defrag {
                 self.check_at = now + (now.saturating_sub(*started) * BACKOFF_FACTOR).max(BACKOFF_MS_MIN);
             }
         }
+
         self.pass = None;
         purge();
         None
@@ -112,6 +116,7 @@ impl Defrag {
         if std::mem::replace(&mut self.checked_bytes, stored_bytes) == stored_bytes {
             return false;
         }
+
         let overhead = resident_bytes().saturating_sub(stored_bytes);
         let has_grown = overhead > self.baseline_bytes + (stored_bytes / 100 * GROWTH_PERCENT).max(GROWTH_BYTES_MIN);
         if has_grown || overhead < self.baseline_bytes {

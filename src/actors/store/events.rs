@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use actix::prelude::*;
 
-use super::StoreActor;
+use super::{StoreActor, is_first_serving};
 use crate::base::counters::Counter;
 use crate::base::limits::KEYSPACE_EVENTS_MAX;
 use crate::base::notify::Classes;
@@ -42,8 +42,9 @@ impl StoreActor {
         if events.is_empty() {
             return;
         }
+
         let view = self.view.load();
-        let coordinates = |key: &[u8]| view.route(Partition::of(key)).serving.first() == Some(&view.me);
+        let coordinates = |key: &[u8]| is_first_serving(&view, Partition::of(key));
         // Events caused by a command are reported by the node that executed it.
         let background = Classes::EXPIRED | Classes::EVICTED;
         events.retain(|event| !event.class.intersects(background) || coordinates(&event.key));

@@ -71,12 +71,14 @@ impl StoreActor {
     fn share_reads(&mut self) {
         let keys = self.core.reads.take();
         let view = self.view.load();
+
         let mut by_peer: VecMap<PeerIx, Vec<Key<'_>>> = VecMap::new();
         for key in &keys {
             for peer in view.route(Partition::of(key)).replicas().filter(|peer| *peer != view.me) {
                 by_peer.entry(peer).or_default().push(Key(key));
             }
         }
+
         for (peer, keys) in by_peer {
             if view.may_answer(peer) {
                 notify_peer(&self.replication, peer, Call::ask(&Ask::Reads(keys)));
@@ -89,11 +91,19 @@ impl StoreActor {
         let partition = Partition::of(key);
         let horizon = self.core.horizon_for(key);
         let view = self.view.load();
-        let floor = self.core.flush_version_for(key);
-        let counts = horizon > floor && is_witness(&view, partition, view.me);
-        let general = if self.core.policy.is_volatile_cache() { self.core.gc_horizon(partition) } else { horizon };
-        let version = if counts && general > floor { general.to_horizon() } else { floor };
-        if counts && horizon > general && view.supports(Feature::VolatileHorizons) {
+        let flush_version = self.core.flush_version_for(key);
+        let horizon_counts = horizon > flush_version && is_witness(&view, partition, view.me);
+
+        // A volatile policy evicts only values with a TTL, so its evictions say nothing about other values.
+        let general_horizon =
+            if self.core.policy.is_volatile_cache() { self.core.gc_horizon(partition) } else { horizon };
+        let version = if horizon_counts && general_horizon > flush_version {
+            general_horizon.to_horizon()
+        } else {
+            flush_version
+        };
+
+        if horizon_counts && horizon > general_horizon && view.supports(Feature::VolatileHorizons) {
             return Some(encode_horizon(horizon, version));
         }
         (version > Version::ZERO).then_some(Entry { version, body: Body::Tombstone })
@@ -113,7 +123,16 @@ impl Local {
 
     /// Applies the reads of another replica, and returns the keys that should be fetched.
     pub(crate) fn apply_reads(&self, shard: usize, keys: Vec<Bytes>) -> Visited<StoreActor, Vec<Bytes>> {
-        visit(&self.stores[shard], |store| keys.into_iter().filter(|key| store.core.apply_read(key)).collect())
+        visit(&self.stores[shard], |store| {
+            let mut to_fetch = Vec::new();
+            for key in keys {
+                let should_fetch = store.core.apply_read(&key);
+                if should_fetch {
+                    to_fetch.push(key);
+                }
+            }
+            to_fetch
+        })
     }
 
     pub(crate) fn retentions(&self, partition: Partition, keys: Vec<Bytes>) -> Visited<StoreActor, Vec<Retention>> {
@@ -133,7 +152,9 @@ handlers!(
     }
 
     fn handle(self: &mut StoreActor, _: MakeRoom, ctx: &mut Context<Self>) {
-        if self.core.make_room() | self.offload() {
+        let made_room = self.core.make_room();
+        let has_offloaded = self.offload();
+        if made_room || has_offloaded {
             ctx.notify_later(MakeRoom, MAKE_ROOM_PAUSE);
         }
         self.notify();

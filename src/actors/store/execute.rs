@@ -1,6 +1,6 @@
 //! Executes one operation of a batch, and queues its writes, hook events and reply for replication.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -19,36 +19,42 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{DISK_FULL, KeyLocation, adds_data};
 
 impl StoreActor {
-    /// Executes operation `n` of `batch`.
+    /// Executes operation `index` of `batch`.
     #[inline(always)]
     pub(super) fn execute_one(
         &mut self,
-        n: usize,
+        index: usize,
         location: KeyLocation,
         batch: &Execute,
         now: UnixMs,
         replies: &mut ReplyBuf,
         out: &mut Outbound,
     ) {
-        let op = &batch.ops[n];
+        let op = &batch.ops[index];
         if self.core.scripts.is_postponed {
             return replies.reply(ReplyRef::Error(RERUN.into()));
         }
         if is_idle_op(op) {
             return self.reply_idle(&op.key, replies);
         }
+
         if self.core.invalidated().is_enabled {
             self.invalidate_if_failed_over(op);
         }
-        let has_id = batch.requests.get(n).is_some_and(Option::is_some);
+
+        let has_id = batch.requests.get(index).is_some_and(Option::is_some);
         let may_refuse = self.read_only || self.core.is_disk_full;
         if has_id || self.must_queue(op) || batch.grounds.is_some() || may_refuse || self.core.may_be_observed(op) {
-            return self.execute_tracked(n, location, batch, now, replies, out);
+            return self.execute_tracked(index, location, batch, now, replies, out);
         }
+
         self.core.execute_at(location, op, now, replies, &mut |key, entry| {
             self.blocked.note_write(key);
-            if self.replicated && !out.defer_if_large(n as u32, key, entry) {
-                out.entry(n as u32, key, entry, None, None);
+            if self.replicated {
+                let is_deferred = out.defer_if_large(index as u32, key, entry);
+                if !is_deferred {
+                    out.entry(index as u32, key, entry, None, None);
+                }
             }
         });
     }
@@ -57,86 +63,119 @@ impl StoreActor {
     #[inline(never)]
     fn execute_tracked(
         &mut self,
-        n: usize,
+        index: usize,
         location: KeyLocation,
         batch: &Execute,
         now: UnixMs,
         replies: &mut ReplyBuf,
         out: &mut Outbound,
     ) {
-        let op = &batch.ops[n];
-        let number = n as u32;
-        let request = batch.requests.get(n).copied().flatten();
-        if let Some(done) = request.and_then(|request| self.earlier_result(batch, &request, now)) {
+        let op = &batch.ops[index];
+        let number = index as u32;
+        let request = batch.requests.get(index).copied().flatten();
+
+        if let Some(earlier) = request.and_then(|request| self.earlier_result(batch, &request, now)) {
             if self.read_only {
                 return replies.reply(ReplyRef::Error(persistence::IN_DOUBT.into()));
             }
-            replies.push_encoded(done.reply.clone(), done.kind);
-            return self.counters.inc(Counter::OpsDeduplicated);
-        } else if self.read_only && op.act.writes() {
+            replies.push_encoded(earlier.reply.clone(), earlier.kind);
+            self.counters.inc(Counter::OpsDeduplicated);
+            return;
+        }
+
+        if self.read_only && op.act.writes() {
             return replies.reply(ReplyRef::Error(persistence::READ_ONLY.into()));
         }
         // A transaction was checked as a whole.
         let is_single = !batch.together && batch.holder().is_none();
         if is_single && self.core.is_disk_full && adds_data(op) {
             return replies.reply(ReplyRef::Error(DISK_FULL.into()));
-        } else if is_single && self.must_queue(op) {
+        }
+        if is_single && self.must_queue(op) {
             return replies.push_null_array();
         }
+
         let is_observed = self.core.may_be_observed(op);
-        let existed = match if is_observed { self.core.begin_observed(op, now) } else { Ok(false) } {
+        let observation = if is_observed { self.core.begin_observed(op, now) } else { Ok(false) };
+        let existed = match observation {
             Ok(existed) => existed,
             Err(error) => return replies.reply(ReplyRef::Error(error.into())),
         };
-        let mut counted =
-            batch.grounds.as_ref().map(|quorum| quorum.counted(n, self.core.version_located(location, &op.key)));
-        let reply_at = replies.replies();
+
+        let mut quorum_meta =
+            batch.grounds.as_ref().map(|quorum| quorum.write_meta(index, self.core.version_located(location, &op.key)));
+        let reply_index = replies.replies();
         let mut writes = SmallVec::<[(Bytes, Entry); 1]>::new();
         self.core.execute_at(location, op, now, replies, &mut |key, entry| {
             self.blocked.note_write(key);
             let key = share(&op.key, key, &mut self.arena);
-            writes.push((key, entry.to_entry_with(|value| share(&op.value, value, &mut self.arena))));
+            let entry = entry.to_entry_with(|value| share(&op.value, value, &mut self.arena));
+            writes.push((key, entry));
         });
+
         let is_single_write =
             matches!(&writes[..], [(key, _)] if *key == op.key) && generic::other_stored_keys(op).next().is_none();
         // The final version of each written key, unless that is obvious or the operation needs no quorum.
-        let mut written: BTreeMap<&[u8], Version> = BTreeMap::new();
-        if counted.is_some() && !is_single_write {
-            written.extend(writes.iter().map(|(key, entry)| (&key[..], entry.version)));
-            if generic::stored_keys(op).any(|key| !written.contains_key(&key[..])) {
-                let read = |key: &[u8]| if written.contains_key(key) { Version::ZERO } else { self.core.version(key) };
-                out.read.extend(generic::stored_keys(op).map(|key| (number, read(&key))));
-            }
+        let mut final_versions: BTreeMap<&[u8], Version> = BTreeMap::new();
+        if quorum_meta.is_some() && !is_single_write {
+            final_versions.extend(writes.iter().map(|(key, entry)| (&key[..], entry.version)));
+            self.record_reads(number, op, &final_versions, out);
         }
+
         // An operation that changed nothing is safe to repeat.
         let Some((_, last)) = writes.last() else { return };
         if is_observed {
             self.report_writes(number, op, &writes, existed, now, out);
         }
+
         let outcome = request.map(|request| {
-            let kind = replies.kind(reply_at).expect("every operation has one reply");
-            let reply: SmallVec<[&[u8]; 2]> = replies.slices(reply_at..reply_at + 1).collect();
-            (request, self.recent.outcome(kind, &reply, if self.replicated { last.version } else { Version::ZERO }))
+            let kind = replies.kind(reply_index).expect("every operation has one reply");
+            let reply: SmallVec<[&[u8]; 2]> = replies.slices(reply_index..reply_index + 1).collect();
+            let version = if self.replicated { last.version } else { Version::ZERO };
+            (request, self.recent.outcome(kind, &reply, version))
         });
-        for (key, entry) in writes.iter().filter(|_| self.replicated) {
+
+        let writes_to_send = if self.replicated { &writes[..] } else { &[] };
+        for (key, entry) in writes_to_send {
             // Replicate the reply with the last entry, so that the next coordinator can answer a retry.
-            let answered = outcome.as_ref().filter(|_| entry.version == last.version);
-            let answered =
-                answered.map(|(request, done)| CachedReply { request: *request, kind: done.kind, reply: &done.reply });
-            let counted = counted.as_mut().map(|counted| {
-                let base =
-                    if *key == op.key { std::mem::replace(&mut counted.base, entry.version) } else { Version::ZERO };
-                QuorumWriteMeta { base, ..*counted }
-            });
-            out.entry(number, key, entry.as_ref(), answered, counted);
-            if let Some(counted) = counted {
-                self.leases.record_write(key, counted.link(), entry.version);
-                out.written.pop_if(|_| !is_single_write && written[&key[..]] != entry.version);
+            let cached_reply = match &outcome {
+                Some((request, outcome)) if entry.version == last.version => {
+                    Some(CachedReply { request: *request, kind: outcome.kind, reply: &outcome.reply })
+                }
+                _ => None,
+            };
+            let Some(next_meta) = &mut quorum_meta else {
+                out.entry(number, key, entry.as_ref(), cached_reply, None);
+                continue;
+            };
+
+            // Each write to the operation's own key is the base of the next one. Other keys have no base.
+            let base =
+                if *key == op.key { std::mem::replace(&mut next_meta.base, entry.version) } else { Version::ZERO };
+            let meta = QuorumWriteMeta { base, ..*next_meta };
+            out.entry(number, key, entry.as_ref(), cached_reply, Some(meta));
+            self.leases.record_write(key, meta.link(), entry.version);
+
+            let is_overwritten = !is_single_write && final_versions[&key[..]] != entry.version;
+            if is_overwritten {
+                out.written.pop();
             }
         }
+
         if let Some((request, outcome)) = outcome {
             self.recent.remember(request, outcome, now);
         }
+    }
+
+    /// Adds the versions that `op` has read to [`Outbound::read`], unless it has written all of its keys.
+    #[inline]
+    fn record_reads(&self, number: u32, op: &Op, written: &BTreeMap<&[u8], Version>, out: &mut Outbound) {
+        if generic::stored_keys(op).all(|key| written.contains_key(&key[..])) {
+            return;
+        }
+
+        let version_read = |key: &[u8]| if written.contains_key(key) { Version::ZERO } else { self.core.version(key) };
+        out.read.extend(generic::stored_keys(op).map(|key| (number, version_read(&key))));
     }
 
     /// Reports each changed key once. Events precede their writes, so that a replica with the write also has them.
@@ -150,7 +189,7 @@ impl StoreActor {
         out: &mut Outbound,
     ) {
         let runs_hooks = !matches!(op.act, OpKind::System { .. });
-        let keys: std::collections::BTreeSet<&Bytes> =
+        let keys: BTreeSet<&Bytes> =
             writes.iter().map(|(key, _)| key).filter(|key| self.core.is_observed(key)).collect();
         for key in keys {
             self.core.report_write(key, existed || *key != op.key, runs_hooks, now, &mut |key, job| {

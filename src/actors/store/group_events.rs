@@ -22,10 +22,14 @@ impl StoreActor {
         let Some(shared) = &self.watchers.listeners else { return };
         let classes = self.core.event_classes();
         let is_tracking = self.watchers.invalidations.log.is_active();
+
         let old = shared.load();
-        if std::mem::take(&mut self.core.watch_log().prefixes_changed)
-            || (classes, is_tracking, self.core.hooks().revision) != (old.classes, old.is_tracking, old.hooks.revision)
-        {
+        let prefixes_changed = std::mem::take(&mut self.core.watch_log().prefixes_changed);
+        let is_outdated = prefixes_changed
+            || classes != old.classes
+            || is_tracking != old.is_tracking
+            || self.core.hooks().revision != old.hooks.revision;
+        if is_outdated {
             let watched = self.core.watch_log().prefixes();
             let hooks = self.core.hooks().clone();
             shared.store(Arc::new(Listeners { classes, watched, is_tracking, hooks }));
@@ -42,19 +46,21 @@ handlers!(
 
     fn handle(self: &mut StoreActor, GroupEvents(events): GroupEvents) {
         let watching = self.core.watch_log();
-        let tracking = &mut self.watchers.invalidations.log;
         for change in events.changes {
             watching.push_change(change);
         }
         if let Some(gap) = events.gap {
             watching.record_gap(gap);
         }
+
+        let tracking = &mut self.watchers.invalidations.log;
         for key in &events.invalidated {
             tracking.push_key(key);
         }
         if events.invalidates_all {
             tracking.record_flush();
         }
+
         self.wake_watchers();
         self.send_events(events.notifications);
         self.core.scripts.messages.extend(events.messages);

@@ -22,9 +22,11 @@ handlers!(
         let has_changed = decided
             .iter()
             .any(|(key, version)| self.core.has_immutable_value(key, now) && self.core.version(key) != *version);
-        let executed: DeferredReply<Execute> = match has_changed {
-            true => DeferredReply::now(Executed { late: true, ..Executed::default() }),
-            false => self.handle(batch, ctx),
+
+        let executed: DeferredReply<Execute> = if has_changed {
+            DeferredReply::now(Executed { late: true, ..Executed::default() })
+        } else {
+            self.handle(batch, ctx)
         };
         executed.deliver(move |executed| drop(to.send(executed)));
     }

@@ -34,6 +34,7 @@ impl StoreActor {
         let view = self.view.load();
         let log = &mut self.watchers.invalidations.log;
         let changes = self.core.invalidated();
+
         let keys = changes.keys.drain(..).filter(|key| coordinates(&view, Partition::of(key)));
         for key in keys {
             log.push_key(&key);
@@ -41,19 +42,24 @@ impl StoreActor {
         if changes.flushed.drain(..).any(|partition| coordinates(&view, partition)) {
             log.record_flush();
         }
+
         log.tick(self.clock.unix_ms());
         changes.is_enabled = log.is_active();
     }
 
+    /// Invalidates all keys if a new view has changed the partitions that this shard coordinates.
     fn follow_coordinated(&mut self) {
         let view = self.view.load();
         let state = &mut self.watchers.invalidations;
-        if state.view.as_ptr() != Arc::as_ptr(&view) {
-            state.view = Arc::downgrade(&view);
-            let coordinated = self.core.partitions().filter(|partition| coordinates(&view, *partition)).collect();
-            if std::mem::replace(&mut state.coordinated, coordinated) != state.coordinated {
-                state.log.record_flush();
-            }
+        if state.view.as_ptr() == Arc::as_ptr(&view) {
+            return;
+        }
+        state.view = Arc::downgrade(&view);
+
+        let coordinated: Vec<_> = self.core.partitions().filter(|partition| coordinates(&view, *partition)).collect();
+        if coordinated != state.coordinated {
+            state.coordinated = coordinated;
+            state.log.record_flush();
         }
     }
 
@@ -64,6 +70,7 @@ impl StoreActor {
         if self.watchers.invalidations.is_local_read {
             return;
         }
+
         self.follow_coordinated();
         if !is_system(&op.key) && !coordinates(&self.view.load(), Partition::of(&op.key)) {
             for key in generic::stored_keys(op) {

@@ -7,7 +7,7 @@ use actix::MailboxError;
 use tokio::sync::Notify;
 
 use super::shards::{Gone, Local};
-use super::{Outbound, StoreActor};
+use super::{Outbound, StoreActor, is_first_serving};
 use crate::actors::runtime::visit::visit;
 use crate::base::hlc::UnixMs;
 use crate::base::level::Level;
@@ -20,13 +20,17 @@ use crate::storage::jobs::finished::Policies;
 use crate::storage::jobs::{DueJob, DuePolicy, JobStats};
 use crate::storage::values::field_expiry::{Cursor, ExpiredFields};
 
-/// Wakes the scheduler once, for a job that is due before the given time.
-pub(super) struct Alarm(UnixMs, Arc<Notify>);
+/// Wakes the scheduler once, for a job that is due before its next poll.
+pub(super) struct Alarm {
+    next_poll: UnixMs,
+    wake: Arc<Notify>,
+}
 
 /// This node's current part in a partition.
 pub(crate) fn role(view: &View, partition: Partition) -> Role {
     let route = view.route(partition);
     let has_quorum = || route.required(Level::Quorum).is_met_by(&|peer| view.is_alive(*peer));
+
     if !route.replicas().any(|peer| peer == view.me) {
         Role::None
     } else if !route.holders.contains(&view.me) || view.standby.yields(view.me, route) || !has_quorum() {
@@ -49,9 +53,10 @@ impl StoreActor {
         self.announce_chunks();
         self.wake_watchers();
         self.wake_blocked(now);
+
         let due = self.core.system.take_new_due();
-        if let Some(Alarm(_, wake)) = self.scheduler_alarm.take_if(|Alarm(before, _)| due < *before) {
-            wake.notify_one();
+        if let Some(alarm) = self.scheduler_alarm.take_if(|alarm| due < alarm.next_poll) {
+            alarm.wake.notify_one();
         }
     }
 
@@ -67,13 +72,13 @@ impl StoreActor {
 
     fn coordinates(&self) -> impl Fn(Partition) -> bool + use<> {
         let view = self.view.load();
-        move |partition| view.route(partition).serving.first() == Some(&view.me)
+        move |partition| is_first_serving(&view, partition)
     }
 
     fn report_expiries(&mut self, now: UnixMs) {
         let view = self.view.load();
         let mut out = Outbound::default();
-        self.core.watch_expiries(|key| view.route(Partition::of(key)).serving.first() == Some(&view.me));
+        self.core.watch_expiries(|key| is_first_serving(&view, Partition::of(key)));
         self.core.report_expiries(|p| role(&view, p), now, &mut |key, job| out.side_effect(0, key, job));
         self.replicate(out, Level::One, ReplyBuf::default());
     }
@@ -88,7 +93,7 @@ impl Local {
     ) -> Result<Vec<(Vec<(String, Vec<DueJob>)>, UnixMs)>, Gone> {
         self.visit_all(move |store| {
             let (jobs, next) = store.core.due_jobs(&*policy, store.clock.unix_ms());
-            store.scheduler_alarm = Some(Alarm(next, wake));
+            store.scheduler_alarm = Some(Alarm { next_poll: next, wake });
             (jobs, next)
         })
         .await
@@ -117,9 +122,9 @@ impl Local {
     /// One page of the jobs or routes on this node.
     pub(crate) async fn list_jobs(&self, query: &Query) -> Result<Vec<Position>, Gone> {
         let asked = query.clone();
-        let all =
-            BTreeSet::from_iter(self.visit_all(move |store| store.core.list_jobs(&asked)).await?.into_iter().flatten());
-        Ok(all.into_iter().take(query.limit).collect())
+        let pages = self.visit_all(move |store| store.core.list_jobs(&asked)).await?;
+        let sorted: BTreeSet<_> = pages.into_iter().flatten().collect();
+        Ok(sorted.into_iter().take(query.limit).collect())
     }
 
     /// Counts the jobs that this node coordinates, so that the sum over all nodes counts each job once.

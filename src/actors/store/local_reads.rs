@@ -40,9 +40,11 @@ handlers!(
         let declined = self.take_evicted(&mut ops);
         self.counters.add(Counter::LocalReads, ops.len() as u64);
         let batch = Execute::at_one(ops, false, wire, deadline);
+
         self.watchers.invalidations.is_local_read = true;
         let executed = self.fetch_and_execute(batch, ctx);
         self.watchers.invalidations.is_local_read = false;
+
         executed.deliver(move |executed| drop(to.send(ReplicaReplies { replies: executed.replies, declined })));
     }
 );
@@ -51,18 +53,21 @@ impl StoreActor {
     /// Removes the reads of absent keys that their coordinators may still have.
     fn take_evicted(&mut self, ops: &mut Vec<Op>) -> VecDeque<Option<Op>> {
         let mut declined = VecDeque::new();
-        let mut index = 0;
-        if self.core.policy.is_cache() || self.core.counters().count(Counter::Evicted) > 0 {
-            ops.retain(|op| {
-                let may_be_evicted = self.core.has_evicted(Partition::of(&op.key)) && self.core.is_unknown(&op.key);
-                if may_be_evicted {
-                    declined.resize(index, None);
-                    declined.push_back(Some(op.clone()));
-                }
-                index += 1;
-                !may_be_evicted
-            });
+        let evicts = self.core.policy.is_cache() || self.core.counters().count(Counter::Evicted) > 0;
+        if !evicts {
+            return declined;
         }
+
+        let mut index = 0;
+        ops.retain(|op| {
+            let may_be_evicted = self.core.has_evicted(Partition::of(&op.key)) && self.core.is_unknown(&op.key);
+            if may_be_evicted {
+                declined.resize(index, None);
+                declined.push_back(Some(op.clone()));
+            }
+            index += 1;
+            !may_be_evicted
+        });
         declined
     }
 }

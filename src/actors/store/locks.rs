@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::deferred::{NeedsValues, ReplyState};
-use super::{DeferredReply, Execute, Executed, LATE, Restamp, StoreActor};
+use super::{DeferredReply, Execute, Executed, LATE, Restamp, StoreActor, is_first_serving};
 use crate::base::id::RequestId;
 use crate::base::lock::{LockActivity, LockMode, SlotSet};
 use crate::base::op::Op;
@@ -37,6 +37,7 @@ pub(super) struct Locks {
     expired: VecDeque<RequestId>,
 }
 
+/// A request that waits in the lock table.
 enum Work {
     Lock(Lock),
     Execute(Execute, oneshot::Sender<Executed>),
@@ -92,11 +93,14 @@ handlers!(
         let kind = if lock.is_local { ClaimKind::LocalLock } else { ClaimKind::RemoteLock };
         let mut claim = Claim::new(Some(*holder), *mode, std::mem::take(slots), kind);
         claim.age = lock.age;
-        let is_admitted = self.locks.table.admits(&claim) || {
+
+        let mut is_admitted = self.locks.table.admits(&claim);
+        if !is_admitted {
             // Waiting for the next tick on each shard in turn would add up.
             self.expire(self.locks.table.overdue(&claim));
-            self.locks.table.admits(&claim)
-        };
+            is_admitted = self.locks.table.admits(&claim);
+        }
+
         if is_admitted {
             self.grant(&claim, lock);
         } else if *waits {
@@ -105,7 +109,8 @@ handlers!(
     }
 
     fn handle(self: &mut StoreActor, Renew(holder, slots): Renew) -> bool {
-        self.locks.table.renew(holder, &slots) && !self.has_lock_expired(holder)
+        let is_held = self.locks.table.renew(holder, &slots);
+        is_held && !self.has_lock_expired(holder)
     }
 
     fn handle(self: &mut StoreActor, CopyUnlocked(key): CopyUnlocked) -> MessageResult<CopyUnlocked> {
@@ -152,6 +157,7 @@ impl StoreActor {
         if self.locks.table.admits(&claim) {
             return ControlFlow::Continue(batch);
         }
+
         let (reply, executed) = oneshot::channel();
         self.locks.table.wait(claim, Work::Execute(batch, reply));
         ControlFlow::Break(DeferredReply(ReplyState::Later(executed)))
@@ -174,24 +180,31 @@ impl StoreActor {
         slots.into()
     }
 
+    /// Takes the locks of an admitted claim, and sends the driver the state of its keys.
     fn grant(&mut self, claim: &Claim, Lock { request, is_local, to, .. }: Lock) {
         if to.is_closed() {
             return;
         }
+
         let view = self.view.load();
         let now = self.clock.unix_ms();
         self.locks.table.grant(request.holder, claim);
         if claim.mode != LockMode::Read {
             view.lock_activity.set(&claim.slots, LockActivity::LOCKED);
         }
+
         let mut keys: Vec<_> = request.keys.iter().map(|key| self.describe(key, is_local, now)).collect();
         for (key, (state, _)) in request.keys.into_iter().zip(&mut keys) {
-            let coordinates = view.route(Partition::of(&key)).serving.first() == Some(&view.me);
-            if coordinates && self.core.keep_for_commit(&key, now) {
+            if !is_first_serving(&view, Partition::of(&key)) {
+                continue;
+            }
+            let is_kept = self.core.keep_for_commit(&key, now);
+            if is_kept {
                 state.must_be_read = self.core.is_cold(&key).is_some();
                 self.locks.kept.entry(request.holder).or_default().push(key);
             }
         }
+
         self.update_limits();
         let capacity = self.core.capacity(self.read_only);
         // A driver that has given up releases its locks.
@@ -207,14 +220,16 @@ impl StoreActor {
             lacks_event_memory: self.core.lacks_event_memory(key),
             must_be_read: false,
         };
-        (state, if copies && version.is_some() { self.core.copy_value(key) } else { None })
+        let copy = if copies && state.is_live { self.core.copy_value(key) } else { None };
+        (state, copy)
     }
 
     fn release(&mut self, holder: RequestId) {
         if let Some((LockMode::Write | LockMode::Flush, slots)) = self.locks.table.release(holder) {
             self.view.load().lock_activity.set(&slots, self.clock.unix_us());
         }
-        for key in self.locks.kept.remove(&holder).iter().flatten() {
+        let kept_keys = self.locks.kept.remove(&holder).unwrap_or_default();
+        for key in &kept_keys {
             self.core.drop_kept(key);
         }
     }
@@ -223,10 +238,12 @@ impl StoreActor {
     /// fails the batches whose deadline precedes `now`.
     fn resume_lock_waiters(&mut self, released: Option<RequestId>, now: Option<Instant>, ctx: &mut Context<Self>) {
         let mut queue = self.locks.table.take_queue();
+
         // Batches finish at once and their leases are short, so they run before waiting transactions.
         let table = &self.locks.table;
         let can_pass = |waiter: &mut Waiter<Work>| waiter.claim.kind == ClaimKind::Batch && table.admits(&waiter.claim);
         let passing: Vec<_> = queue.extract_if(.., can_pass).collect();
+
         for waiter in passing.into_iter().chain(queue) {
             match waiter.work {
                 Work::Lock(_) if waiter.claim.holder == released || waiter.is_abandoned() => {}

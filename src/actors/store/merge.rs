@@ -14,49 +14,57 @@ use crate::storage::{Applied, Incoming, KeyLocation, PREFETCH_BATCH, lease_ms};
 
 impl StoreActor {
     pub(super) fn merge_one(&mut self, record: &Record, now: UnixMs) -> MergeResult {
-        let (key, entry, answered, counted, known) = match record {
+        let (key, entry, answered, quorum_meta, is_known) = match record {
             Record::Entry { key, entry, answered, counted } => (key, entry, answered, *counted, false),
             Record::Known { key, entry, answered } => (key, entry, answered, None, true),
             Record::Floor { partition, version } => {
                 return MergeResult::of(self.core.apply_flush(*partition, *version, now));
             }
         };
+
         let answered =
             answered.as_deref().map(|(request, kind, reply)| CachedReply { request: *request, kind: *kind, reply });
-        self.merge_entry(&self.core.incoming(key, entry), answered, counted, known, now)
+        self.merge_entry(&self.core.incoming(key, entry), answered, quorum_meta, is_known, now)
     }
 
+    /// Merges an entry, and caches the reply that came with it. `is_known` is set for a [`Record::Known`].
     fn merge_entry(
         &mut self,
         incoming: &Incoming<'_>,
         answered: Option<CachedReply<'_>>,
-        counted: Option<QuorumWriteMeta>,
-        known: bool,
+        quorum_meta: Option<QuorumWriteMeta>,
+        is_known: bool,
         now: UnixMs,
     ) -> MergeResult {
         let Incoming { key, entry, .. } = *incoming;
-        if let Err(result) = self.check_merge(key, entry.version, counted, now) {
+        if let Err(result) = self.check_merge(key, entry.version, quorum_meta, now) {
             return result;
         }
+
         // A coordinator with a recent lease has just read a quorum, so its write may bypass the GC watermark. Other
         // writes may be delayed and could resurrect a deleted key.
         let recent_ms = || lease_ms(self.leases.round_trip) + CLOCK_AHEAD_MAX.as_millis() as u64;
         let is_recent = |ballot: Version| ballot.unix_ms() + recent_ms() > now;
-        let check_fence = !(known || counted.and_then(|counted| counted.lease).is_some_and(is_recent));
+        let has_recent_lease = || quorum_meta.and_then(|meta| meta.lease).is_some_and(is_recent);
+        let check_fence = !is_known && !has_recent_lease();
         let Some(applied) = self.core.merge_incoming(incoming, check_fence, now) else {
             return MergeResult::Refused(Refusal::Missing);
         };
+
         self.note_merge_for_blocked(key);
-        if let (Applied::Newer, Some(counted)) = (applied, counted) {
-            self.leases.record_write(key, counted.link(), entry.version);
+        if let (Applied::Newer, Some(quorum_meta)) = (applied, quorum_meta) {
+            self.leases.record_write(key, quorum_meta.link(), entry.version);
         }
+
+        // If the entry is a database flush that left newer keys, the sender flushes again above them.
         if applied == Applied::Newer
-            && !known
+            && !is_known
             && let Some(newest) = self.core.newer_than_flush(key)
         {
             return MergeResult::Newer(newest);
         }
-        let is_included = matches!(applied, Applied::Stale(_)) && self.was_overtaken(key, entry, counted);
+
+        let is_included = matches!(applied, Applied::Stale(_)) && self.was_overtaken(key, entry, quorum_meta);
         let result = if is_included { MergeResult::Accepted } else { MergeResult::of(applied) };
         if let (MergeResult::Accepted, Some(CachedReply { request, kind, reply })) = (&result, answered) {
             // The peer's reply may exceed the local size limit for cached replies.
@@ -66,16 +74,25 @@ impl StoreActor {
         result
     }
 
-    /// Returns true if a nearly exhausted disk should store the record. A value is stored only if another replica is out
-    /// of space too, so that the quorum may need this one. It must either be no larger than the present one, as after a
-    /// pop, or fit a small allowance: a coordinator can neither read nor delete a key whose last write it has missed.
+    /// Returns true if a nearly exhausted disk should store the record.
+    ///
+    /// A value is stored only if another replica is out of space too, so that the quorum may need this one. It must
+    /// either be no larger than the present one, as after a pop, or fit a small allowance: a coordinator can neither
+    /// read nor delete a key whose last write it has missed.
     fn admits_without_room(&self, record: &Record) -> bool {
         let (Record::Entry { key, entry, .. } | Record::Known { key, entry, .. }) = record else { return true };
         let Body::Live { value, .. } = &entry.body else { return true };
-        let present = self.core.memory_of(key);
-        self.view.load().standby.has_peers_behind()
-            && (present > 0 && (value.len() <= present || is_system(key))
-                || self.persistence.as_ref().is_some_and(|disk| disk.admit_missed_write(key.len() + value.len())))
+        if !self.view.load().standby.has_peers_behind() {
+            return false;
+        }
+
+        let present_bytes = self.core.memory_of(key);
+        if present_bytes > 0 && (value.len() <= present_bytes || is_system(key)) {
+            return true;
+        }
+
+        let Some(persistence) = &self.persistence else { return false };
+        persistence.admit_missed_write(key.len() + value.len())
     }
 
     fn note_result(&self, number: u32, result: MergeResult, merged: &mut Merged) {
@@ -104,27 +121,30 @@ handlers!(
             Ok(merge) => merge,
             Err(deferred) => return deferred,
         };
+
         let now = self.clock.unix_ms();
         let mut merged = Merged::default();
         if let Some(persistence) = &self.persistence {
-            merged.numbers = records.iter().map(|(n, _)| *n).collect();
+            merged.numbers = records.iter().map(|(number, _)| *number).collect();
             if persistence.is_failed() {
-                merged.refused = merged.numbers.iter().map(|n| (*n, Refusal::Disk)).collect();
+                merged.refused = merged.numbers.iter().map(|number| (*number, Refusal::Disk)).collect();
                 return self.after_persist(merged);
             }
         }
+
         let only_deletes = self.persistence.as_ref().is_some_and(|persistence| persistence.room() == Room::Critical);
         let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
         self.core.sync_memory();
         for records in records.chunks(PREFETCH_BATCH) {
             self.core.prefetch_keys(records.iter().filter_map(|(_, record)| record.key()), &mut buffer);
-            for (n, record) in records {
+            for (number, record) in records {
                 let is_refused = only_deletes && !self.admits_without_room(record);
                 let result =
                     if is_refused { MergeResult::Refused(Refusal::Disk) } else { self.merge_or_fetch(record, now) };
-                self.note_result(*n, result, &mut merged);
+                self.note_result(*number, result, &mut merged);
             }
         }
+
         self.after_merge(now);
         self.finish_merge(records, merged, ctx)
     }
@@ -135,12 +155,14 @@ handlers!(
         if !frame.owned.is_empty() || is_fetching || self.read_only || self.core.is_disk_full {
             return Handler::<Merge>::handle(self, frame.into_owned(), ctx);
         }
+
         let now = self.clock.unix_ms();
         let payload = &frame.payload[..];
         let mut merged = Merged::default();
         if self.persistence.is_some() {
             merged.numbers = frame.plain.iter().map(|record| record.number).collect();
         }
+
         let mut located = smallvec::SmallVec::<[Incoming<'_>; PREFETCH_BATCH]>::new();
         for records in frame.plain.chunks(PREFETCH_BATCH) {
             located.clear();
@@ -151,11 +173,13 @@ handlers!(
             }));
             self.leases.prefetch(located.iter().map(|incoming| incoming.key));
             self.core.prefetch_incoming(&located);
+
             for (record, incoming) in records.iter().zip(&located) {
                 let result = self.merge_entry(incoming, record.answered(payload), record.counted, false, now);
                 self.note_result(record.number, result, &mut merged);
             }
         }
+
         self.after_merge(now);
         // A plain record needs no base, so none has to be kept for a second attempt.
         self.finish_merge(Vec::new(), merged, ctx)

@@ -45,18 +45,20 @@ impl MergeFrame {
 
     /// Adds a record, which must have been decoded from the payload.
     pub(crate) fn push(&mut self, number: u32, partition: Partition, record: &RecordRef<'_>) {
-        let range = |part: &[u8]| {
-            let start = part.as_ptr().addr() - self.payload.as_ptr().addr();
-            start..start + part.len()
+        // The record's slices point into the payload, so their addresses give their offsets.
+        let range_of = |slice: &[u8]| {
+            let start = slice.as_ptr().addr() - self.payload.as_ptr().addr();
+            start..start + slice.len()
         };
+
         match *record {
             RecordRef::Entry { key, entry, answered, counted } if self.owned.is_empty() && is_plain(entry) => {
                 let live = match entry.body {
-                    BodyRef::Live { value, deadline, marks } => Some((range(value), deadline, marks)),
+                    BodyRef::Live { value, deadline, marks } => Some((range_of(value), deadline, marks)),
                     BodyRef::Tombstone => None,
                 };
-                let answered = answered.map(|cached| (cached.request, cached.kind, range(cached.reply)));
-                let key = range(key);
+                let answered = answered.map(|cached| (cached.request, cached.kind, range_of(cached.reply)));
+                let key = range_of(key);
                 let version = entry.version;
                 self.plain.push(PlainRecord { number, partition, counted, key, version, live, answered });
             }

@@ -24,7 +24,7 @@ use crate::base::arena::Arena;
 use crate::base::counters::{Counter, Counters};
 use crate::base::error::{FROZEN, Kind, LOCK_EXPIRED, RequestError};
 use crate::base::feature::Feature;
-use crate::base::hlc::Version;
+use crate::base::hlc::{UnixMs, Version};
 use crate::base::level::Level;
 use crate::base::limits::SYNC_BYTES_PER_FRAME;
 use crate::base::reply::{LATE, ReplyRef, ReplySink};
@@ -215,17 +215,20 @@ impl StoreActor {
                 out.entry(op, &key, entry, None, None);
             }
         }
-        let counts = level != Level::One;
+
         let read = out.read;
         if out.records.is_empty() {
             return Executed { replies, read, ..Executed::default() };
         }
-        let (commit, committed) = if counts { Some(oneshot::channel()).unzip() } else { (None, None) };
-        let written = if counts { out.written } else { Vec::new() };
+
+        let awaits_replicas = level != Level::One;
+        let (commit, committed) = awaits_replicas.then(oneshot::channel).unzip();
+        let written = if awaits_replicas { out.written } else { Vec::new() };
         self.replication.do_send(Replicate { bytes: out.bytes, records: out.records, level, commit });
         Executed { replies, commit: committed, written, read, late: false }
     }
 
+    /// Runs one step of each kind of background work, and schedules the next tick for the earliest that is due.
     fn tick(&mut self, ctx: &mut Context<Self>) {
         self.core.wall = self.clock.wall_offset();
         let tick = self.core.tick(self.clock.unix_ms());
@@ -234,14 +237,20 @@ impl StoreActor {
         self.update_jobs(self.clock.unix_ms());
         self.notify();
         self.expiry_late_ms = tick.late_ms_max;
+
         let now = self.clock.unix_ms();
-        let page = self.persistence.as_mut().and_then(|persistence| persistence.tick(&mut self.core, now));
+        let page_due = match &mut self.persistence {
+            Some(persistence) => persistence.tick(&mut self.core, now),
+            None => None,
+        };
         self.offload();
         self.collect_cold_garbage(now, ctx);
-        let defrag = self.defrag.tick(&mut self.core, now);
-        let has_work = self.maintain_indexes(now, ctx) || self.core.has_expiries(now);
-        let next = tick.next.into_iter().chain(page).chain(defrag).chain(has_work.then_some(now)).min();
-        let pause_ms = next.map_or(TICK_EVERY_MS, |at| at.saturating_sub(now).clamp(1, TICK_EVERY_MS));
+        let defrag_due = self.defrag.tick(&mut self.core, now);
+        let has_index_work = self.maintain_indexes(now, ctx);
+
+        let has_work = has_index_work || self.core.has_expiries(now);
+        let next_due = [tick.next, page_due, defrag_due, has_work.then_some(now)].into_iter().flatten().min();
+        let pause_ms = next_due.map_or(TICK_EVERY_MS, |due| due.saturating_sub(now).clamp(1, TICK_EVERY_MS));
         ctx.run_later(Duration::from_millis(pause_ms), Self::tick);
     }
 }
@@ -254,6 +263,7 @@ impl Actor for StoreActor {
         let clock = self.clock;
         self.core.wall = clock.wall_offset();
         self.core.scripts.clock = Some(Box::new(move || clock.unix_us()));
+
         // Each timer is polled whenever a message wakes the actor.
         ctx.run_interval(eviction::TICK, |store, ctx| {
             store.tick_eviction(ctx);
@@ -262,6 +272,7 @@ impl Actor for StoreActor {
         });
         ctx.run_interval(blocking::SWEEP_EVERY, Self::sweep_blocked);
         ctx.run_interval(self.clock.round_trip.tick(locks::TICK), Self::tick_locks);
+
         crate::storage::release_large_by(crate::actors::runtime::lazy_free::release);
         if self.persistence.is_some() {
             // Recovered data may have other replicas, so deletes must leave tombstones from the start.
@@ -283,6 +294,7 @@ handlers!(
 );
 
 impl StoreActor {
+    /// Executes a batch once no lock excludes it and its offloaded values are in memory.
     fn execute_batch(&mut self, batch: Execute, ctx: &mut Context<Self>) -> DeferredReply<Execute> {
         let batch = match self.pass_locks(batch) {
             ControlFlow::Continue(batch) => batch,
@@ -303,7 +315,8 @@ impl StoreActor {
             Some(Kind::Timeout.not_applied("the request waited too long"))
         } else if let Some(holder) = batch.holder() {
             // Without a quorum read, this store cannot know whether the lock has expired on the other replicas.
-            (self.has_lock_expired(holder) || batch.grounds.is_none() && was_frozen()).then_some(LOCK_EXPIRED)
+            let may_have_expired = self.has_lock_expired(holder) || (batch.grounds.is_none() && was_frozen());
+            may_have_expired.then_some(LOCK_EXPIRED)
         } else {
             was_frozen().then_some(FROZEN)
         }
@@ -313,16 +326,17 @@ impl StoreActor {
     fn execute_now(&mut self, batch: &Execute) -> DeferredReply<Execute> {
         let mut replies = ReplyBuf::with_room(batch.wire, batch.ops.len());
         let (monotonic, now) = self.clock.both();
+
         let too_late = batch.start_by.is_some_and(|start_by| start_by <= monotonic);
         if too_late || !self.is_still_valid(batch, now) {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
-            return self
-                .after_persist(Executed { replies, late: true, ..Executed::default() })
-                .on_stall(OnStall::Decline);
+            let late = Executed { replies, late: true, ..Executed::default() };
+            return self.after_persist(late).on_stall(OnStall::Decline);
         }
         if self.lost_bootstrap.is_some() {
             return self.after_persist(batch.refused(bootstrap::JOINING));
-        } else if self.is_misrouted(&batch.ops) {
+        }
+        if self.is_misrouted(&batch.ops) {
             return self.after_persist(batch.refused(LATE));
         }
         if let Some(error) = self.refusal(batch, monotonic) {
@@ -332,6 +346,7 @@ impl StoreActor {
             }
             return self.after_persist(Executed { replies, ..Executed::default() });
         }
+
         if batch.grounds.is_some() {
             // The quorum read used the published view, whose `ViewChanged` may still be queued.
             self.apply_view(&self.view.load_full());
@@ -341,33 +356,43 @@ impl StoreActor {
         if self.core.is_disk_full {
             self.yield_for_full_disk(&batch.ops);
         }
+
         let mut out = Outbound::for_ops(batch.ops.len());
         self.prepare_scripts(batch, now);
         if batch.together {
             self.execute_atomic(batch, now, &mut replies, &mut out);
         } else {
-            let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
-            for (n, ops) in batch.ops.chunks(PREFETCH_BATCH).enumerate() {
-                let locations = self.core.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer);
-                self.core.prefetch_for(ops, locations);
-                for (index, location) in (n * PREFETCH_BATCH..).zip(locations) {
-                    if batch.grounds.is_some() && out.is_full() {
-                        // The outbox cannot take this write. The sender retries it.
-                        replies.reply(ReplyRef::Error(LATE.into()));
-                    } else {
-                        self.execute_one(index, *location, batch, now, &mut replies, &mut out);
-                    }
-                }
-            }
+            self.execute_each(batch, now, &mut replies, &mut out);
         }
+
         self.update_jobs(now);
         self.notify();
         let executed = self.replicate(out, batch.level, replies);
         self.publish_script_messages();
         self.share_due_reads();
+
         let answer = self.after_persist(executed).on_stall(OnStall::UseReplicas(batch.level));
-        let reads = self.persistence.is_some() && batch.ops.iter().all(|op| !op.act.writes());
-        if reads { answer.ignore_disk_failure() } else { answer }
+        let only_reads = self.persistence.is_some() && batch.ops.iter().all(|op| !op.act.writes());
+        if only_reads { answer.ignore_disk_failure() } else { answer }
+    }
+
+    /// Executes the operations of a batch that is not atomic, and prefetches their keys in groups.
+    #[inline(always)]
+    fn execute_each(&mut self, batch: &Execute, now: UnixMs, replies: &mut ReplyBuf, out: &mut Outbound) {
+        let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
+        for (group, ops) in batch.ops.chunks(PREFETCH_BATCH).enumerate() {
+            let locations = self.core.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer);
+            self.core.prefetch_for(ops, locations);
+
+            for (index, location) in (group * PREFETCH_BATCH..).zip(locations) {
+                if batch.grounds.is_some() && out.is_full() {
+                    // The outbox cannot take this write. The sender retries it.
+                    replies.reply(ReplyRef::Error(LATE.into()));
+                } else {
+                    self.execute_one(index, *location, batch, now, replies, out);
+                }
+            }
+        }
     }
 }
 
@@ -379,7 +404,8 @@ handlers!(
     }
 
     fn handle(self: &mut StoreActor, AnswerWithOps { batch, to }: AnswerWithOps, ctx: &mut Context<Self>) {
-        let (executed, ops) = if self.may_need_peers(&batch) || self.has_locks() || self.core.has_cold() {
+        let may_wait = self.may_need_peers(&batch) || self.has_locks() || self.core.has_cold();
+        let (executed, ops) = if may_wait {
             let ops = batch.ops.clone();
             (self.fetch_and_execute(batch, ctx), ops)
         } else {
@@ -407,10 +433,12 @@ handlers!(
     fn handle(self: &mut StoreActor, _: AskStats) -> MessageResult<AskStats> {
         let mut counters = self.counters.clone();
         counters.merge(self.core.counters());
+
         let mut filled = PartitionSet::EMPTY;
         for partition in self.core.partitions().filter(|p| self.core.is_filled(*p)) {
             filled.insert(partition);
         }
+
         MessageResult(StoreStats {
             counters,
             keys: self.core.len(),
@@ -428,25 +456,27 @@ handlers!(
     }
 
     fn handle(self: &mut StoreActor, Sizes(partitions): Sizes) -> Vec<(Partition, u64, u64)> {
-        let size = |p| {
-            let (keys, bytes) = self.core.size_of(p);
-            (p, keys as u64, bytes as u64)
+        let size = |partition| {
+            let (keys, bytes) = self.core.size_of(partition);
+            (partition, keys as u64, bytes as u64)
         };
         self.core.partitions().filter(|p| partitions.contains(*p)).map(size).collect()
     }
 
     fn handle(self: &mut StoreActor, keys: Keys) -> Vec<Bytes> {
         let now = self.clock.unix_ms();
-        let mut found = Vec::new();
+        let mut matching = Vec::new();
         for partition in self.core.partitions().filter(|p| keys.partitions.contains(*p)) {
-            self.core.keys(partition, &keys.pattern, now, &mut found);
+            self.core.keys(partition, &keys.pattern, now, &mut matching);
         }
-        found
+        matching
     }
 
     fn handle(self: &mut StoreActor, scan: Scan) -> MessageResult<Scan> {
         let now = self.clock.unix_ms();
         let pattern = (!scan.pattern.is_empty()).then_some(&scan.pattern[..]);
+
+        // Pages are read lazily, so the scan also stops where `within_scan_bytes` does.
         let mut examined = 0;
         let page = |(partition, from): &(Partition, u64)| {
             if examined >= SCAN_EXAMINED_MAX {
@@ -477,6 +507,7 @@ impl StoreActor {
         self.supports_transactions = view.supports(Feature::Transactions);
         self.core.policy.allowed_formats = view.allowed_formats();
         self.core.policy.has_string_deltas = true;
+
         if self.replicated != view.is_replicated() {
             self.replicated = view.is_replicated();
             self.core.set_replicated(self.replicated);
@@ -485,10 +516,12 @@ impl StoreActor {
                 self.core.advance_all_watermarks(self.clock.unix_ms());
             }
         }
+
         if view.is_standalone() && !self.standalone && self.core.tombstones() > 0 {
             // Replaying the log leaves a tombstone for every delete.
             self.core.advance_all_watermarks(self.clock.unix_ms());
         }
+
         if self.standalone && !view.is_standalone() && !view.is_first() {
             // The node wrongly assumed it was standalone. Keys that it lacks were written elsewhere, not deleted.
             for partition in self.core.partitions() {
@@ -497,6 +530,12 @@ impl StoreActor {
         }
         self.standalone = view.is_standalone();
     }
+}
+
+/// Returns true if the route makes this node the partition's coordinator. Does not consider standby.
+#[inline]
+fn is_first_serving(view: &View, partition: Partition) -> bool {
+    view.route(partition).serving.first() == Some(&view.me)
 }
 
 /// Makes the actor panic, for tests.

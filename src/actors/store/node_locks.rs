@@ -30,14 +30,20 @@ pub(crate) async fn lock_in_order<P, G>(
         let rest = &parts[granted.len()..];
         if rest.len() > 1 || !waits {
             let tried = join_all(rest.iter().map(|part| lock(part, false))).await;
-            let failed = tried.iter().position(Option::is_none).unwrap_or(rest.len());
-            for (part, _) in rest.iter().zip(&tried).skip(failed).filter(|(_, grant)| grant.is_some()) {
-                release(part);
+            let first_failed = tried.iter().position(Option::is_none).unwrap_or(rest.len());
+            for (part, grant) in rest.iter().zip(&tried).skip(first_failed) {
+                if grant.is_some() {
+                    release(part);
+                }
             }
-            granted.extend(tried.into_iter().map_while(|grant| grant));
+            granted.extend(tried.into_iter().take(first_failed).flatten());
         }
+
         if let Some(part) = parts.get(granted.len()) {
-            granted.push(if waits { lock(part, true).await? } else { return None });
+            if !waits {
+                return None;
+            }
+            granted.push(lock(part, true).await?);
         }
     }
     Some(granted)
@@ -58,31 +64,39 @@ impl Local {
         let shard_of = |key: &Bytes| self.shard_of(Partition::of(key));
         let shards = self.by_shard(&request.slots);
         let key_shards = Vec::from_iter(request.keys.iter().map(shard_of));
-        let indexes_in =
-            |shard: usize| key_shards.iter().enumerate().filter(move |(_, of)| **of == shard).map(|(n, _)| n);
+        let indexes_in = |shard: usize| {
+            key_shards.iter().enumerate().filter(move |(_, key_shard)| **key_shard == shard).map(|(index, _)| index)
+        };
+
         // A dead driver's request must not start afresh on each shard that it waits for.
         let age = Cell::new(0);
         let lock = async |(shard, slots): &(usize, SlotSet), waits| {
-            let keys = indexes_in(*shard).map(|n| request.keys[n].clone()).collect();
+            let keys = indexes_in(*shard).map(|index| request.keys[index].clone()).collect();
             let request = Acquire { slots: slots.clone(), keys, waits, ..*request };
             let (to, locked) = oneshot::channel();
             self.stores[*shard].do_send(Lock { request, is_local, age: age.get(), to });
-            locked.await.ok().inspect(|locked| age.set(locked.age))
+            let locked = locked.await.ok()?;
+            age.set(locked.age);
+            Some(locked)
         };
         let release = |(shard, _): &(usize, SlotSet)| self.stores[*shard].do_send(Release(request.holder));
+
         let Some(granted) = lock_in_order(&shards, request.waits, lock, release).await else {
             for shard in &shards {
                 release(shard);
             }
             return None;
         };
+
+        // Put the shards' results back in the order of the request's keys.
         let mut grant =
             Grant { keys: vec![KeyState::default(); key_shards.len()], capacities: vec![None; self.stores.len()] };
         let mut copies = Vec::from_iter(key_shards.iter().map(|_| None));
         for ((shard, _), locked) in shards.iter().zip(granted) {
             grant.capacities[*shard] = Some(locked.capacity);
-            for (n, found) in indexes_in(*shard).zip(locked.keys) {
-                (grant.keys[n], copies[n]) = found;
+            for (index, (state, copy)) in indexes_in(*shard).zip(locked.keys) {
+                grant.keys[index] = state;
+                copies[index] = copy;
             }
         }
         Some((grant, copies))
@@ -90,9 +104,9 @@ impl Local {
 
     /// Renews locks and requests. Returns true if the holder has all `slots`.
     pub(crate) async fn renew_locks(&self, holder: RequestId, slots: &SlotSet) -> bool {
-        let shards =
+        let renewals =
             self.by_shard(slots).into_iter().map(|(shard, slots)| self.stores[shard].send(Renew(holder, slots)));
-        join_all(shards).await.into_iter().all(|is_held| is_held == Ok(true))
+        join_all(renewals).await.into_iter().all(|is_held| is_held == Ok(true))
     }
 
     pub(crate) fn release_locks(&self, holder: RequestId, slots: &SlotSet) {

@@ -26,6 +26,7 @@ pub(super) struct Outbound {
     pub(super) records: Vec<Outgoing>,
     /// Keys with large values, sent once at the end of the batch, and the last operation that changed each.
     pub(super) deferred: BTreeMap<Bytes, u32>,
+    /// The operation and new version of each write.
     pub(super) written: Vec<(u32, Version)>,
     /// Versions observed by operations, in the order of their keys. Zero for a key that was written.
     pub(super) read: Vec<(u32, Version)>,
@@ -41,6 +42,7 @@ impl Outbound {
         self.bytes.len() >= OUTBOX_BYTES_MAX
     }
 
+    /// Adds a write of operation `op`. It supersedes a deferred write of the same key.
     pub(super) fn entry(
         &mut self,
         op: u32,
@@ -50,17 +52,20 @@ impl Outbound {
         counted: Option<QuorumWriteMeta>,
     ) {
         self.deferred.remove(key);
+
         let size = key.len() + entry.value_len() + RECORD_HEAD_BYTES;
         if self.records.is_empty() {
             self.bytes.reserve(size.saturating_mul(self.expected).min(RESERVED_BYTES_MAX).max(size));
             self.records.reserve(self.expected);
             self.written.reserve(self.expected);
         }
+
         // Records beyond the outbox size stay empty. They are counted as dropped and left to repair.
         if !self.is_full() {
             self.bytes.reserve(size);
             frame::encode_record(&RecordRef::Entry { key, entry, answered, counted }, &mut self.bytes);
         }
+
         let route = counted.map(|counted| counted.route);
         self.records.push(Outgoing { end: self.bytes.len(), partition: Partition::of(key), op, route });
         self.written.push((op, entry.version));
@@ -74,19 +79,20 @@ impl Outbound {
 
     /// Defers a large value to the end of the batch, so that only its last version is copied. Returns true if deferred.
     pub(super) fn defer_if_large(&mut self, op: u32, key: &[u8], entry: EntryRef<'_>) -> bool {
-        let large = match entry.encoding() {
+        let defers = match entry.encoding() {
             Some(Encoding::String) => entry.value_len() >= LARGE_VALUE_BYTES,
             // A delta cannot be sent before its base.
             Some(Encoding::Delta) => self.deferred.contains_key(key),
             _ => false,
         };
-        if large {
+        if defers {
             self.deferred.insert(Bytes::copy_from_slice(key), op);
         }
-        large
+        defers
     }
 
-    pub(super) fn floor(&mut self, partition: Partition, version: Version) {
+    /// Adds a flush. The partition's number takes the place of the operation's index.
+    pub(super) fn flush(&mut self, partition: Partition, version: Version) {
         frame::encode_record(&RecordRef::Floor { partition: partition.0, version }, &mut self.bytes);
         let op = u32::from(partition.0);
         self.records.push(Outgoing { end: self.bytes.len(), partition, op, route: None });

@@ -44,6 +44,7 @@ pub(super) struct Persistence {
     submitted: u64,
     persisted: u64,
     waiting: Waiting,
+    /// The number of the snapshot that `cursor` belongs to.
     snapshot: u64,
     /// The position of the next snapshot page.
     cursor: SnapshotCursor,
@@ -100,9 +101,11 @@ impl Persistence {
         let is_first = self.pending_changes.is_empty();
         self.gather(core);
         if self.pending_changes.is_empty() {
-            let deferred = self.persisted < self.submitted && !self.disk.is_failed();
-            return deferred.then(|| self.gate_of(self.submitted));
+            // The reply may still expose changes of a batch in flight.
+            let is_in_flight = self.persisted < self.submitted && !self.disk.is_failed();
+            return is_in_flight.then(|| self.gate_of(self.submitted));
         }
+
         if is_first {
             self.me.do_send(SubmitBatch);
         }
@@ -119,10 +122,14 @@ impl Persistence {
         if self.pending_changes.is_empty() {
             return;
         }
+
         let changes = std::mem::take(&mut self.pending_changes);
-        if !self.waiting.borrow().contains_key(&(self.submitted + 1)) {
-            return self.disk.post_batch(changes, None);
+        let has_waiting_replies = self.waiting.borrow().contains_key(&(self.submitted + 1));
+        if !has_waiting_replies {
+            self.disk.post_batch(changes, None);
+            return;
         }
+
         self.submitted += 1;
         let batch = self.submitted;
         let me = self.me.clone();
@@ -147,11 +154,13 @@ impl Persistence {
         self.post(core);
         self.disk.report_memory(core.shard(), core.memory_bytes());
         core.release_cold_bases(self.disk.installed_snapshot());
+
         let wanted = self.disk.snapshot();
         if wanted != self.snapshot {
             self.snapshot = wanted;
             self.cursor = core.begin_snapshot(wanted);
         }
+
         if !self.cursor.is_done() && self.page_consumed.load(Ordering::Acquire) {
             let mut page = Vec::new();
             core.continue_snapshot(&mut self.cursor, &mut page);
@@ -190,7 +199,8 @@ impl FallibleReply for Executed {
 
 impl FallibleReply for Merged {
     fn in_doubt(self) -> Self {
-        Self { newer: Vec::new(), refused: self.numbers.iter().map(|n| (*n, Refusal::Disk)).collect(), ..self }
+        let refused = self.numbers.iter().map(|number| (*number, Refusal::Disk)).collect();
+        Self { newer: Vec::new(), refused, ..self }
     }
 }
 
@@ -232,7 +242,8 @@ impl StoreActor {
     pub(super) fn yield_for_full_disk(&mut self, ops: &[Op]) {
         let view = self.view.load();
         view.standby.set_held(true);
-        self.core.is_disk_full = !ops.iter().all(|op| view.standby.yields(view.me, view.route(Partition::of(&op.key))));
+        let is_handed_over = |op: &Op| view.standby.yields(view.me, view.route(Partition::of(&op.key)));
+        self.core.is_disk_full = !ops.iter().all(is_handed_over);
     }
 
     /// Defers `answer` until all changes so far are persisted.
@@ -240,7 +251,11 @@ impl StoreActor {
         if self.core.formats() != Formats::NONE {
             self.view.load().formats().insert(self.core.formats());
         }
-        let gate = self.persistence.as_mut().and_then(|persistence| persistence.gate(&mut self.core));
+
+        let gate = match &mut self.persistence {
+            Some(persistence) => persistence.gate(&mut self.core),
+            None => None,
+        };
         self.offload();
         self.core.sync_memory();
         DeferredReply(ReplyState::Answer(answer, gate))

@@ -25,9 +25,9 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{KeyLocation, Leased, PREFETCH_BATCH, version_limit_for};
 
 impl QuorumContext {
-    /// Returns the quorum metadata for operation `n`, which overwrites version `base`.
-    pub(super) fn counted(&self, n: usize, base: Version) -> QuorumWriteMeta {
-        QuorumWriteMeta { route: self.routes[n], base, lease: self.leased[n].then_some(self.ballot) }
+    /// Returns the quorum metadata for operation `index`, which overwrites version `base`.
+    pub(super) fn write_meta(&self, index: usize, base: Version) -> QuorumWriteMeta {
+        QuorumWriteMeta { route: self.routes[index], base, lease: self.leased[index].then_some(self.ballot) }
     }
 }
 
@@ -37,26 +37,36 @@ impl StoreActor {
         let Some(quorum) = &batch.grounds else { return true };
         let view = self.view.load();
         let stamp = self.core.next_stamp(now);
-        let in_time =
-            !quorum.leased.contains(&true) || stamp < version_limit_for(quorum.ballot, view.assumed_round_trip);
+
+        let has_leases = quorum.leased.contains(&true);
+        if has_leases && stamp >= version_limit_for(quorum.ballot, view.assumed_round_trip) {
+            return false;
+        }
+
         // A duplicate of the request may have been executed here since this quorum read.
         let done_since = |request: &RequestId| {
             !quorum.settled.contains_key(request) && self.recent.recall(*request, now).is_some_and(Outcome::has_changed)
         };
-        in_time
-            && !batch.request_ids().any(done_since)
-            && batch.ops.iter().enumerate().all(|(n, op)| {
-                if n % PREFETCH_BATCH == 0 {
-                    self.leases.prefetch(batch.ops[n..].iter().take(PREFETCH_BATCH).map(|op| &op.key[..]));
-                }
-                let ours = if quorum.leased[n] {
-                    self.leases.covers(&op.key, quorum.ballot, now)
-                        && generic::other_stored_keys(op).all(|key| self.leases.covers(&key, quorum.ballot, now))
-                } else {
-                    !op.act.writes() || self.leases.admits(&op.key, stamp, now).is_ok()
-                };
-                ours && view.route(Partition::of(&op.key)).mark == quorum.routes[n]
-            })
+        if batch.request_ids().any(done_since) {
+            return false;
+        }
+
+        for (index, op) in batch.ops.iter().enumerate() {
+            if index % PREFETCH_BATCH == 0 {
+                self.leases.prefetch(batch.ops[index..].iter().take(PREFETCH_BATCH).map(|op| &op.key[..]));
+            }
+
+            let leases_allow = if quorum.leased[index] {
+                self.leases.covers(&op.key, quorum.ballot, now)
+                    && generic::other_stored_keys(op).all(|key| self.leases.covers(&key, quorum.ballot, now))
+            } else {
+                !op.act.writes() || self.leases.admits(&op.key, stamp, now).is_ok()
+            };
+            if !leases_allow || view.route(Partition::of(&op.key)).mark != quorum.routes[index] {
+                return false;
+            }
+        }
+        true
     }
 
     /// Checks whether leases and the route allow merging an entry with `version`.
@@ -64,23 +74,24 @@ impl StoreActor {
         &mut self,
         key: &[u8],
         version: Version,
-        counted: Option<QuorumWriteMeta>,
+        quorum_meta: Option<QuorumWriteMeta>,
         now: UnixMs,
     ) -> Result<(), MergeResult> {
-        let Some(QuorumWriteMeta { route, lease, .. }) = counted else {
+        let Some(QuorumWriteMeta { route, lease, .. }) = quorum_meta else {
             // Repair and writes at `one` must respect another coordinator's lease. Repair resends the entry later, when
             // it wins if it is newer than the leased writes.
-            return if self.leases.is_held_by_other(key, version.origin, now) {
+            if self.leases.is_held_by_other(key, version.origin, now) {
                 self.counters.inc(Counter::LeasesRefused);
-                Err(MergeResult::Refused(Refusal::Lease))
-            } else {
-                Ok(())
-            };
+                return Err(MergeResult::Refused(Refusal::Lease));
+            }
+            return Ok(());
         };
+
         if self.view.load().route(Partition::of(key)).mark != route {
             self.counters.inc(Counter::RoutesRefused);
             return Err(MergeResult::Refused(Refusal::Route));
         }
+
         let admitted = match lease {
             Some(ballot) if self.leases.covers(key, ballot, now) => Ok(()),
             Some(_) => Err(MergeResult::Refused(Refusal::Lease)),
@@ -90,6 +101,22 @@ impl StoreActor {
             self.counters.inc(Counter::LeasesRefused);
         }
         admitted
+    }
+
+    /// Returns the ballot for the leases of `request`, if any, and the version to report for a lease without one.
+    #[inline]
+    fn choose_ballot(&mut self, request: &QuorumRead, now: UnixMs) -> (Option<Version>, Version) {
+        let wants_leases = request.questions.iter().any(|question| question.lease);
+        match request.ballot {
+            Ballot::Of(ballot) if ballot.unix_ms() > now + CLOCK_AHEAD_MAX.as_millis() as u64 => {
+                self.counters.inc(Counter::EntriesFarFuture);
+                self.clock.request_check();
+                (None, ballot)
+            }
+            Ballot::Of(ballot) => (Some(ballot), ballot),
+            Ballot::Own { above } if wants_leases => (self.core.ballot(above, now), above),
+            Ballot::Own { above } => (None, above),
+        }
     }
 
     fn read_and_lease(
@@ -106,15 +133,19 @@ impl StoreActor {
             self.counters.inc(Counter::RoutesRefused);
             return Held::OtherRoute;
         }
+
         if question.lease {
-            // There is no ballot if the other coordinator's versions are too far ahead. This clock will catch up.
-            let granted =
-                ballot.ok_or(Leased { above }).and_then(|ballot| self.leases.acquire(&question.key, ballot, now));
+            let granted = match ballot {
+                Some(ballot) => self.leases.acquire(&question.key, ballot, now),
+                // The other coordinator's versions are too far ahead. This clock will catch up.
+                None => Err(Leased { above }),
+            };
             if let Err(Leased { above }) = granted {
                 self.counters.inc(Counter::LeasesRefused);
                 return Held::Leased(above);
             }
         }
+
         // Report expiry, so that a replica with a slower clock cannot make the key reappear.
         let entry = self.core.peek_located(location, &question.key, &mut self.arena).map(|entry| entry.as_of(now));
         // Report the flush version for every absent key, because another replica may have missed the flush.
@@ -150,9 +181,10 @@ handlers!(
     fn handle(self: &mut StoreActor, ExecuteLeased { batch, to }: ExecuteLeased, ctx: &mut Context<Self>) {
         let is_current =
             |quorum: &QuorumContext| batch.ops.iter().all(|op| self.has_last_write(&op.key, quorum.ballot));
-        let executed: DeferredReply<Execute> = match batch.grounds.as_deref().is_some_and(is_current) {
-            true => self.handle(batch, ctx),
-            false => DeferredReply::now(Executed { late: true, ..Executed::default() }),
+        let executed: DeferredReply<Execute> = if batch.grounds.as_deref().is_some_and(is_current) {
+            self.handle(batch, ctx)
+        } else {
+            DeferredReply::now(Executed { late: true, ..Executed::default() })
         };
         executed.deliver(move |executed| drop(to.send(executed)));
     }
@@ -163,12 +195,16 @@ impl StoreActor {
     /// would refuse the write that a lease is for.
     #[inline]
     fn should_abstain(&self, view: &View, question: &KeyQuery, now: UnixMs) -> bool {
-        let refuses_writes =
-            |disk: &Persistence| disk.is_failed() || disk.room() == Room::Critical && !view.standby.has_peers_behind();
-        self.transfers.is_slow(&question.key, now, self.clock.round_trip)
-            || question.lease
-                && self.persistence.as_ref().is_some_and(refuses_writes)
-                && view.route(Partition::of(&question.key)).replicas().all(|peer| view.is_alive(peer))
+        if self.transfers.is_slow(&question.key, now, self.clock.round_trip) {
+            return true;
+        }
+
+        let refuses_writes = |disk: &Persistence| {
+            disk.is_failed() || (disk.room() == Room::Critical && !view.standby.has_peers_behind())
+        };
+        question.lease
+            && self.persistence.as_ref().is_some_and(refuses_writes)
+            && view.route(Partition::of(&question.key)).replicas().all(|peer| view.is_alive(peer))
     }
 }
 
@@ -178,45 +214,42 @@ handlers!(
             Ok(read_request) => read_request,
             Err(deferred) => return deferred,
         };
+
         let now = self.clock.unix_ms();
-        let leases = read_request.questions.iter().any(|question| question.lease);
-        let (ballot, above) = match read_request.ballot {
-            Ballot::Of(ballot) if ballot.unix_ms() > now + CLOCK_AHEAD_MAX.as_millis() as u64 => {
-                self.counters.inc(Counter::EntriesFarFuture);
-                self.clock.request_check();
-                (None, ballot)
-            }
-            Ballot::Of(ballot) => (Some(ballot), ballot),
-            Ballot::Own { above } if leases => (self.core.ballot(above, now), above),
-            Ballot::Own { above } => (None, above),
-        };
+        let (ballot, above) = self.choose_ballot(&read_request, now);
         let is_remote = matches!(read_request.ballot, Ballot::Of(_));
         // The coordinator of a transaction's write lists the lock holder among the requests.
         let is_fenced = read_request.requests.iter().any(|holder| self.has_lock_expired(*holder));
         let view = self.view.load_full();
-        let count = read_request.questions.len();
         self.leases.round_trip = view.granted_round_trip;
+
+        let count = read_request.questions.len();
         let mut held = Vec::with_capacity(count);
         let mut known = Vec::with_capacity(count);
         let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
         for questions in read_request.questions.chunks(PREFETCH_BATCH) {
             self.leases.prefetch(questions.iter().map(|question| &question.key[..]));
             let locations = self.core.prefetch_keys(questions.iter().map(|question| &question.key), &mut buffer);
+
             for (question, location) in questions.iter().zip(locations) {
-                let found = match is_remote && (is_fenced || self.should_abstain(&view, question, now)) {
-                    true => Held::Leased(Version::ZERO),
-                    false => self.read_and_lease(&view, question, *location, ballot, above, now),
+                let abstains = is_remote && (is_fenced || self.should_abstain(&view, question, now));
+                let result = if abstains {
+                    Held::Leased(Version::ZERO)
+                } else {
+                    self.read_and_lease(&view, question, *location, ballot, above, now)
                 };
-                known.push(self.known_since(&question.key, &found));
-                held.push(found);
+                known.push(self.known_since(&question.key, &result));
+                held.push(result);
             }
         }
+
         // An operation that changed nothing is safe to repeat.
         let done = |request: &RequestId| self.recent.recall(*request, now).filter(|outcome| outcome.has_changed());
         let recall = |request: &RequestId| Some((*request, done(request)?.clone()));
         let answered = read_request.requests.iter().filter_map(recall).collect();
-        self.after_persist(QuorumReadReply { ballot: ballot.unwrap_or(Version::ZERO), held, answered, known })
-            .on_stall(OnStall::Decline)
+
+        let reply = QuorumReadReply { ballot: ballot.unwrap_or(Version::ZERO), held, answered, known };
+        self.after_persist(reply).on_stall(OnStall::Decline)
     }
 
     fn handle(self: &mut StoreActor, restamp: Restamp, ctx: &mut Context<Self>) -> DeferredReply<Restamp> {
@@ -224,28 +257,35 @@ handlers!(
             Ok(restamp) => restamp,
             Err(deferred) => return deferred,
         };
+
         let now = self.clock.unix_ms();
         let mut out = Outbound::default();
         let view = self.view.load_full();
-        for (at, (n, key, ours)) in restamp.keys.iter().enumerate() {
-            let counted = restamp.grounds.counted(at, *ours);
-            let is_still_valid = self.leases.covers(key, restamp.grounds.ballot, now)
-                && self.core.next_stamp(now) < version_limit_for(restamp.grounds.ballot, view.assumed_round_trip)
-                && view.route(Partition::of(key)).mark == counted.route;
-            if is_still_valid {
-                let mut stamped = Version::ZERO;
-                let changed = self.core.restamp(key, *ours, now, &mut |key, entry| {
-                    stamped = entry.version;
-                    out.entry(*n, key, entry, None, Some(counted));
-                });
-                if changed {
-                    self.leases.record_write(key, *ours, stamped);
-                    if self.core.is_observed(key) {
-                        self.core.report_restamp(key, *ours, now, &mut |key, job| out.side_effect(*n, key, job));
-                    }
-                }
+        let ballot = restamp.grounds.ballot;
+        for (index, (op, key, expected)) in restamp.keys.iter().enumerate() {
+            let meta = restamp.grounds.write_meta(index, *expected);
+            let is_still_valid = self.leases.covers(key, ballot, now)
+                && self.core.next_stamp(now) < version_limit_for(ballot, view.assumed_round_trip)
+                && view.route(Partition::of(key)).mark == meta.route;
+            if !is_still_valid {
+                continue;
+            }
+
+            let mut stamped = Version::ZERO;
+            let changed = self.core.restamp(key, *expected, now, &mut |key, entry| {
+                stamped = entry.version;
+                out.entry(*op, key, entry, None, Some(meta));
+            });
+            if !changed {
+                continue;
+            }
+
+            self.leases.record_write(key, *expected, stamped);
+            if self.core.is_observed(key) {
+                self.core.report_restamp(key, *expected, now, &mut |key, job| out.side_effect(*op, key, job));
             }
         }
+
         let executed = self.replicate(out, restamp.level, ReplyBuf::default());
         self.after_persist(executed)
     }

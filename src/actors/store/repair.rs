@@ -16,13 +16,13 @@ use crate::protocol::resp::encode::ReplyBuf;
 handlers!(
     fn handle(self: &mut StoreActor, request: Digests) -> MessageResult<Digests> {
         let partitions: Vec<Partition> = self.core.partitions().filter(|p| request.partitions.contains(*p)).collect();
-        let digest = |p: Partition| {
-            let is_quiet = request.recent && !self.core.is_unsettled(p);
-            let digest = if is_quiet { 0 } else { self.core.partition_digest(p).sum };
-            let floor = self.core.flush_version(p);
-            let settled = self.core.gc_watermark(p);
-            let evicted = self.core.evicted(p);
-            (p, PartitionDigest { digest, floor, settled, evicted })
+        let digest = |partition: Partition| {
+            let is_quiet = request.recent && !self.core.is_unsettled(partition);
+            let digest = if is_quiet { 0 } else { self.core.partition_digest(partition).sum };
+            let floor = self.core.flush_version(partition);
+            let settled = self.core.gc_watermark(partition);
+            let evicted = self.core.evicted(partition);
+            (partition, PartitionDigest { digest, floor, settled, evicted })
         };
         MessageResult(partitions.into_iter().map(digest).collect())
     }
@@ -42,7 +42,7 @@ handlers!(
 
     fn handle(self: &mut StoreActor, Drop(partitions): Drop) {
         self.transfers.cancel(partitions);
-        for partition in self.core.partitions().filter(|p| partitions.contains(*p)).collect::<Vec<_>>() {
+        for partition in self.core.partitions().filter(|p| partitions.contains(*p)) {
             self.core.drop_partition(partition);
         }
     }
@@ -51,10 +51,10 @@ handlers!(
         self.core.stamps_above(version, self.clock.unix_ms())
     }
 
-    fn handle(self: &mut StoreActor, settle: AdvanceWatermark) {
+    fn handle(self: &mut StoreActor, advance: AdvanceWatermark) {
         let now = self.clock.unix_ms();
-        for partition in self.core.partitions().filter(|p| settle.partitions.contains(*p)) {
-            self.core.advance_watermark(partition, settle.up_to, now);
+        for partition in self.core.partitions().filter(|p| advance.partitions.contains(*p)) {
+            self.core.advance_watermark(partition, advance.up_to, now);
         }
     }
 
@@ -76,26 +76,28 @@ handlers!(
         }
     }
 
-    fn handle(self: &mut StoreActor, outlive: PurgeStale, ctx: &mut Context<Self>) -> DeferredReply<PurgeStale> {
-        let PurgeStale { keys, news } = match self.with_values(outlive, ctx) {
-            Ok(outlive) => outlive,
+    fn handle(self: &mut StoreActor, purge: PurgeStale, ctx: &mut Context<Self>) -> DeferredReply<PurgeStale> {
+        let PurgeStale { keys, news: unshared } = match self.with_values(purge, ctx) {
+            Ok(purge) => purge,
             Err(deferred) => return deferred,
         };
+
         let now = self.clock.unix_ms();
         let mut out = Outbound::default();
         for (key, version) in &keys {
             // Never restamp a tombstone: the peers already lack the key, and it could override a concurrent write.
-            let lives = self.core.peek(key).is_some_and(|entry| entry.as_of(now).body != BodyRef::Tombstone);
-            if lives && news == UnsharedWrites::Everything {
+            let is_live = self.core.peek(key).is_some_and(|entry| entry.as_of(now).body != BodyRef::Tombstone);
+            if is_live && unshared == UnsharedWrites::Everything {
                 if let Some(entry) = self.core.adopt_demoted(key, *version, now) {
                     out.entry(0, key, entry.as_ref(), None, None);
                 }
-            } else if lives && news.contains(*version, self.core.origin()) {
+            } else if is_live && unshared.contains(*version, self.core.origin()) {
                 self.core.restamp(key, *version, now, &mut |key, entry| out.entry(0, key, entry, None, None));
             } else {
                 self.core.purge_stale(key, *version);
             }
         }
+
         self.replicate(out, Level::One, ReplyBuf::default());
         self.after_persist(Ok(()))
     }

@@ -62,6 +62,7 @@ impl StoreActor {
         // The router may have used a view whose `ViewChanged` is still queued.
         let supports_locks = self.supports_transactions || self.view.load().supports(Feature::Transactions);
         let limit = lease.map(|quorum| version_limit_for(quorum.ballot, self.view.load().assumed_round_trip));
+
         let scripts = &mut self.core.scripts;
         scripts.deadline = Some(limit.map_or(now + BATCH_MS_MAX, |limit| limit.unix_ms()));
         scripts.needs_quorum = batch.grounds.is_some();
@@ -76,25 +77,33 @@ impl StoreActor {
         let Some((script, error)) = self.core.find_undeclared(&batch.ops, now) else { return false };
         let with_keys = Err(error);
         let unchanged = Err(RERUN.into());
-        for n in 0..batch.ops.len() {
-            send(if n == script { &with_keys } else { &unchanged }, replies);
+        for index in 0..batch.ops.len() {
+            send(if index == script { &with_keys } else { &unchanged }, replies);
         }
         true
     }
 
     pub(super) fn publish_script_messages(&mut self) {
         for message in std::mem::take(&mut self.core.scripts.messages) {
-            if let PubSubCommand::Publish { kind, channel, payload } = message
-                && let Some(sink) = &self.message_sink
-                && let bytes = channel.len() + payload.len() + size_of::<ScriptMessage>()
-                // Monitors leave half of the room to real messages.
-                && (kind != Kind::MONITOR || sink.room.available_permits() > PUBLISH_BYTES_MAX / 2)
-                && let Ok(room) = sink.room.clone().try_acquire_many_owned(bytes as u32)
-            {
-                sink.to.do_send(ScriptMessage { kind, channel, payload, _room: room });
-            } else {
+            let is_sent = self.try_publish(message);
+            if !is_sent {
                 self.counters.inc(Counter::NoticesDropped);
             }
         }
+    }
+
+    /// Returns false if the message is dropped, as when the sink has no room for it.
+    fn try_publish(&self, message: PubSubCommand) -> bool {
+        let PubSubCommand::Publish { kind, channel, payload } = message else { return false };
+        let Some(sink) = &self.message_sink else { return false };
+        // Monitors leave half of the room to real messages.
+        if kind == Kind::MONITOR && sink.room.available_permits() <= PUBLISH_BYTES_MAX / 2 {
+            return false;
+        }
+
+        let bytes = channel.len() + payload.len() + size_of::<ScriptMessage>();
+        let Ok(room) = sink.room.clone().try_acquire_many_owned(bytes as u32) else { return false };
+        sink.to.do_send(ScriptMessage { kind, channel, payload, _room: room });
+        true
     }
 }

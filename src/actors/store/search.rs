@@ -17,6 +17,8 @@ use crate::storage::search::{SearchSetup, Searched};
 
 /// The values that a query needs can change while it waits for the disk.
 const FETCHES_MAX: u8 = 8;
+/// The value of `index_fetch_due` during a fetch.
+const FETCHING: UnixMs = UnixMs::MAX;
 const FETCH_RETRY_MS: u64 = 1_000;
 const UNSETTLED: &str = "BUSY the documents changed while they were read from disk, applied: no";
 
@@ -47,8 +49,9 @@ handlers!(
             Err(deferred) => return deferred,
         };
         let Some((request, partitions)) = &search.query else { return DeferredReply::now(Err(Unread)) };
-        let among = |partition| partitions.contains(partition);
-        let among = (*partitions != PartitionSet::FULL).then_some(&among as &dyn Fn(_) -> bool);
+
+        let is_selected: &dyn Fn(_) -> bool = &|partition| partitions.contains(partition);
+        let among = (*partitions != PartitionSet::FULL).then_some(is_selected);
         match self.core.search_index(request, among, self.clock.unix_ms(), UnixMs::MAX) {
             Searched::Reply(reply) => self.after_persist(Ok(reply)).ignore_disk_failure(),
             Searched::NeedsValues(keys) if search.fetches < FETCHES_MAX => {
@@ -72,17 +75,22 @@ impl StoreActor {
         let has_work = indexing::maintain(&mut self.core, self.clock);
         let due = self.index_fetch_due.load(Relaxed);
         if now < due {
-            return has_work || due == UnixMs::MAX;
+            return has_work || due == FETCHING;
         }
+
         let keys = self.core.unread_keys();
-        let due = self.index_fetch_due.clone();
         if keys.is_empty() {
             return has_work;
         }
-        due.store(UnixMs::MAX, Relaxed);
+
+        let due = self.index_fetch_due.clone();
+        due.store(FETCHING, Relaxed);
         let fetch: DeferredReply<Search> = self.handle(Search { query: None, keys, fetches: 0 }, ctx);
-        // Only a refusal has a reply.
-        fetch.deliver(move |refusal| due.store(refusal.map_or(0, |_| now + FETCH_RETRY_MS), Relaxed));
+        fetch.deliver(move |reply| {
+            // Only a refusal has a reply.
+            let next_fetch = if reply.is_ok() { now + FETCH_RETRY_MS } else { 0 };
+            due.store(next_fetch, Relaxed);
+        });
         true
     }
 }

@@ -29,7 +29,9 @@ impl StoreActor {
     pub(super) fn set_aside_if_in_doubt(&mut self, view: &Arc<View>) {
         let (Some(state), Some(persistence)) = (&mut self.set_aside, &mut self.persistence) else { return };
         let before = std::mem::replace(&mut state.view, view.clone());
-        let is_forgotten = std::mem::replace(&mut state.lapses, view.lapses) < view.lapses;
+        let is_forgotten = state.lapses < view.lapses;
+        state.lapses = view.lapses;
+
         let (cause, catalog) = match view.lost_bootstrap {
             Some(lost) if self.lost_bootstrap != Some(lost) => {
                 (LwwSetAsideCause::LostBootstrap(lost), state.catalog.of_bootstrap(lost))
@@ -40,6 +42,7 @@ impl StoreActor {
             }
             _ => return,
         };
+
         let loses_catalog = matches!(cause, LwwSetAsideCause::LostBootstrap(_)) && catalog.has_user_entries();
         if loses_catalog || self.core.has_data() {
             persistence.post(&mut self.core);

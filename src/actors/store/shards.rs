@@ -40,16 +40,33 @@ impl From<actix::MailboxError> for Gone {
     }
 }
 
+/// The result of one attempt to flush.
+struct FlushOutcome {
+    /// The consistency level was met for every partition.
+    is_met: bool,
+    /// The newest version that replicas have above the flush, or [`Version::ZERO`].
+    newest: Version,
+}
+
+/// One shard's share of a list of keys.
+#[derive(Clone, Default)]
+struct ShardKeys {
+    keys: Vec<Bytes>,
+    /// The index of each key in the list.
+    indexes: Vec<usize>,
+}
+
 /// Maps the random number `draw` to an index, with probability proportional to its weight. Returns 0 if all weights are
 /// 0.
 pub(crate) fn weighted(weights: &[u64], draw: u64) -> usize {
     let mut left = draw % weights.iter().sum::<u64>().max(1);
-    let found = weights.iter().position(|weight| {
-        let here = left < *weight;
-        left -= if here { 0 } else { *weight };
-        here
-    });
-    found.unwrap_or(0)
+    for (index, weight) in weights.iter().enumerate() {
+        if left < *weight {
+            return index;
+        }
+        left -= weight;
+    }
+    0
 }
 
 /// Derives another pseudo-random number from `draw`.
@@ -146,38 +163,45 @@ impl Local {
     /// Returns the entries of `keys`, including tombstones and expired values. Like [`store::Peek`], it may cover only
     /// a prefix of `keys`.
     pub async fn peek(&self, keys: Vec<Bytes>) -> Result<Result<Vec<Option<Entry>>, store::Unread>, Gone> {
-        let mut shards: Vec<(Vec<Bytes>, Vec<usize>)> = vec![Default::default(); self.stores.len()];
-        let mut found = vec![None; keys.len()];
-        for (n, key) in keys.into_iter().enumerate() {
-            let (requested, indexes) = &mut shards[self.shard_of(Partition::of(&key))];
-            requested.push(key);
-            indexes.push(n);
+        let mut shards = vec![ShardKeys::default(); self.stores.len()];
+        let mut entries = vec![None; keys.len()];
+        for (index, key) in keys.into_iter().enumerate() {
+            let shard = &mut shards[self.shard_of(Partition::of(&key))];
+            shard.keys.push(key);
+            shard.indexes.push(index);
         }
-        let requested = shards.into_iter().zip(&self.stores).filter(|((requested, _), _)| !requested.is_empty());
-        let held = requested
-            .map(async |((requested, indexes), store)| store.send(store::Peek(requested)).await.map(|h| (h, indexes)));
-        let mut answered = found.len();
-        for (held, indexes) in try_join_all(held).await? {
-            let Ok(held) = held else { return Ok(Err(store::Unread)) };
-            answered = indexes.get(held.len()).map_or(answered, |index| answered.min(*index));
-            for (entry, index) in held.into_iter().zip(indexes) {
-                found[index] = entry;
+
+        let requests = shards.into_iter().zip(&self.stores).filter(|(shard, _)| !shard.keys.is_empty());
+        let replies = requests.map(async |(ShardKeys { keys, indexes }, store)| {
+            store.send(store::Peek(keys)).await.map(|reply| (reply, indexes))
+        });
+
+        // The result ends before the first key that any shard has left out.
+        let mut prefix_len = entries.len();
+        for (reply, indexes) in try_join_all(replies).await? {
+            let Ok(shard_entries) = reply else { return Ok(Err(store::Unread)) };
+            if let Some(first_omitted) = indexes.get(shard_entries.len()) {
+                prefix_len = prefix_len.min(*first_omitted);
+            }
+            for (entry, index) in shard_entries.into_iter().zip(indexes) {
+                entries[index] = entry;
             }
         }
-        found.truncate(answered);
-        Ok(Ok(found))
+        entries.truncate(prefix_len);
+        Ok(Ok(entries))
     }
 
     /// All keys of these partitions that match. Other requests run between its steps.
     pub async fn keys(&self, partitions: PartitionSet, pattern: &Bytes) -> Result<Vec<Bytes>, Gone> {
         let lists = self.stores.iter().map(async |store| {
             let keys = store::Keys { partitions, pattern: pattern.clone() };
-            let mut all = Vec::new();
+            let mut matching = Vec::new();
             let mut step = KeysFrom { keys, from: (Partition(0), 0), started: None };
             loop {
-                let (found, next) = store.send(step).await?;
-                all.extend(found);
-                let Some(next) = next else { return Ok::<_, Gone>(all) };
+                let (page, next) = store.send(step).await?;
+                matching.extend(page);
+
+                let Some(next) = next else { return Ok::<_, Gone>(matching) };
                 step = next;
                 tokio::task::yield_now().await;
             }
@@ -195,11 +219,13 @@ impl Local {
         pattern: &Bytes,
     ) -> Result<Vec<ScannedPage>, Gone> {
         let mut requests: Vec<Vec<(Partition, u64)>> = vec![Vec::new(); self.stores.len()];
-        for (n, partition) in partitions.iter().enumerate() {
-            requests[self.shard_of(partition)].push((partition, if n == 0 { from } else { 0 }));
+        for (index, partition) in partitions.iter().enumerate() {
+            let cursor = if index == 0 { from } else { 0 };
+            requests[self.shard_of(partition)].push((partition, cursor));
         }
-        let pages = self.stores.iter().zip(requests).filter(|(_, from)| !from.is_empty());
-        let pages = pages.map(|(store, from)| store.send(store::Scan { from, count, pattern: pattern.clone() }));
+
+        let requests = self.stores.iter().zip(requests).filter(|(_, from)| !from.is_empty());
+        let pages = requests.map(|(store, from)| store.send(store::Scan { from, count, pattern: pattern.clone() }));
         let mut pages: Vec<ScannedPage> = try_join_all(pages).await?.into_iter().flatten().collect();
         pages.sort_by_key(|page| page.partition);
         Ok(within_scan_bytes(pages))
@@ -220,6 +246,7 @@ impl Local {
         let counts = self.sizes_in(database, partitions).await?;
         let counts: Vec<u64> = counts.iter().map(|count| count.keys as u64).collect();
         let first = weighted(&counts, draw);
+
         // Fall back to other shards, because all keys of the chosen one may have expired.
         for store in self.stores[first..].iter().chain(&self.stores[..first]) {
             let pick =
@@ -245,34 +272,38 @@ impl Local {
         begin_by: UnixMs,
     ) -> Result<bool, Gone> {
         let flush = |above| store::Flush { partitions, level, begin_by, above };
-        match self.flush_once(database, flush(Version::ZERO)).await? {
-            // A coordinator with a faster clock may have acknowledged this write before the flush was requested, so
-            // flush again above it. Any still newer write came after the request.
-            (true, newest) if newest > Version::ZERO => Ok(self.flush_once(database, flush(newest)).await?.0),
-            (met, _) => Ok(met),
+        let FlushOutcome { is_met, newest } = self.flush_once(database, flush(Version::ZERO)).await?;
+        if !is_met || newest == Version::ZERO {
+            return Ok(is_met);
         }
+
+        // A coordinator with a faster clock may have acknowledged the newest write before the flush was requested, so
+        // flush again above it. Any still newer write came after the request.
+        Ok(self.flush_once(database, flush(newest)).await?.is_met)
     }
 
-    /// Whether the level was met everywhere, and the newest version that replicas have above the flush.
-    async fn flush_once(&self, database: Option<u8>, flush: store::Flush) -> Result<(bool, Version), Gone> {
-        let mut met = true;
+    /// Flushes this node's stores, and waits for the replicas that the level requires.
+    async fn flush_once(&self, database: Option<u8>, flush: store::Flush) -> Result<FlushOutcome, Gone> {
+        let mut is_met = true;
         let mut newest = Version::ZERO;
         let mut has_quorum = false;
         for executed in self.flush_in_steps(database, flush).await? {
             let Some(commit) = executed.commit else { continue };
             let Ok(Ok(outcome)) = tokio::time::timeout(REQUEST_TIMEOUT, commit).await else {
-                return Ok((false, newest));
+                return Ok(FlushOutcome { is_met: false, newest });
             };
-            met &= outcome.is_met();
+            is_met &= outcome.is_met();
             has_quorum = true;
             newest = outcome.newer.iter().map(|(_, version)| *version).fold(newest, Version::max);
         }
+
         // The caller repeats a flush that found newer versions, and must not be delayed before that.
-        if has_quorum && (newest == Version::ZERO || flush.above > Version::ZERO) {
+        let is_last_attempt = newest == Version::ZERO || flush.above > Version::ZERO;
+        if has_quorum && is_last_attempt {
             // Another coordinator may still write without a quorum read, which would show it the flush.
             tokio::time::sleep(LEASE_REUSE_MAX).await;
         }
-        Ok((met, newest))
+        Ok(FlushOutcome { is_met, newest })
     }
 
     /// Flushing one database may scan its partitions, so other requests run between groups of them.
@@ -284,8 +315,10 @@ impl Local {
         let keys = if database.is_some() { self.count(flush.partitions).await? as usize } else { 0 };
         let partitions: Vec<Partition> = flush.partitions.iter().collect();
         let steps = (1 + keys / self.stores.len() / FLUSH_STEP_KEYS).min(FLUSH_STEPS_MAX);
+        let partitions_per_step = partitions.len().div_ceil(steps).max(1);
+
         let mut executed = Vec::new();
-        for group in partitions.chunks(partitions.len().div_ceil(steps).max(1)) {
+        for group in partitions.chunks(partitions_per_step) {
             flush.partitions = group.iter().copied().collect();
             executed.extend(self.ask_all(|| FlushIn(database, flush)).await?);
             tokio::task::yield_now().await;
@@ -303,9 +336,9 @@ impl Local {
     ) -> Result<usize, Gone> {
         let mut requests = Vec::new();
         for (shard, replication) in self.replications.iter().enumerate() {
-            let own: PartitionSet = partitions.iter().filter(|p| self.shard_of(*p) == shard).collect();
-            if !own.is_empty() {
-                requests.push(replication.send(AwaitReplicas { partitions: own, replicas, timeout }));
+            let of_shard: PartitionSet = partitions.iter().filter(|p| self.shard_of(*p) == shard).collect();
+            if !of_shard.is_empty() {
+                requests.push(replication.send(AwaitReplicas { partitions: of_shard, replicas, timeout }));
             }
         }
         Ok(try_join_all(requests).await?.into_iter().min().unwrap_or(0))
@@ -335,9 +368,9 @@ impl Local {
         recent: bool,
     ) -> Result<Vec<(Partition, PartitionDigest)>, Gone> {
         let ask = || store::Digests { partitions, recent };
-        let mut all: Vec<_> = self.ask_all(ask).await?.into_iter().flatten().collect();
-        all.sort_by_key(|(partition, _)| *partition);
-        Ok(all)
+        let mut digests: Vec<_> = self.ask_all(ask).await?.into_iter().flatten().collect();
+        digests.sort_by_key(|(partition, _)| *partition);
+        Ok(digests)
     }
 
     /// Like [`Self::digests`], but combines each group of `width` digests into one.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::deferred::{NeedsValues, ReplyState};
-use super::{DeferredReply, Execute, Executed, StoreActor};
+use super::{DeferredReply, Execute, Executed, StoreActor, is_first_serving};
 use crate::actors::replication::{AwaitDelivery, call_peer, notify_peer};
 use crate::actors::runtime::task::{join_all, spawn};
 use crate::base::id::NodeId;
@@ -40,6 +40,7 @@ pub(crate) struct ReleaseTokens {
 }
 
 impl ReleaseTokens {
+    /// Of two requests for the same token, the earlier goes first. The node ID breaks a tie.
     fn must_precede(&self, other: &Self) -> bool {
         (self.time, &self.node) < (other.time, &other.node)
             && !self.partitions.intersection(&other.partitions).is_empty()
@@ -67,11 +68,11 @@ pub(super) struct Tokens {
 /// Returns true for a write that may depend on an earlier one, and for any part of a transaction across partitions.
 #[inline]
 pub(super) fn needs_token(batch: &Execute, op: &Op) -> bool {
-    let depends = op.act.writes() && (batch.together || op.act.reads()) || batch.holder().is_some();
+    let depends = (op.act.writes() && (batch.together || op.act.reads())) || batch.holder().is_some();
     depends && batch.grounds.is_none() && !is_keyless(op)
 }
 
-fn needed(batch: &Execute) -> impl Iterator<Item = Partition> {
+fn needed_tokens(batch: &Execute) -> impl Iterator<Item = Partition> {
     batch.ops.iter().filter(|op| needs_token(batch, op)).map(|op| Partition::of(&op.key))
 }
 
@@ -84,18 +85,22 @@ impl StoreActor {
     pub(super) fn lacks_tokens(&mut self, batch: &Execute) -> bool {
         let view = self.view.load();
         let standby = view.standby.latest();
-        if std::mem::replace(&mut self.tokens.standby, standby) != standby {
+        if self.tokens.standby != standby {
+            self.tokens.standby = standby;
             self.tokens.held = PartitionSet::EMPTY;
         }
-        needed(batch).any(|partition| !self.tokens.held.contains(partition)) && !self.clock.is_past(batch.deadline)
+
+        needed_tokens(batch).any(|partition| !self.tokens.held.contains(partition))
+            && !self.clock.is_past(batch.deadline)
     }
 
     pub(super) fn wait_for_tokens(&mut self, batch: Execute, ctx: &mut Context<Self>) -> DeferredReply<Execute> {
         let view = self.view.load();
-        if !needed(&batch).all(|partition| is_replica(&view, partition)) {
+        if !needed_tokens(&batch).all(|partition| is_replica(&view, partition)) {
             // The partition has moved, so this copy no longer receives writes. The router tries again.
             return DeferredReply::now(batch.refused(LATE));
         }
+
         let (reply, executed) = oneshot::channel();
         self.tokens.waiting.push((batch, reply));
         self.request_tokens(ctx);
@@ -107,12 +112,16 @@ impl StoreActor {
         if self.tokens.request.is_some() || self.tokens.waiting.is_empty() {
             return;
         }
+
         let view = self.view.load_full();
-        let coordinated = self.core.partitions().filter(|partition| {
-            !self.tokens.held.contains(*partition) && view.route(*partition).serving.first() == Some(&view.me)
-        });
-        let partitions = self.tokens.waiting.iter().flat_map(|(batch, _)| needed(batch)).chain(coordinated).collect();
+        let coordinated = self
+            .core
+            .partitions()
+            .filter(|partition| !self.tokens.held.contains(*partition) && is_first_serving(&view, *partition));
+        let partitions =
+            self.tokens.waiting.iter().flat_map(|(batch, _)| needed_tokens(batch)).chain(coordinated).collect();
         let Some(request) = self.new_request(&view, partitions) else { return };
+
         // A member that is no replica in this view may be one in its own.
         let answers = join_all(view.others().map(|(peer, _)| self.ask_to_release(&view, peer, &request)));
         self.tokens.request = Some(request);
@@ -141,6 +150,7 @@ impl StoreActor {
         let answer = if view.may_answer(peer) { Ok(call_peer(&self.replication, peer, call)) } else { Err(peer) };
         let clock = self.clock;
         let deadline = self.clock.monotonic() + self.clock.allow(RELEASE_MAX, 6);
+
         async move {
             match clock.timeout_at(deadline, answer?).await {
                 Ok(Ok(payload)) if frame::decode_answer(&payload) == Some(Answer::Done) => Ok(()),
@@ -160,6 +170,7 @@ impl StoreActor {
         let taken = partitions.iter().filter(|partition| is_replica(&view, *partition)).collect();
         self.tokens.held = self.tokens.held.union(&taken);
         self.retry_batches(ctx);
+
         self.tokens.request = None;
         for (request, done) in std::mem::take(&mut self.tokens.deferred) {
             self.release_tokens(&request, done);
@@ -176,15 +187,16 @@ impl StoreActor {
     fn release_tokens(&mut self, request: &ReleaseTokens, done: oneshot::Sender<()>) {
         let partitions: PartitionSet = self.core.partitions().filter(|p| request.partitions.contains(*p)).collect();
         self.tokens.held = self.tokens.held.difference(&partitions);
-        let peer = self.view.load().find(&request.node).map(|(peer, _)| peer);
-        let (Some(peer), false) = (peer, partitions.is_empty()) else { return };
+        if partitions.is_empty() {
+            return;
+        }
+        let Some(peer) = self.view.load().find(&request.node).map(|(peer, _)| peer) else { return };
+
         // Open a link for asking the tokens back. A stopping node accepts no new one.
         notify_peer(&self.replication, peer, Call::ask(&Ask::Ping));
-        let delivery = self.replication.send(AwaitDelivery {
-            peers: vec![peer],
-            partitions,
-            timeout: self.clock.allow(DELIVERY_MAX, 2),
-        });
+
+        let timeout = self.clock.allow(DELIVERY_MAX, 2);
+        let delivery = self.replication.send(AwaitDelivery { peers: vec![peer], partitions, timeout });
         spawn(async move {
             let _ = delivery.await;
             drop(done);
@@ -196,6 +208,7 @@ impl StoreActor {
         if self.tokens.waiting.iter().any(|(batch, _)| self.clock.is_past(batch.deadline)) {
             self.retry_batches(ctx);
         }
+
         let view = self.view.load_full();
         self.tokens.skipped.retain(|peer, _| view.peer(*peer).is_some());
         let alive: Vec<_> = self.tokens.skipped.extract_if(.., |peer, _| view.is_alive(*peer)).collect();

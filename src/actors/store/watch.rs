@@ -33,14 +33,20 @@ struct Polls {
 impl Polls {
     #[inline]
     fn wake(&mut self, end: u64) {
-        if std::mem::replace(&mut self.end, end) != end {
-            for wake in self.polls.drain(..).filter_map(|wake| wake.upgrade()) {
+        if self.end == end {
+            return;
+        }
+
+        self.end = end;
+        for poll in self.polls.drain(..) {
+            if let Some(wake) = poll.upgrade() {
                 wake.notify_one();
             }
         }
     }
 }
 
+/// The readers of this shard's logs: key watches, and `CLIENT TRACKING`.
 #[derive(Default)]
 pub(super) struct Waiters {
     watching: Polls,
@@ -81,6 +87,7 @@ handlers!(
         } else {
             self.core.read_watch_log(&prefix, from, now)
         };
+
         let waiting = if is_tracking { &mut self.watchers.tracking } else { &mut self.watchers.watching };
         waiting.polls.retain(|wake| wake.strong_count() > 0);
         let waits = page.is_empty() && waiting.polls.len() < WAITERS_MAX;
@@ -88,6 +95,7 @@ handlers!(
             waiting.wake(page.end);
             waiting.polls.push(wake);
         }
+
         self.wake_watchers();
         MessageResult((page, waits))
     }
@@ -96,15 +104,21 @@ handlers!(
 impl Local {
     /// Answers a poll with a page per shard.
     pub(crate) async fn poll_watch(&self, Poll { prefix, from, waits }: &Poll) -> Result<Vec<Page>, Gone> {
-        let Some(from) = from else { return Ok(self.read_logs(prefix, &[]).await?.0) };
+        let Some(from) = from else {
+            let (pages, _) = self.read_logs(prefix, &[]).await?;
+            return Ok(pages);
+        };
+
         let (mut pages, mut wake) = self.read_logs(prefix, &from.next).await?;
-        if pages[0].origin != from.origin || pages.len() != from.next.len() {
-            pages = self.read_logs(prefix, &[]).await?.0;
+        let has_restarted = pages[0].origin != from.origin || pages.len() != from.next.len();
+        if has_restarted {
+            (pages, _) = self.read_logs(prefix, &[]).await?;
             wake = None;
             pages[0].gap = Some(Gap::MemberRestarted);
         }
+
         let wait = async {
-            while let Some(grown) = wake.take().filter(|_| *waits) {
+            while *waits && let Some(grown) = wake.take() {
                 grown.notified().await;
                 let next: Vec<u64> = pages.iter().map(|page| page.end).collect();
                 (pages, wake) = self.read_logs(prefix, &next).await?;
@@ -127,7 +141,9 @@ impl Local {
             let wake = Arc::downgrade(&wake);
             self.stores[shard].send(ReadLog { prefix, from, wake })
         };
+
         let (pages, waits): (_, Vec<bool>) = try_join_all((0..self.stores.len()).map(read)).await?.into_iter().unzip();
-        Ok((pages, (!waits.contains(&false)).then_some(wake)))
+        let may_wait = !waits.contains(&false);
+        Ok((pages, may_wait.then_some(wake)))
     }
 }

@@ -40,14 +40,16 @@ handlers!(
         let last = persistence.submitted;
         let failed = persistence.is_failed();
         persistence.release(last, Err(PersistError), |action| failed || action == OnStall::Decline);
+
         let view = self.view.load_full();
         let partitions: PartitionSet = self.core.partitions().filter(|partition| view.serves(*partition)).collect();
         if failed || partitions.is_empty() {
             return;
         }
+
         let peers = view.others().filter(|(_, peer)| peer.member.durable).map(|(peer, _)| peer).collect();
-        let delivered =
-            self.replication.send(AwaitDelivery { peers, partitions, timeout: self.clock.allow(DELIVERY_MAX, 2) });
+        let timeout = self.clock.allow(DELIVERY_MAX, 2);
+        let delivered = self.replication.send(AwaitDelivery { peers, partitions, timeout });
         ctx.spawn(delivered.into_actor(self).map(move |peers, store, _| {
             let (Ok(peers), Some(persistence)) = (peers, &store.persistence) else { return };
             for level in [Level::One, Level::Quorum] {

@@ -68,17 +68,23 @@ pub(super) struct Client {
 }
 
 impl Client {
+    /// Looks up the keys, and starts a task for each that completes its fetch.
     pub(super) async fn run(self, wanted: Vec<Wanted>) {
         let _permit = self.permits.lookups.acquire().await;
-        let is_replica = |peer, n: usize| self.view.route(Partition::of(&wanted[n].key)).replicas().any(|p| p == peer);
+        let is_replica = |peer, index: usize| {
+            self.view.route(Partition::of(&wanted[index].key)).replicas().any(|replica| replica == peer)
+        };
         let mut found = self.look_up(&wanted, is_replica).await;
+
         // The sender of a record may have stopped being a replica.
-        let is_lacking =
-            |peer, n: usize| wanted[n].at_least.is_some() && !found.contains_key(&n) && !is_replica(peer, n);
+        let is_lacking = |peer, index: usize| {
+            wanted[index].at_least.is_some() && !found.contains_key(&index) && !is_replica(peer, index)
+        };
         let elsewhere = self.look_up(&wanted, is_lacking).await;
         found.extend(elsewhere);
-        for (n, wanted) in wanted.into_iter().enumerate() {
-            let source = found.remove(&n);
+
+        for (index, wanted) in wanted.into_iter().enumerate() {
+            let source = found.remove(&index);
             let is_large = source.as_ref().is_some_and(|(_, entry)| entry.as_ref().value_len() > PACKED_BYTES_MAX);
             let client = self.clone();
             spawn(async move {
@@ -94,20 +100,23 @@ impl Client {
     /// Asks each live member for the keys that `select` accepts.
     async fn look_up(&self, wanted: &[Wanted], select: impl Fn(PeerIx, usize) -> bool) -> Found {
         let peers = self.view.others().map(|(peer, _)| peer).filter(|peer| self.view.may_answer(*peer));
-        let selected = |peer| (0..wanted.len()).filter(|n| select(peer, *n)).collect();
+        let selected = |peer| (0..wanted.len()).filter(|index| select(peer, *index)).collect();
         let mut answers: FuturesUnordered<_> = peers.map(|peer| self.entries(peer, wanted, selected(peer))).collect();
+
         let mut found = Found::new();
         while let Some(entries) = answers.next().await {
-            for (n, (peer, entry)) in entries {
-                let Wanted { key, at_least, watermark, .. } = &wanted[n];
+            for (index, (peer, entry)) in entries {
+                let Wanted { key, at_least, watermark, .. } = &wanted[index];
                 let is_trusted =
                     entry.version > *watermark || self.view.route(Partition::of(key)).holders.contains(&peer);
-                if at_least.map_or(is_trusted, |version| entry.version >= version)
-                    && found.get(&n).is_none_or(|(_, best)| entry.as_ref().merge_order(&best.as_ref()).is_gt())
-                {
-                    found.insert(n, (peer, entry));
+                let is_acceptable = at_least.map_or(is_trusted, |version| entry.version >= version);
+                let beats = |best: &Entry| entry.as_ref().merge_order(&best.as_ref()).is_gt();
+                if is_acceptable && found.get(&index).is_none_or(|(_, best)| beats(best)) {
+                    found.insert(index, (peer, entry));
                 }
             }
+
+            // Only a search for the newest version has to wait for every member.
             if found.len() == wanted.len() && wanted.iter().all(|wanted| wanted.at_least.is_some()) {
                 break;
             }
@@ -115,15 +124,19 @@ impl Client {
         found
     }
 
+    /// Asks `peer` for the keys at `indexes`. After a failure, returns the entries received so far.
     async fn entries(&self, peer: PeerIx, wanted: &[Wanted], mut indexes: Vec<usize>) -> Found {
         let mut found = Found::new();
         while !indexes.is_empty() {
-            let keys = indexes.iter().map(|n| (Key(&wanted[*n].key), Version::ZERO)).collect();
+            let keys = indexes.iter().map(|index| (Key(&wanted[*index].key), Version::ZERO)).collect();
             let Some(payload) = self.ask(peer, &Ask::Entries(keys)).await else { break };
             let Some(Answer::Entries(held)) = frame::decode_answer(&payload) else { break };
-            for (n, holding) in indexes.drain(..held.len().clamp(1, indexes.len())).zip(held) {
+
+            // An answer may cover only a prefix of the keys. Removing at least one ensures that the loop ends.
+            let answered = held.len().clamp(1, indexes.len());
+            for (index, holding) in indexes.drain(..answered).zip(held) {
                 if let Holding::Entry(entry) = holding {
-                    found.insert(n, (peer, entry.to_entry_with(|value| frame::share(&payload, value))));
+                    found.insert(index, (peer, entry.to_entry_with(|value| frame::share(&payload, value))));
                 }
             }
         }
@@ -140,8 +153,10 @@ impl Client {
             },
             _ => entry.into(),
         });
+
         for _ in 0..INSTALL_ATTEMPTS_MAX {
-            if !self.advance(wanted, Step::Install(snapshot.clone())).await {
+            let is_blocked_by_lease = self.advance(wanted, Step::Install(snapshot.clone())).await;
+            if !is_blocked_by_lease {
                 // While the snapshot exists, every edit copies the nodes that it changes.
                 drop(snapshot);
                 while self.advance(wanted, Step::Replay).await {
@@ -149,26 +164,35 @@ impl Client {
                 }
                 return Ending::Installed;
             }
+
             tokio::time::sleep(self.view.granted_round_trip.allow(INSTALL_WAIT_MAX, 6) / INSTALL_ATTEMPTS_MAX).await;
         }
         Ending::Failed
     }
 
+    /// Copies a value from `peer`, one chunk at a time.
     async fn copy(&self, peer: PeerIx, wanted: &Wanted) -> Result<Snapshot, Ending> {
         let _permit = self.permits.copies.acquire().await;
         let mut assembler = Assembler::default();
         let mut next = Some(Cursor::default());
         let mut failures = 0;
+
         while let Some(cursor) = next {
-            if failures == CHUNK_ATTEMPTS_MAX || !self.advance(wanted, Step::Copy(assembler.version())).await {
+            if failures == CHUNK_ATTEMPTS_MAX {
                 return Err(Ending::Failed);
             }
+            let is_still_needed = self.advance(wanted, Step::Copy(assembler.version())).await;
+            if !is_still_needed {
+                return Err(Ending::Failed);
+            }
+
             let request = encode_payload(&ChunkRequest { key: &wanted.key, cursor });
             let Some(payload) = self.ask(peer, &Ask::Chunk(&request)).await else {
                 failures += 1;
                 tokio::time::sleep(LINK_RETRY_AFTER).await;
                 continue;
             };
+
             let chunk = frame::decode_reply(&payload).ok_or(Ending::Failed)?;
             let chunk: Chunk<'_> = decode_payload(chunk).map_err(|_| Ending::Corrupt)?;
             assembler.add(&chunk).ok_or(Ending::Corrupt)?;

@@ -31,6 +31,8 @@ const FETCHES_MAX: usize = 16 * 1024;
 const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Records applied per message.
 const REPLAYED_MAX: usize = 128;
+/// Records applied for each one that arrives. More than one lets a busy key catch up.
+const REPLAYED_PER_MERGE: usize = 2;
 /// Acknowledgements wait for a fetch until it has this age. After that, its records are refused at once.
 const SLOW_AFTER_MS: u64 = 100;
 /// A failed fetch is repeated until it has this age, which exceeds the request timeout.
@@ -49,11 +51,13 @@ pub(super) struct Transfers {
     snapshots: source::Snapshots,
 }
 
+/// The fetch of one key's value.
 struct Fetch {
     id: u64,
     begun: UnixMs,
     /// A command needs the newest value, if any replica has one.
     for_command: bool,
+    /// The records that wait for the value.
     backlog: BTreeMap<Version, Record>,
 }
 
@@ -62,6 +66,7 @@ impl Transfers {
         !self.fetches.is_empty()
     }
 
+    /// Returns the key's fetch, and queues a new one if there is none.
     fn fetch(&mut self, key: &[u8], now: UnixMs) -> &mut Fetch {
         self.fetches.entry(Bytes::copy_from_slice(key)).or_insert_with_key(|key| {
             self.queued.push(key.clone());
@@ -78,8 +83,8 @@ impl Transfers {
 
     /// Abandons the fetches of partitions whose data is dropped.
     pub(super) fn cancel(&mut self, partitions: PartitionSet) {
-        let keys = self.fetches.keys().filter(|key| partitions.contains(Partition::of(key)));
-        for key in &keys.cloned().collect::<Vec<_>>() {
+        let keys: Vec<_> = self.fetches.keys().filter(|key| partitions.contains(Partition::of(key))).cloned().collect();
+        for key in &keys {
             self.remove(key);
         }
     }
@@ -108,7 +113,7 @@ impl Record {
 
     fn memory(&self) -> usize {
         let (Self::Entry { key, entry, answered, .. } | Self::Known { key, entry, answered }) = self else { return 0 };
-        let reply_bytes = answered.as_ref().map_or(0, |answered| answered.2.len());
+        let reply_bytes = answered.as_deref().map_or(0, |(_, _, reply)| reply.len());
         2 * size_of::<Self>() + key.len() + entry.as_ref().value_len() + reply_bytes
     }
 
@@ -118,8 +123,8 @@ impl Record {
         if let Self::Entry { key, entry, answered, .. } | Self::Known { key, entry, answered } = &mut copy {
             *key = Bytes::copy_from_slice(key);
             *entry = entry.as_ref().to_entry();
-            for answered in answered.iter_mut() {
-                answered.2 = Bytes::copy_from_slice(&answered.2);
+            if let Some((_, _, reply)) = answered.as_deref_mut() {
+                *reply = Bytes::copy_from_slice(reply);
             }
         }
         copy
@@ -139,9 +144,11 @@ impl StoreActor {
             }
             _ => {}
         }
-        if let Some(key) = record.key().filter(|_| !self.transfers.fetches.is_empty()) {
-            // Applying more records than arrive lets a busy key catch up.
-            self.replay(key, 2, now);
+
+        if self.transfers.is_fetching()
+            && let Some(key) = record.key()
+        {
+            self.replay(key, REPLAYED_PER_MERGE, now);
         }
         result
     }
@@ -157,35 +164,41 @@ impl StoreActor {
     }
 
     fn add_to_backlog(&mut self, record: &Record, now: UnixMs) {
-        let (Some(key), Some(entry), transfers) = (record.key(), record.entry(), &mut self.transfers) else { return };
+        let (Some(key), Some(entry)) = (record.key(), record.entry()) else { return };
+        let transfers = &mut self.transfers;
         let has_room = transfers.fetches.len() < FETCHES_MAX || transfers.fetches.contains_key(key);
         if !has_room || transfers.backlog_bytes >= BACKLOG_BYTES_MAX {
-            return self.counters.inc(Counter::FetchRecordsDropped);
+            self.counters.inc(Counter::FetchRecordsDropped);
+            return;
         }
+
         let backlog = &mut transfers.fetch(key, now).backlog;
-        match (backlog.get_mut(&entry.version), record.quorum_meta()) {
-            (Some(kept), meta) if kept.is_delta() || !record.is_delta() && meta.is_none() => {
+        let meta = record.quorum_meta();
+        if let Some(kept) = backlog.get_mut(&entry.version) {
+            // A delta or a quorum write replaces a record of the same version, unless that is a delta itself.
+            let replaces = !kept.is_delta() && (record.is_delta() || meta.is_some());
+            if !replaces {
                 // The latest lease decides whether the value may be installed.
                 if let Record::Entry { counted, .. } = kept {
                     *counted = meta.or(*counted);
                 }
-            }
-            _ => {
-                let replaced = backlog.insert(entry.version, record.detached());
-                transfers.backlog_bytes += record.memory();
-                transfers.backlog_bytes -= replaced.as_ref().map_or(0, Record::memory);
+                return;
             }
         }
+
+        let replaced = backlog.insert(entry.version, record.detached());
+        transfers.backlog_bytes += record.memory();
+        transfers.backlog_bytes -= replaced.as_ref().map_or(0, Record::memory);
     }
 
     /// Applies up to `limit` records of the backlog, and ends the fetch after the last. Returns true at the limit.
     fn replay(&mut self, key: &Bytes, limit: usize, now: UnixMs) -> bool {
         for _ in 0..limit {
-            let first = self.transfers.fetches.get(key).and_then(|fetch| fetch.backlog.first_key_value());
-            let Some((version, mut record)) = first.map(|(version, record)| (*version, record.clone())) else {
-                return false;
-            };
+            let Some(fetch) = self.transfers.fetches.get(key) else { return false };
+            let Some((&version, oldest)) = fetch.backlog.first_key_value() else { return false };
+            let mut record = oldest.clone();
             let bytes = record.memory();
+
             if let Record::Entry { counted: counted @ Some(_), answered, .. } = &mut record
                 && self.check_merge(key, version, *counted, now).is_err()
             {
@@ -193,13 +206,19 @@ impl StoreActor {
                 *counted = None;
                 *answered = None;
             }
-            if self.core.version(key) <= version && matches!(self.merge_one(&record, now), MergeResult::Refused(_)) {
-                return false;
+
+            if self.core.version(key) <= version {
+                let result = self.merge_one(&record, now);
+                if matches!(result, MergeResult::Refused(_)) {
+                    return false;
+                }
             }
+
             self.transfers.backlog_bytes -= bytes;
             let Some(fetch) = self.transfers.fetches.get_mut(key) else { return false };
             fetch.backlog.pop_first();
-            if fetch.backlog.is_empty() && !(fetch.for_command && self.core.is_unknown(key)) {
+            let command_waits = || fetch.for_command && self.core.is_unknown(key);
+            if fetch.backlog.is_empty() && !command_waits() {
                 self.transfers.remove(key);
             }
         }
@@ -208,13 +227,15 @@ impl StoreActor {
 
     /// Starts the queued fetches.
     fn start_fetches(&mut self, ctx: &Context<Self>) {
-        for keys in std::mem::take(&mut self.transfers.queued).chunks(client::LOOKUP_KEYS_MAX) {
+        let queued = std::mem::take(&mut self.transfers.queued);
+        for keys in queued.chunks(client::LOOKUP_KEYS_MAX) {
             let wanted = keys.iter().filter_map(|key| {
                 let fetch = self.transfers.fetches.get(key)?;
                 let at_least = fetch.backlog.keys().next().copied();
                 let watermark = self.core.gc_watermark(Partition::of(key));
                 Some(client::Wanted { key: key.clone(), id: fetch.id, at_least, watermark })
             });
+
             let client = client::Client {
                 store: ctx.address(),
                 replication: self.replication.clone(),
@@ -227,19 +248,31 @@ impl StoreActor {
 
     /// Installs a fetched value. Returns true if another coordinator's lease prevents that for now.
     fn install(&mut self, key: &Bytes, snapshot: &Snapshot, now: UnixMs) -> bool {
-        let (Some(fetch), version) = (self.transfers.fetches.get(key), snapshot.entry.version) else { return false };
+        let Some(fetch) = self.transfers.fetches.get(key) else { return false };
+        let version = snapshot.entry.version;
+
         // Records in the backlog have passed the write fence, so any later version passes it too.
         let is_current = match fetch.backlog.keys().next() {
             Some(first) => *first <= version,
             None => !self.core.supersedes_value(key, &snapshot.entry),
         };
+
         // The lease holder may have asked for this version, although another coordinator wrote it.
         let meta = fetch.backlog.range(version..).next_back().and_then(|(_, record)| record.quorum_meta());
-        if [meta, None].into_iter().all(|meta| self.check_merge(key, version, meta, now).is_err()) {
+        let mut admitted = self.check_merge(key, version, meta, now);
+        if admitted.is_err() {
+            // Try again under the rules for repair.
+            admitted = self.check_merge(key, version, None, now);
+        }
+        if admitted.is_err() {
             return true;
         }
-        if is_current && self.core.install(key, snapshot, now) {
-            self.counters.inc(Counter::ValuesFetched);
+
+        if is_current {
+            let is_installed = self.core.install(key, snapshot, now);
+            if is_installed {
+                self.counters.inc(Counter::ValuesFetched);
+            }
         }
         false
     }
@@ -248,12 +281,19 @@ impl StoreActor {
     fn end_fetch(&mut self, key: Bytes, ending: Ending, now: UnixMs) {
         let Some(fetch) = self.transfers.fetches.get(&key) else { return };
         let repeats = match ending {
+            // Another lookup may help if the backlog now starts at another version.
             Ending::NotFound(version) => fetch.backlog.keys().next().is_some_and(|first| Some(*first) != version),
             Ending::Installed => !fetch.backlog.is_empty(),
             Ending::Failed | Ending::Corrupt => true,
         };
-        self.counters.add(Counter::FetchesFailed, matches!(ending, Ending::Failed | Ending::Corrupt).into());
-        self.counters.add(Counter::ChecksumMismatches, matches!(ending, Ending::Corrupt).into());
+
+        if matches!(ending, Ending::Failed | Ending::Corrupt) {
+            self.counters.inc(Counter::FetchesFailed);
+        }
+        if matches!(ending, Ending::Corrupt) {
+            self.counters.inc(Counter::ChecksumMismatches);
+        }
+
         if repeats && now < fetch.begun + RETRY_FOR_MS {
             self.transfers.queued.push(key);
         } else {
@@ -303,6 +343,7 @@ handlers!(
         if self.transfers.fetches.get(&key).is_none_or(|fetch| fetch.id != id) {
             return false;
         }
+
         let now = self.clock.unix_ms();
         let has_more = self.replay(&key, REPLAYED_MAX, now);
         let continues = match step {
@@ -314,8 +355,10 @@ handlers!(
                 false
             }
         };
+
         self.update_jobs(now);
         self.notify();
+        // There is no reply to defer, but the changes must join a commit batch.
         self.after_persist::<super::Merge>(super::Merged::default());
         self.resume_waiters(ctx);
         continues

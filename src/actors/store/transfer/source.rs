@@ -13,18 +13,24 @@ use crate::storage::Snapshot;
 
 /// Open snapshots per store. A further one replaces the least recently used.
 const SNAPSHOTS_MAX: usize = 64;
+/// A snapshot is closed after this long without a request.
 const IDLE_MS_MAX: u64 = 3_000;
 
 #[derive(Default)]
 pub(super) struct Snapshots {
-    /// By key and number, with the time of the last use.
-    open: VecMap<(Bytes, u64), (Snapshot, UnixMs)>,
+    /// By key and number.
+    open: VecMap<(Bytes, u64), OpenSnapshot>,
     last_number: u64,
+}
+
+struct OpenSnapshot {
+    snapshot: Snapshot,
+    last_used: UnixMs,
 }
 
 impl Snapshots {
     pub(super) fn expire(&mut self, now: UnixMs) {
-        self.open.retain(|_, (_, used)| now < *used + IDLE_MS_MAX);
+        self.open.retain(|_, open| now < open.last_used + IDLE_MS_MAX);
     }
 }
 
@@ -58,21 +64,24 @@ handlers!(
 impl StoreActor {
     fn read_chunk(&mut self, ReadChunk { key, mut cursor }: ReadChunk) -> Option<Vec<u8>> {
         let Snapshots { open, last_number } = &mut self.transfers.snapshots;
+        // Number 0 asks for a new snapshot.
         let snapshot = if cursor.snapshot == 0 {
             *last_number += 1;
             cursor.snapshot = *last_number;
             self.core.snapshot_value(&key)?
         } else {
-            open.remove(&(key.clone(), cursor.snapshot))?.0
+            open.remove(&(key.clone(), cursor.snapshot))?.snapshot
         };
+
         let (chunk, is_last) = snapshot.chunk(cursor)?;
         if !is_last {
             if open.len() == SNAPSHOTS_MAX {
-                let oldest = open.iter().min_by_key(|(_, (_, used))| *used)?.0.clone();
+                let oldest = open.iter().min_by_key(|(_, open)| open.last_used).map(|(id, _)| id.clone())?;
                 open.remove(&oldest);
             }
-            open.insert((key, cursor.snapshot), (snapshot, self.clock.unix_ms()));
+            open.insert((key, cursor.snapshot), OpenSnapshot { snapshot, last_used: self.clock.unix_ms() });
         }
+
         self.counters.add(Counter::ChunkBytes, chunk.len() as u64);
         Some(chunk)
     }

@@ -25,6 +25,7 @@ const LOOKUPS_MAX: u8 = 3;
 /// How often each key of a batch has been looked up. A key that no replica has counts as [`LOOKUPS_MAX`].
 type Lookups = BTreeMap<Bytes, u8>;
 
+/// Work that waits for the fetches of `keys` to end, but not beyond `until`.
 pub(super) struct Waiter {
     keys: Vec<Bytes>,
     until: Instant,
@@ -66,7 +67,8 @@ impl StoreActor {
     ) -> DeferredReply<Execute> {
         if self.may_need_peers(&batch) {
             // A batch that returns from the disk has been here before.
-            return self.execute_or_wait(batch, (!self.has_fetched_values).then(Lookups::new), ctx);
+            let lookups = (!self.has_fetched_values).then(Lookups::new);
+            return self.execute_or_wait(batch, lookups, ctx);
         }
         self.execute_batch(batch, ctx)
     }
@@ -77,6 +79,7 @@ impl StoreActor {
         self.replicated && batch.ops.iter().any(|op| is_partial(op) || needs_token(batch, op))
     }
 
+    /// Waits for tokens, and then for values. Without `lookups`, it asks no other replica for a value.
     fn execute_or_wait(
         &mut self,
         mut batch: Execute,
@@ -86,8 +89,11 @@ impl StoreActor {
         if self.lacks_tokens(&batch) {
             return self.wait_for_tokens(batch, ctx);
         }
+
         // A quorum read has already asked the other replicas.
-        if let Some(lookups) = lookups.filter(|_| batch.grounds.is_none()) {
+        if batch.grounds.is_none()
+            && let Some(lookups) = lookups
+        {
             let keys = self.fetch_unknown(&batch, &lookups);
             if !keys.is_empty() {
                 let (reply, executed) = oneshot::channel();
@@ -97,37 +103,51 @@ impl StoreActor {
                 return DeferredReply(ReplyState::Later(executed));
             }
         }
+
         if self.core.policy.is_cache() {
-            for key in batch.ops.iter().filter(|op| is_partial(op) && op.act.writes()).flat_map(stored_keys) {
-                self.core.pin(&key);
-                if batch.grounds.as_ref().is_some_and(|quorum| self.core.was_evicted_since(&key, quorum.ballot))
-                    && self.core.is_unknown(&key)
-                {
-                    // The coordinator repeats the quorum read of a late batch.
-                    batch.start_by = Some(self.clock.monotonic());
-                }
-            }
+            self.pin_edited_keys(&mut batch);
         }
         let executed = self.execute_batch(batch, ctx);
         self.core.unpin_all();
         executed
     }
 
+    /// Keeps the values that `batch` edits from being evicted. Makes the batch late if one may have been evicted since
+    /// its quorum read.
+    fn pin_edited_keys(&mut self, batch: &mut Execute) {
+        let edits = batch.ops.iter().filter(|op| is_partial(op) && op.act.writes());
+        for key in edits.flat_map(stored_keys) {
+            self.core.pin(&key);
+
+            let may_be_evicted =
+                batch.grounds.as_ref().is_some_and(|quorum| self.core.was_evicted_since(&key, quorum.ballot));
+            if may_be_evicted && self.core.is_unknown(&key) {
+                // The coordinator repeats the quorum read of a late batch.
+                batch.start_by = Some(self.clock.monotonic());
+            }
+        }
+    }
+
     /// Queues fetches for the absent keys that other replicas may have. Returns the keys to wait for.
     fn fetch_unknown(&mut self, batch: &Execute, lookups: &Lookups) -> Vec<Bytes> {
         let view = self.view.load();
         let mut keys = Vec::new();
-        for key in batch.ops.iter().filter(|op| is_partial(op)).flat_map(stored_keys) {
+
+        let partial_ops = batch.ops.iter().filter(|op| is_partial(op));
+        for key in partial_ops.flat_map(stored_keys) {
             let partition = Partition::of(&key);
             let is_behind = view.standby.current().is_some() || !view.route(partition).holders.contains(&view.me);
             let may_lack = self.core.has_partition(partition) && (is_behind || self.core.has_evicted(partition));
-            if may_lack && self.core.is_unknown(&key) && lookups.get(&key).is_none_or(|count| *count < LOOKUPS_MAX) {
+            let has_lookups_left = || lookups.get(&key).is_none_or(|count| *count < LOOKUPS_MAX);
+
+            if may_lack && self.core.is_unknown(&key) && has_lookups_left() {
                 self.transfers.fetch(&key, self.clock.unix_ms()).for_command = true;
                 keys.push(key);
             } else if self.transfers.fetches.get(&key).is_some_and(|fetch| !fetch.backlog.is_empty()) {
                 keys.push(key);
             }
         }
+
         keys.sort_unstable();
         keys.dedup();
         keys
@@ -144,19 +164,23 @@ impl StoreActor {
         if merged.refused.is_empty() {
             return self.after_persist(merged);
         }
+
         self.start_fetches(ctx);
         let now = self.clock.unix_ms();
         let missing = merged.refused.extract_if(.., |(_, reason)| *reason == Refusal::Missing);
-        let missing: BTreeSet<u32> = missing.map(|(n, _)| n).collect();
+        let missing: BTreeSet<u32> = missing.map(|(number, _)| number).collect();
         if missing.is_empty() {
             return self.after_persist(merged);
         }
-        records.retain(|(n, _)| missing.contains(n));
+
+        records.retain(|(number, _)| missing.contains(number));
         let keys = records.iter().filter_map(|(_, record)| record.key());
         let keys = keys.filter(|key| !self.transfers.is_slow(key, now, self.clock.round_trip)).cloned().collect();
+
         let (reply, result) = oneshot::channel();
         let until = self.clock.monotonic() + self.clock.allow(Duration::from_millis(SLOW_AFTER_MS), 1);
         self.transfers.waiting.push_back(Waiter { keys, until, work: Work::Merge(records, merged, reply) });
+        // The new waiter may have no fetch to wait for.
         self.resume_waiters(ctx);
         DeferredReply(ReplyState::Later(result))
     }
@@ -171,9 +195,14 @@ impl StoreActor {
                     *count = if is_absent { LOOKUPS_MAX } else { count.saturating_add(1) };
                 }
             }
+
             let in_time = self.clock.monotonic() < waiter.until;
+            if in_time && !waiter.keys.is_empty() {
+                self.transfers.waiting.push_back(waiter);
+                continue;
+            }
+
             match waiter.work {
-                _ if in_time && !waiter.keys.is_empty() => self.transfers.waiting.push_back(waiter),
                 Work::Execute(batch, lookups, reply) => {
                     self.execute_or_wait(batch, in_time.then_some(lookups), ctx)
                         .deliver(|executed| drop(reply.send(executed)));
@@ -187,11 +216,11 @@ impl StoreActor {
 
     fn merge_again(&mut self, records: &[(u32, Record)], mut merged: Merged) -> DeferredReply<Merge> {
         let now = self.clock.unix_ms();
-        for (n, record) in records {
+        for (number, record) in records {
             match self.merge_one(record, now) {
                 MergeResult::Accepted => {}
-                MergeResult::Newer(version) => merged.newer.push((*n, version)),
-                MergeResult::Refused(reason) => merged.refused.push((*n, reason)),
+                MergeResult::Newer(version) => merged.newer.push((*number, version)),
+                MergeResult::Refused(reason) => merged.refused.push((*number, reason)),
             }
         }
         self.after_persist(merged)
