@@ -16,6 +16,7 @@ mod address;
 pub(crate) mod address_policy;
 mod backups;
 mod deprecated;
+mod file;
 mod memcached;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod quantity;
@@ -25,18 +26,19 @@ pub mod secrets;
 mod sentinel;
 mod services;
 mod settings;
+pub(crate) mod table;
 #[cfg(test)]
 mod tests;
+mod unparsed;
 
 #[doc(hidden)]
 pub use self::backups::split_s3_url;
-pub(crate) use backups::{BackupConfig, BackupSettings};
+pub(crate) use backups::BackupConfig;
 pub use memcached::Memcached;
-pub(crate) use sentinel::{Sentinel, SentinelSettings};
-pub(crate) use services::{Commands, ServiceSettings};
-pub use services::{PipelineOrder, ReadFrom, Services, StrongReads};
-pub(crate) use settings::FileSettings;
+pub(crate) use sentinel::Sentinel;
 pub use settings::Settings;
+pub use table::{PipelineOrder, ReadFrom, Services, StrongReads};
+pub(crate) use unparsed::{Commands, Unparsed};
 
 use address::{advertise, host};
 use quantity::{DURATION_SYNTAX as DURATION, parse_duration, parse_duration_or_ms, parse_size};
@@ -136,7 +138,7 @@ pub struct Config {
     pub eviction: Eviction,
     /// Memory limit for hints, split evenly among threads; 0 disables them. Default: 64 MiB, about 500,000 keys.
     pub hints_bytes_max: u64,
-    /// Maximum value size, from 64 KiB to 512 MiB. Default: 64 MiB.
+    /// Maximum value size, from 64 KiB to 512 MiB. Default: 512 MiB.
     pub value_bytes_max: usize,
     /// Maximum client connections, excluding peers. Default: 20,000, which needs up to 1 GiB of socket buffers.
     pub connections_max: usize,
@@ -435,6 +437,18 @@ where
     T: Copy + TryFrom<u64> + TryInto<u64> + PartialOrd,
 {
     text.as_deref().map_or(Ok(default), |text| number(name, text, range))
+}
+
+fn switch(name: &'static str, text: &str) -> Result<bool, ConfigError> {
+    text.to_ascii_lowercase().parse().map_err(|_| bad(name, text, "true or false"))
+}
+
+/// Parses a nonzero duration of at most `max`.
+fn duration(name: &'static str, text: &str, max: Duration, expected: &'static str) -> Result<Duration, ConfigError> {
+    match parse_duration(text) {
+        Some(duration) if !duration.is_zero() && duration <= max => Ok(duration),
+        _ => Err(bad(name, text, expected)),
+    }
 }
 
 fn milliseconds(

@@ -2,17 +2,9 @@
 
 use std::path::PathBuf;
 
-use super::{ConfigError, bad, number, path};
+use super::{ConfigError, Unparsed, bad, number, path};
 
 const KEEP_DEFAULT: u16 = 7;
-
-/// The unparsed form of [`BackupConfig`].
-#[derive(Debug, Default)]
-pub(crate) struct BackupSettings {
-    pub(crate) dir: Option<String>,
-    pub(crate) every: Option<String>,
-    pub(crate) keep: Option<String>,
-}
 
 #[derive(Clone, Debug)]
 pub(crate) struct BackupConfig {
@@ -42,9 +34,11 @@ fn is_location(text: &str) -> bool {
 
 impl BackupConfig {
     /// Returns `None` if backups are not scheduled.
-    pub(super) fn new(settings: BackupSettings) -> Result<Option<Self>, ConfigError> {
-        let keep = settings.keep.as_ref().map_or(Ok(KEEP_DEFAULT), |text| number("backup-keep", text, 1..=u16::MAX))?;
-        match (settings.dir, settings.every, settings.keep) {
+    pub(super) fn new(given: &Unparsed) -> Result<Option<Self>, ConfigError> {
+        let keep_text = given.text("backup-keep");
+        let keep = keep_text.as_ref().map_or(Ok(KEEP_DEFAULT), |text| number("backup-keep", text, 1..=u16::MAX))?;
+
+        match (given.text("backup-dir"), given.text("backup-every"), keep_text) {
             (None, None, None) => Ok(None),
             (Some(dir), ..) if !is_location(&dir) => Err(bad("backup-dir", &dir, "a directory or s3://BUCKET/PREFIX")),
             (Some(dir), Some(every), _) => Ok(Some(Self { dir: path("backup-dir", &dir)?, every, keep })),

@@ -1,21 +1,12 @@
 //! Validated settings of the Sentinel listener.
 
-use super::{ConfigError, bad, number};
+use super::{ConfigError, Unparsed, bad, number};
 
 const DEFAULT_NAME: &str = "mymaster";
 /// Every event is published once for each name.
 const NAMES_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 128;
 const NAME: &str = "a name of 1 to 128 printable ASCII characters, without spaces";
-
-/// The unparsed form of [`Sentinel`].
-#[derive(Debug, Default)]
-pub(crate) struct SentinelSettings {
-    pub(crate) port: Option<String>,
-    /// Each entry may hold several names, separated by commas.
-    pub(crate) names: Option<Vec<String>>,
-    pub(crate) auth: Option<String>,
-}
 
 /// Configuration of the Sentinel listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,8 +21,8 @@ pub(crate) struct Sentinel {
 
 impl Sentinel {
     /// Parses the settings. Returns `None` if no Sentinel port is set.
-    pub(super) fn new(settings: SentinelSettings) -> Result<Option<Self>, ConfigError> {
-        let list = settings.names.map_or_else(|| DEFAULT_NAME.to_owned(), |lists| lists.join(","));
+    pub(super) fn new(given: &Unparsed) -> Result<Option<Self>, ConfigError> {
+        let list = given.text("sentinel-name").unwrap_or_else(|| DEFAULT_NAME.to_owned());
         let mut names: Vec<String> = Vec::new();
         for name in list.split(',').map(str::trim) {
             if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -44,12 +35,14 @@ impl Sentinel {
                 return Err(bad("sentinel-name", &list, "a list of at most 64 names"));
             }
         }
-        let requires_auth = match settings.auth.as_deref() {
+
+        let requires_auth = match given.text("sentinel-auth").as_deref() {
             Some("required") | None => true,
             Some("none") => false,
             Some(text) => return Err(bad("sentinel-auth", text, "required or none")),
         };
-        let port = settings.port.map(|text| number("sentinel-port", &text, 0..=u16::MAX)).transpose()?;
+
+        let port = given.text("sentinel-port").map(|text| number("sentinel-port", &text, 0..=u16::MAX)).transpose()?;
         Ok(port.map(|port| Self { port, names, requires_auth }))
     }
 }

@@ -34,6 +34,30 @@ fn defaults_match_the_documentation() {
 }
 
 #[test]
+fn the_reference_page_describes_exactly_the_settings_of_the_table() {
+    let page = include_str!("../../docs/reference/CONFIGURATION.md");
+    let table_rows = page.lines().filter(|line| line.starts_with('|'));
+    let flags = table_rows.flat_map(|row| row.split("`--").skip(1));
+    let mut documented: Vec<&str> = flags.filter_map(|rest| rest.split(['`', ' ', '=']).next()).collect();
+    if page.contains("(`seeds`)") {
+        documented.push("seeds");
+    }
+
+    for setting in table::SETTINGS {
+        assert!(documented.contains(&setting.name), "add `--{}` to a table of CONFIGURATION.md", setting.name);
+    }
+    for name in documented {
+        assert!(table::Setting::named(name).is_some(), "CONFIGURATION.md has `--{name}`, which is not a setting");
+    }
+}
+
+#[test]
+fn each_order_has_every_setting_once() {
+    assert_eq!(table::in_validation_order().len(), table::SETTINGS.len());
+    assert_eq!(table::in_file_order().len(), table::SETTINGS.len());
+}
+
+#[test]
 fn a_port_is_needed() {
     let error = Config::new(&Settings::default(), 1).unwrap_err();
     assert_eq!(error.to_string(), "a port is needed: trellis <port> [seed ...]");

@@ -7,7 +7,7 @@ use crate::access::keys::{BadKeys, ClusterKeys};
 use crate::access::users::Users;
 use crate::base::user::DEFAULT_USER;
 use crate::config::secrets::{BOM, Secret, Secrets, TlsTexts};
-use crate::config::{Config, ServiceSettings, Services, Settings};
+use crate::config::{Config, Services, Unparsed};
 
 /// Earlier releases use a comment as a key, so skipping it would separate an upgraded node from its cluster.
 const COMMENT_IN_KEY_FILE: &str = "a cluster key file cannot have comments or headers. For a new cluster, delete the \
@@ -45,16 +45,30 @@ pub fn previous_password(services: &Services) -> Result<Option<Secret>, OptionsE
 
 /// Makes the relative paths of secrets in a configuration file refer to its directory, unless all the files are in the
 /// working directory, where earlier releases looked.
-pub(super) fn locate(config_file: &Path, file: &mut Settings, services: &mut ServiceSettings) {
-    let dir = config_file.parent().unwrap_or(config_file);
-    let Settings { password_file, users_file, cluster_key_file, tls_cert, tls_key, tls_ca, .. } = file;
-    let paths = [password_file, users_file, cluster_key_file, tls_cert, tls_key, tls_ca].into_iter().flatten();
-    let relative = Vec::from_iter(paths.filter(|path| !path.is_empty() && !path.starts_with(['/', '~', '$'])));
-    if relative.is_empty() || !relative.iter().all(|path| Path::new(path).exists()) {
-        let previous = services.previous_password_file.as_mut().filter(|path| !path.starts_with(['~', '$']));
-        for path in relative.into_iter().chain(previous) {
-            *path = dir.join(&path).to_string_lossy().into_owned();
+pub(super) fn locate(config_file: &Path, file: &mut Unparsed) {
+    let mut relative = Vec::new();
+    for name in ["password-file", "users-file", "cluster-key-file", "tls-cert", "tls-key", "tls-ca"] {
+        if let Some(path) = file.text(name)
+            && !path.is_empty()
+            && !path.starts_with(['/', '~', '$'])
+        {
+            relative.push((name, path));
         }
+    }
+    if !relative.is_empty() && relative.iter().all(|(_, path)| Path::new(path).exists()) {
+        return;
+    }
+
+    // This file is usually missing, so it only follows the others.
+    if let Some(path) = file.text("previous-password-file")
+        && !path.starts_with(['~', '$'])
+    {
+        relative.push(("previous-password-file", path));
+    }
+
+    let dir = config_file.parent().unwrap_or(config_file);
+    for (name, path) in relative {
+        file.set(name, vec![dir.join(path).to_string_lossy().into_owned()]);
     }
 }
 

@@ -19,7 +19,8 @@ use crate::base::memory::NodeMemory;
 use crate::cluster::hints::Hints;
 use crate::cluster::membership::{Member, REPLICATE_TO_ALL};
 use crate::commands::session::settings::Change;
-use crate::config::{BackupConfig, Config, Fsync, Replication as Copies, Services};
+use crate::config::table::{ConfigGet, SETTINGS};
+use crate::config::{BackupConfig, Config, Replication as Copies, Services};
 use crate::jobs::backup::Schedule;
 use crate::net::{Listener, Net};
 use crate::protocol::keyspace::Mode;
@@ -51,46 +52,50 @@ pub(super) fn hints(config: &Config, shards: usize, hash_seed: u64) -> Hints {
     Hints::new((config.hints_bytes_max / shards as u64) as usize, hash_seed)
 }
 
-/// Builds the runtime settings, including the fixed values for `CONFIG GET`.
-pub(super) fn live(config: &Config, services: Services, address: SocketAddr) -> RuntimeSettings {
-    let fixed = [
-        ("appendfsync", if config.fsync == Fsync::Os { "no" } else { config.fsync.name() }.to_owned()),
-        ("appendonly", if config.data_dir.is_some() { "yes" } else { "no" }.to_owned()),
-        ("bind", config.host.to_string()),
-        ("databases", crate::base::database::DATABASES.to_string()),
-        ("io-threads", services.io_threads.to_string()),
-        ("latency-monitor-threshold", "0".to_owned()),
-        ("maxclients", config.connections_max.to_string()),
-        ("port", address.port().to_string()),
-        ("proto-max-bulk-len", config.value_bytes_max.to_string()),
-        ("save", String::new()),
-        ("unixsocket", config.unix.as_ref().map_or_else(String::new, |path| path.display().to_string())),
+/// The entries of `CONFIG GET` that never change, sorted by name.
+fn fixed_values(config: &Config, services: &Services, address: SocketAddr) -> Vec<(String, String)> {
+    let mut fixed = vec![
+        ("databases".to_owned(), crate::base::database::DATABASES.to_string()),
+        ("latency-monitor-threshold".to_owned(), "0".to_owned()),
+        ("port".to_owned(), address.port().to_string()),
+        ("save".to_owned(), String::new()),
     ];
-    let fixed = fixed.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+
+    for setting in SETTINGS {
+        if let Some(ConfigGet { name, value }) = setting.config_get {
+            let position = fixed.partition_point(|(other, _)| other.as_str() < name);
+            fixed.insert(position, (name.to_owned(), value(config, services)));
+        }
+    }
+    fixed
+}
+
+/// Builds the runtime settings.
+pub(super) fn live(config: &Config, services: Services, address: SocketAddr) -> RuntimeSettings {
+    let fixed = fixed_values(config, &services, address);
     let mut live =
         RuntimeSettings::new(config.client_timeout, config.memory_bytes_max.unwrap_or(0), config.eviction, fixed);
     if services.names_policy || config.eviction != Eviction::Lru {
         live.name_policy(services.policy.unwrap_or(config.eviction.into()));
     }
+
     live.mode = services.is_strong.map(|is_strong| if is_strong { Mode::Strong } else { Mode::Lww });
     live.address_policy = services.address_policy(config);
     live.data_dir = config.data_dir.clone();
     live.is_gateway = config.weight == 0;
-    live.backups = services.backups.and_then(|BackupConfig { dir, every, keep }| {
+    live.backups = services.backups.clone().and_then(|BackupConfig { dir, every, keep }| {
         Some(Backups { dir, schedule: Schedule::parse(&every).ok()?, keep })
     });
-    live.commands = services.commands;
-    live.declared_keyspaces = services.keyspaces;
-    live.read_from = services.read_from;
-    live.pipeline_order = services.pipeline_order;
-    live.strong_reads = services.strong_reads;
-    live.is_replica_read_only = services.is_replica_read_only;
+    live.commands = services.commands.clone();
+    live.declared_keyspaces = services.keyspaces.clone();
     live.failure_timeout = config.failure_timeout;
-    live.cluster_commands = services.cluster_commands;
-    live.has_short_cas = services.has_short_cas;
     live.scripts = Arc::new(services.script_time_limit.map(ScriptControl::new).unwrap_or_default());
     live.deliveries_max = live.deliveries_max.min(services.deliveries_max.unwrap_or(usize::MAX));
     live.apply(Change::Notify(config.notify));
+
+    // A copy of the previous password would outlast its rotation.
+    live.services = services;
+    live.services.previous_password = None;
     live
 }
 

@@ -20,7 +20,7 @@ use crate::base::mutex::lock;
 use crate::base::notify::Classes;
 use crate::commands::session::settings::{Change, mutable_names, parse};
 use crate::config::address_policy::AddressPolicy;
-use crate::config::{Commands, PipelineOrder, ReadFrom, StrongReads};
+use crate::config::{Commands, Services};
 use crate::jobs::backup::Schedule;
 use crate::protocol::catalog::Section;
 use crate::protocol::keyspace::Mode;
@@ -61,6 +61,8 @@ pub(crate) struct Backups {
 /// Settings that can change at runtime. Each is updated independently.
 #[derive(Debug)]
 pub struct RuntimeSettings {
+    /// The values with which the node was started.
+    pub(crate) services: Services,
     /// All settings for `CONFIG GET`, including the fixed ones.
     shown: ArcSwap<Vec<(String, String)>>,
     /// Those that can change, with the sources of their values.
@@ -90,15 +92,8 @@ pub struct RuntimeSettings {
     pub(crate) address_policy: AddressPolicy,
     pub(crate) commands: Commands,
     pub(crate) deliveries_max: usize,
-    pub(crate) read_from: ReadFrom,
-    pub(crate) pipeline_order: PipelineOrder,
-    pub(crate) strong_reads: StrongReads,
     linker: Linker,
-    pub(crate) is_replica_read_only: bool,
     pub(crate) failure_timeout: Duration,
-    pub(crate) has_short_cas: bool,
-    /// The value of `--cluster-commands`, if it was given.
-    pub(crate) cluster_commands: Option<bool>,
     /// The name and JSON definition of each keyspace in the configuration file.
     pub(crate) declared_keyspaces: Vec<(String, String)>,
     pub(crate) keyspaces: KeyspaceState,
@@ -126,6 +121,7 @@ impl RuntimeSettings {
     ) -> Self {
         let timeout = client_timeout.unwrap_or_default();
         let live = Self {
+            services: Services::default(),
             shown: ArcSwap::from_pointee(shown),
             client_timeout_ms: AtomicU64::new(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)),
             memory_bytes_max: AtomicU64::new(memory_bytes_max),
@@ -146,14 +142,8 @@ impl RuntimeSettings {
             address_policy: AddressPolicy::default(),
             commands: Commands::new(),
             deliveries_max: DELIVERIES_MAX,
-            read_from: ReadFrom::default(),
-            pipeline_order: PipelineOrder::default(),
-            strong_reads: StrongReads::default(),
             linker: Linker::default(),
-            is_replica_read_only: false,
             failure_timeout: Duration::ZERO,
-            has_short_cas: false,
-            cluster_commands: None,
             declared_keyspaces: Vec::new(),
             keyspaces: KeyspaceState::default(),
             catalog: SharedCatalog::default(),
