@@ -42,8 +42,10 @@ impl Address {
         if url.fragment().is_some() || url.path().contains('@') || url.query().is_some_and(|it| it.contains('@')) {
             return Err(format!("invalid URL; {ENCODE}"));
         }
+
         let decode = |part: &str| percent_decode_str(part).decode_utf8_lossy().into_owned();
         let database = |text: &str| text.parse().map_err(|_| "the database in the URL is not a number");
+
         let mut address = Self { needs_tls: matches!(url.scheme(), "rediss" | "valkeys"), ..Self::default() };
         match (url.scheme(), url.host_str()) {
             ("unix" | "redis+unix", None) => address.server = decode(url.path()),
@@ -54,6 +56,7 @@ impl Address {
             }
             _ => return Err("expected redis://HOST, rediss://HOST or unix:///PATH".into()),
         }
+
         address.user = Some(decode(url.username())).filter(|name| !name.is_empty());
         address.password = url.password().map(|password| decode(password).into());
         for (name, value) in url.query_pairs() {
@@ -64,6 +67,7 @@ impl Address {
                 _ => return Err("a URL may have only the parameters db, username and password".into()),
             }
         }
+
         Ok(address)
     }
 

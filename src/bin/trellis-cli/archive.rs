@@ -126,6 +126,7 @@ impl Folder for Directory {
             }
             made => made.map_err(named)?,
         }
+
         self.create(ENTRIES).map_err(|error| self.error(ENTRIES, &error))
     }
 
@@ -151,12 +152,14 @@ impl Folder for Directory {
         if blobs.exists() {
             File::open(&blobs).and_then(|dir| dir.sync_all()).map_err(|error| path_error(&blobs, error))?;
         }
+
         let written = self.create(UNFINISHED).and_then(|mut file| {
             file.write_all(manifest)?;
             file.finish()?;
             fs::rename(self.0.join(UNFINISHED), self.0.join(MANIFEST))
         });
         written.map_err(|error| self.error(MANIFEST, &error))?;
+
         File::open(&self.0).and_then(|dir| dir.sync_all()).map_err(|error| path_error(&self.0, error))?;
         // The directory may be new. Its parent may be writable without being readable.
         File::open(self.0.join("..")).map_or(Ok(()), |dir| dir.sync_all()).map_err(|error| self.error("..", &error))
@@ -203,6 +206,7 @@ impl Writer {
             uses_format_4: false,
             uses_format_6: false,
         };
+
         writer.append(&FileHead::of(Kind::Backup, nonce).encode())?;
         Ok(writer)
     }
@@ -256,6 +260,7 @@ impl Writer {
         metadata: fn(&Item) -> ItemMetadata,
     ) -> io::Result<Self> {
         self.uses_format_4 |= items.iter().any(|(key, _)| split(key).0 != 0);
+
         let bytes = items.iter().map(|(key, item)| key.len() + item.value.len() + ENTRY_OVERHEAD_BYTES).sum::<usize>();
         let mut block = Vec::with_capacity(BLOCK_HEAD_BYTES + bytes);
         open_block(&mut block);
@@ -265,6 +270,7 @@ impl Writer {
             let body = BodyRef::Live { value: &item.value, deadline, marks: metadata(item) };
             Change::Entry { key, entry: EntryRef { version: item.version, body } }.encode(&mut block);
         }
+
         self.append_block(block, items.len(), at)
     }
 
@@ -274,6 +280,7 @@ impl Writer {
             return Ok(self);
         }
         self.uses_format_4 = true;
+
         let mut block = Vec::new();
         open_block(&mut block);
         for (key, value) in records {
@@ -283,6 +290,7 @@ impl Writer {
             let body = BodyRef::Live { value, deadline: is_catalog(key).then_some(1), marks: ItemMetadata::default() };
             Change::Entry { key, entry: EntryRef { version: Version::ZERO, body } }.encode(&mut block);
         }
+
         self.append_block(block, records.len(), 0)
     }
 
@@ -296,6 +304,7 @@ impl Writer {
             file.finish()
         });
         copied.map_err(|error| self.folder.error(&name, &error))?;
+
         self.add_records(&[blob_record(hash)])
     }
 
@@ -333,6 +342,7 @@ impl Writer {
         if verifies {
             Reader::verify(Arc::clone(&folder), summary)?.verify_blobs()?;
         }
+
         let head = if uses_format_6 { summary.encode_with_format_6() } else { summary.encode_with(uses_format_4) };
         folder.commit(&head)?;
         ScopeGuard::into_inner(folder);
@@ -378,6 +388,7 @@ impl Reader {
 
     fn verify(folder: Arc<dyn Folder>, summary: FileHead) -> io::Result<Self> {
         let mut reader = Self::open_entries(folder, summary)?;
+
         let mut found = 0;
         while let Some(block) = reader.next_block()? {
             let at = reader.at;
@@ -390,6 +401,7 @@ impl Reader {
                 None => reader.keys += entries.len() as u64,
             }
         }
+
         if found == summary.follows {
             reader.seek(FILE_HEAD_BYTES as u64).map(|()| reader)
         } else {
@@ -408,6 +420,7 @@ impl Reader {
                 let mut digest = Context::new(&SHA256);
                 let named = |error: io::Error| self.folder.error(&name, &error);
                 let (mut file, _) = self.folder.open(&name).map_err(named)?;
+
                 while let read @ 1.. = file.read(&mut buffer).map_err(named)? {
                     digest.update(&buffer[..read]);
                 }
@@ -458,6 +471,7 @@ impl Reader {
                 format!("is damaged: it is not the file of {} bytes that the manifest describes", summary.before);
             return Err(folder.error(ENTRIES, &reason));
         }
+
         Ok(Self {
             folder,
             entries,
@@ -491,8 +505,10 @@ impl Reader {
         if left == 0 {
             return Ok(None);
         }
+
         let mut bytes = [0; BLOCK_HEAD_BYTES];
         self.fill(&mut bytes)?;
+
         let block = BlockHead::decode(&bytes, self.summary.nonce);
         // Reject a length that extends past the end of the file.
         let block = block.filter(|block| block.length.saturating_add(BLOCK_HEAD_BYTES as u64) <= left);
@@ -503,9 +519,11 @@ impl Reader {
     pub(crate) fn read(&mut self, block: &BlockHead) -> io::Result<Vec<Entry>> {
         let mut content = vec![0; usize::try_from(block.length).map_err(|_| self.damaged())?];
         self.fill(&mut content)?;
+
         let entries =
             Some(content).filter(|content| block.is_valid(content)).and_then(|content| entries(&content.into()));
         let entries = entries.ok_or_else(|| self.damaged())?;
+
         self.at += BLOCK_HEAD_BYTES as u64 + block.length;
         Ok(entries)
     }
@@ -520,9 +538,11 @@ fn read_header(folder: &dyn Folder, name: &str, kind: Kind) -> io::Result<(FileH
         }
         _ => folder.error(name, &error),
     };
+
     let (mut file, bytes) = folder.open(name).map_err(named)?;
     let mut head = Vec::new();
     Read::by_ref(&mut file).take(FILE_HEAD_BYTES as u64).read_to_end(&mut head).map_err(named)?;
+
     let head = FileHead::decode(&head).map_err(|reason| folder.error(name, &reason))?;
     if head.kind == kind {
         Ok((head, file, bytes))

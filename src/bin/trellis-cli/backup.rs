@@ -92,17 +92,20 @@ pub(crate) async fn save(cluster: &Cluster, dir: &Path, options: &SeriesOptions)
         blocking(move || writer.finish()).await?;
         return print_summary(cluster, &summary, &json);
     };
+
     let in_dir = |error| file_error(dir, error);
     let name = show::text(&cluster.admin_ok(b"v1/status").await?["cluster"]);
     let path = dir.to_owned();
     let series = blocking(move || Series::begin(&path, &name, keep.into(), Clock::os().unix_ms()));
     let series = series.await.map_err(usage_error)?;
+
     let (writer, summary, mut json) = tokio::select! {
         biased;
         error = options.watch_space(dir) => return Err(in_dir(error)),
         written = write(cluster, series.folder()) => written?,
     };
     options.check_space(dir).map_err(in_dir)?;
+
     if json["records_omitted"] == true {
         return Err(Failure::Request("the backup would be incomplete, so it was not added".into()));
     }
@@ -116,14 +119,17 @@ pub(crate) async fn save(cluster: &Cluster, dir: &Path, options: &SeriesOptions)
 async fn write(cluster: &Cluster, to: Arc<dyn Folder>) -> Result<(Writer, String, Json), Failure> {
     let (cluster, level) = at_quorum(cluster);
     let writer = blocking(move || Writer::create(to)).await.map_err(usage_error)?;
+
     let mut progress = Progress::of("saved", items::count(&cluster).await, false);
     let mut counts = records::Counts::default();
     let copied = copy(&cluster, level, writer, &mut progress, &mut counts).await;
     let (mut summary, mut json) = progress.finish();
+
     let writer = records::save(&cluster, copied?, &mut counts).await?;
     let writer = catalog::save(&cluster, writer, &mut counts).await?;
     // Blobs come last, so that they include those that the saved keys refer to.
     let writer = blobs::save(&cluster, writer, &mut counts).await?;
+
     counts.describe(&mut summary, &mut json);
     Ok((writer, summary, json))
 }
@@ -137,12 +143,14 @@ async fn copy(
 ) -> Result<Writer, Failure> {
     let (to, saved) = keyspaces::save(cluster, to, progress, counts).await?;
     let (mut to, shard) = keyspaces::save_main_shard(cluster, to, progress).await?;
+
     let keys = cluster
         .client
         .scan_databases(b"*", level)
         .try_filter(|key| std::future::ready(!keyspaces::is_saved(&saved, key)));
     let keys = MainShard::other_keys(shard.as_ref(), keys);
     let causal = CausalKeys::load(cluster).await?;
+
     let mut groups = std::pin::pin!(items::of_keys(cluster, keys, dump::WHOLE_BYTES_MAX));
     while let Some(group) = groups.next().await {
         let mut group = group.map_err(|error| cluster.failure(&error))?;
@@ -155,11 +163,13 @@ async fn copy(
             }
             group.read(cluster, vec![key]).await.map_err(|error| cluster.failure(&error))?;
         }
+
         // Skip memcached placeholders: the client that was to fill one will not do so after a restore.
         group.items.retain(|(_, item)| !(item.is_promised && item.value.is_empty()));
         let count = group.items.len() + group.collections.len();
         let keys = group.items.extract_if(.., |(key, _)| causal.contains(key)).map(|(key, _)| key).collect();
         to = siblings::save(cluster, to, keys, group.at).await?;
+
         group.correct_ttls(cluster, EXPIRY_TOLERANCE_MS).await.map_err(|error| cluster.failure(&error))?;
         to = blocking(move || to.add(&group.items, group.at)?.add_collections(&group.collections, group.at)).await?;
         progress.advance(count);
@@ -193,6 +203,7 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool, with_
         result = Box::pin(restore_all(cluster, dir, replaces, with_users, &has_begun)) => result,
         () = renew => unreachable!("the loop has no end"),
     };
+
     if !matches!(result, Err(Failure::Usage(_) | Failure::Unreachable(_))) {
         let _ = cluster.page(b"POST v1/cluster/restored").await;
     }

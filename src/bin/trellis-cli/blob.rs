@@ -90,6 +90,7 @@ impl Cluster {
         let file = file.map_err(|error| file_error(path, error))?;
         let metadata = file.metadata()?;
         let size = metadata.is_file().then_some(metadata.len());
+
         let upload = match resume {
             Some(upload) => upload,
             None => self.client.begin_upload(size).await.map_err(|error| self.failure(&error))?,
@@ -98,10 +99,12 @@ impl Cluster {
         if size >= Some(LARGE_FILE_BYTES) {
             terminal::report(format!("if the upload is interrupted, {hint}"));
         }
+
         let progress = Progress::of_bytes("uploading", size);
         let sent =
             self.client.send_upload(&upload, tokio::fs::File::from_std(file), |bytes| progress.step(bytes)).await;
         progress.finish();
+
         let lacks_quorum = matches!(&sent, Err(TransferError::Request(error)) if error.kind() == ErrorKind::NoQuorum);
         match sent.map_err(|error| self.transfer_failure(path, error)) {
             Ok(blob) if self.json => self.print_blob(blob),
@@ -142,6 +145,7 @@ impl Cluster {
             File::options().read(true).append(true).create(true).mode(0o600).custom_flags(O_NOFOLLOW).open(&partial);
         let file = file.map_err(|error| file_error(&partial, error))?;
         file.try_lock().map_err(|error| file_error(&partial, format!("another download is running: {error}")))?;
+
         if !self.append_blob(blob, &file, Checksum::of_file(&partial).await?).await? {
             // The earlier attempt may have left damaged data.
             file.set_len(0)?;
@@ -149,6 +153,7 @@ impl Cluster {
                 return Err(Failure::Request(TransferError::Mismatch.to_string()));
             }
         }
+
         file.sync_all()?;
         fs::rename(&partial, target).map_err(|error| file_error(target, error))
     }
@@ -157,12 +162,14 @@ impl Cluster {
     async fn append_blob(&self, blob: Blob, mut to: &File, mut checksum: Checksum) -> Result<bool, Failure> {
         let progress = Progress::of_bytes("downloading", Some(blob.size));
         progress.step(checksum.size);
+
         let mut parts = pin!(self.client.read_blob(blob.hash, checksum.size..blob.size));
         while let Some(part) = parts.try_next().await.map_err(|error| self.failure(&error))? {
             checksum.update(&part);
             to.write_all(&part)?;
             progress.step(part.len() as u64);
         }
+
         progress.finish();
         Ok(checksum.matches(blob.hash))
     }

@@ -64,6 +64,7 @@ async fn scan(arguments: &Arguments) -> Result<(), Failure> {
     let mut connection = redis::connect(arguments).await?;
     let options = &arguments.bulk;
     let mut cursor = "0".to_owned();
+
     loop {
         let request = args!["SCAN", cursor, "MATCH", options.pattern.as_bytes(), "COUNT", options.count.to_string()];
         let reply = connection.pipeline(vec![request]).await?.remove(0);
@@ -72,9 +73,11 @@ async fn scan(arguments: &Arguments) -> Result<(), Failure> {
             redis::check(&reply)?;
             return Err(connection.lost("invalid reply to SCAN"));
         };
+
         for key in keys.iter() {
             redis::print(arguments, key)?;
         }
+
         cursor = resp::text(next);
         if cursor == "0" {
             return Ok(());
@@ -90,6 +93,7 @@ async fn pipe(arguments: &Arguments) -> Result<(), Failure> {
     let (mut incoming, outgoing) = connection.split();
     let token = Bytes::from(hex::encode(rand::random::<[u8; 10]>()));
     let mut sending = pin!(send_input(outgoing, &token));
+
     let mut is_sent = false;
     let mut replies = 0u64;
     let mut errors = 0u64;
@@ -120,6 +124,7 @@ async fn pipe(arguments: &Arguments) -> Result<(), Failure> {
             }
         }
     };
+
     if result.is_ok() {
         say("Last reply received from server.")?;
     }
@@ -145,12 +150,14 @@ async fn send_input(mut out: impl AsyncWrite + Unpin, token: &[u8]) -> Result<bo
             }
         }
     });
+
     while let Some(chunk) = chunks.recv().await {
         let chunk = chunk.map_err(|error| Failure::Usage(format!("standard input: {error}")))?;
         if out.write_all(&chunk).await.is_err() {
             return Ok(false);
         }
     }
+
     // The first line break ends an inline command that has none.
     let echo = [format!("\r\n*2\r\n$4\r\nECHO\r\n${}\r\n", token.len()).as_bytes(), token, b"\r\n"].concat();
     Ok(out.write_all(&echo).await.is_ok() && out.flush().await.is_ok())

@@ -24,6 +24,7 @@ impl Cluster {
                 line(&escape(&sibling.value))?;
             }
         }
+
         if reply.siblings.is_empty() { Err(Failure::Request("key not found".into())) } else { Ok(()) }
     }
 
@@ -39,6 +40,7 @@ impl Cluster {
             Some(value) => self.client.put_causal(key, value, (!context.is_empty()).then_some(context), ttl),
             None => self.client.delete_causal(key, context),
         };
+
         let Reply { context, count, replaced, .. } = self.send(request).await?;
         let json = json!({ "context": context, "count": count, "replaced": replaced });
         line(&if self.json { json.to_string() } else { context })

@@ -98,6 +98,7 @@ pub(crate) fn for_node(dir: &Path, id: &NodeId, hosts: &[String], days: u16) -> 
     for host in local.iter().chain(hosts) {
         names.push(host.parse::<IpAddr>().map_or_else(|_| name(host), |ip| Ok(SanType::IpAddress(ip)))?);
     }
+
     let purposes = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     issue(dir, id.as_str(), names, &purposes, days)
 }
@@ -156,6 +157,7 @@ fn issue(
     let text = text.map_err(|error| Failure::Usage(format!("{error}; `trellis-cli certs init` creates a CA")))?;
     let key = KeyPair::from_pem(&text).map_err(|error| failed(&error))?;
     let issuer = Issuer::new(authority(&key), key);
+
     let mut params = CertificateParams::default();
     params.distinguished_name = subject_name(subject);
     set_validity(&mut params, days);
@@ -163,6 +165,7 @@ fn issue(
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = purposes.to_vec();
+
     let key = KeyPair::generate().map_err(|error| failed(&error))?;
     let certificate = params.signed_by(&key, &issuer).map_err(|error| failed(&error))?;
     Ok(Pair(key, certificate.pem()))
@@ -177,6 +180,7 @@ impl Pair {
         let key_path = dir.join(format!("{name}-key.pem"));
         let cert_path = dir.join(format!("{name}.pem"));
         let named = |path: &Path, error| Failure::Request(format!("{}: {error}", path.display()));
+
         write_new(&key_path, self.0.serialize_pem(), 0o600).map_err(|error| named(&key_path, error))?;
         if let Err(error) = write_new(&cert_path, &self.1, 0o644) {
             std::fs::remove_file(&key_path)?;

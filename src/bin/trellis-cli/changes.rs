@@ -15,6 +15,7 @@ pub(crate) async fn run(cluster: &Cluster, prefix: &str, mut cursor: Option<Stri
         interrupted = tokio::signal::ctrl_c() => interrupted.map_err(Failure::from),
         failed = follow(cluster, prefix, &mut cursor) => failed,
     };
+
     if let Some(cursor) = cursor {
         report(format_args!("continue with --cursor {cursor}"));
     }
@@ -29,6 +30,7 @@ async fn follow(cluster: &Cluster, prefix: &str, cursor: &mut Option<String>) ->
             // A script that waits for this line misses no events.
             report(format_args!("watching {prefix:?} through {}", cluster.server));
         }
+
         let events = show::list(&batch["events"]);
         if !cluster.json {
             for event in events.iter() {
@@ -37,6 +39,7 @@ async fn follow(cluster: &Cluster, prefix: &str, cursor: &mut Option<String>) ->
         } else if !events.is_empty() {
             line(&batch.to_string())?;
         }
+
         *cursor = Some(show::text(&batch["cursor"]));
     }
 }

@@ -53,11 +53,13 @@ impl Cluster {
         if let Some(tls) = &endpoint.connector.tls {
             options = options.tls(tls.clone());
         }
+
         let password = endpoint.login.as_ref().map(|(_, password)| password.as_str());
         let mut connected = options.clone().connect([&server]).await;
         if let (None, Some(name)) = (&arguments.cluster_name, connected.as_ref().err().and_then(actual_name)) {
             connected = options.cluster_name(name).connect([&server]).await;
         }
+
         if connected.is_err() && timeout(PROBE_MAX, is_sentinel(&endpoint)).await == Ok(true) {
             let advice = "this command needs a node's main port, which `sentinel masters` shows";
             return Err(Failure::Unreachable(format!("{server} is a Sentinel port: {advice}")));

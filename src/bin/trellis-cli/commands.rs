@@ -36,6 +36,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
         }
         _ => None,
     };
+
     let cluster = Cluster::connect(&arguments).await?;
     match arguments.command {
         Some(command) => cluster.execute(command, input).await,
@@ -60,6 +61,7 @@ impl Cluster {
         if self.database != 0 && !command.supports_databases() {
             return Err(Failure::Usage("this command does not use the selected database; select database 0".into()));
         }
+
         match command {
             Command::Put { key, value, ttl, if_absent, context, chain } => {
                 let value = input.unwrap_or_else(|| value.as_bytes().to_vec());
@@ -130,6 +132,7 @@ impl Cluster {
         if if_absent {
             set = set.if_absent();
         }
+
         match set.await.map_err(|error| self.failure(&error))? {
             stored if self.json => self.answer(&json!({ "stored": stored }), stored),
             true => line("OK"),
@@ -162,9 +165,11 @@ impl Cluster {
         let mut keys = keys.map_err(|error| self.failure(&error))?;
         keys.sort_unstable();
         keys.dedup();
+
         if self.json {
             return line(&Json::from_iter(keys.iter().map(|key| lines::json_of(key))).to_string());
         }
+
         let mut out = io::BufWriter::new(io::stdout().lock());
         let is_terminal = io::stdout().is_terminal();
         for key in keys {
@@ -183,6 +188,7 @@ impl Cluster {
         for problem in show::list(&page["problems"]).iter().filter(|problem| **problem != page["reason"]) {
             report(format_args!("warning: {}", show::text(problem)));
         }
+
         match page["reason"].as_str() {
             None if status == 200 && self.json => Ok(()),
             None if status == 200 => line("ready"),
@@ -195,6 +201,7 @@ impl Cluster {
         if self.json {
             return line(&page.to_string());
         }
+
         // `DBSIZE` can fail in a degraded cluster, where the rest of the status is most needed.
         let keys = match self.client.command(["DBSIZE"]).await {
             Ok(Value::Int(keys)) => Some(keys),

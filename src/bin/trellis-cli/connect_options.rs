@@ -112,12 +112,15 @@ impl ConnectOptions {
             password_file = password_file.or(node.password_file.filter(|_| !has_login));
             tls_ca = tls_ca.or(node.tls_ca);
         }
+
         let password = password_file.as_deref().map(read_password).transpose()?.or(self.pass.clone());
         let login = address.login(Credentials { user: self.user.clone(), password }, variable(PASSWORD_VARIABLE));
         let login =
             login.map_err(|reason| Failure::Usage(format!("{reason}: give --password-file or {PASSWORD_VARIABLE}")))?;
+
         let database = u8::try_from(self.database.or(address.database).unwrap_or(0)).ok().filter(|it| *it < DATABASES);
         let database = database.ok_or_else(|| Failure::Usage("the database must be from 0 to 15".into()))?;
+
         let tls = match tls_ca.as_deref().map(read).transpose()? {
             Some(ca) => {
                 let own = client_certificate(self.tls_cert.as_deref(), self.tls_key.as_deref())?;
@@ -128,6 +131,7 @@ impl ConnectOptions {
             }
             None => None,
         };
+
         let connector = Connector { net: Net::Os, tls };
         Ok((Endpoint { server: address.server, login, connector, host_tls: None }, database))
     }

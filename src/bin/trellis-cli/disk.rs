@@ -70,11 +70,13 @@ fn check(dir: &Path) -> Result<(), Failure> {
     let mut data = StoredData::read(dir, &std::env::temp_dir(), false).map_err(failed)?;
     let summary = data.summary().map_err(failed)?;
     let damage = data.damage();
+
     let printed = summary
         .iter()
         .try_for_each(|(label, text)| print(label, text))
         .and_then(|()| print_all("incomplete", &data.omissions()))
         .and_then(|()| print_all("note", &data.notes()));
+
     if damage.is_empty() {
         return printed.and_then(|()| print("damage", "none"));
     }
@@ -90,12 +92,14 @@ fn repair(dir: &Path, is_confirmed: bool) -> Result<(), Failure> {
     if damage.is_empty() {
         return line("no file is damaged, so nothing was changed");
     }
+
     let losses = data.losses().map_err(failed)?;
     // A closed pipe would otherwise count as success.
     print_all("damage", &damage).and_then(|()| print_all("repair", &losses)).map_err(|error| failure(dir, error))?;
     if !is_confirmed {
         confirm("The damaged files are kept in set-aside/. Type `yes` to repair the directory:", "yes")?;
     }
+
     let folder = data.repair().map_err(failed)?;
     line(&format!("repaired; the original files are in {}", folder.display()))
 }
@@ -114,6 +118,7 @@ fn back_up(dir: &Path, out: &Path) -> Result<(), Failure> {
     if !folder.is_remote() && is_inside(out, dir).map_err(failed)? {
         return Err(Failure::Usage(format!("{}: the backup must be outside {}", out.display(), dir.display())));
     }
+
     let scratch = if folder.is_remote() { std::env::temp_dir() } else { out.to_owned() };
     let mut writer = Some(Writer::create(folder).map_err(unusable)?);
     let mut data = StoredData::read(dir, &scratch, false).map_err(failed)?;
@@ -121,6 +126,7 @@ fn back_up(dir: &Path, out: &Path) -> Result<(), Failure> {
         let advice = "copy the directory, run `trellis-cli disk repair` on the copy, and back that up";
         return Err(failure(dir, format!("{}; {advice}", data.damage().join("; "))));
     }
+
     let summary = data.summary().map_err(failed)?;
     let mut warnings = data.omissions();
     let mut add = |part| {
@@ -138,6 +144,7 @@ fn back_up(dir: &Path, out: &Path) -> Result<(), Failure> {
     };
     data.back_up(&mut add).map_err(failed)?;
     writer.expect("there was no error").finish()?;
+
     for warning in warnings.iter() {
         report(format_args!("warning: the backup is incomplete: {warning}"));
     }

@@ -38,12 +38,14 @@ pub(crate) async fn run(
     if target.is_some() && format != ExportFormat::Rdb {
         return Err(Failure::Usage("--target needs --format rdb".into()));
     }
+
     let output = Output::open(file).map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))?;
     let (summary, json) = match format {
         ExportFormat::Json => write_text(cluster, output, FileFormat::Json, pattern).await?,
         ExportFormat::Resp => write_text(cluster, output, FileFormat::Resp, pattern).await?,
         ExportFormat::Rdb => rdb::run(cluster, output, target.unwrap_or_default(), pattern).await?,
     };
+
     match cluster.json && !is_stdout(file) {
         true => line(&json.to_string()),
         false => Ok(writeln!(io::stderr(), "{summary}")?),
@@ -62,6 +64,7 @@ async fn write_text(
     let total = if pattern == b"*" { items::count(cluster).await } else { None };
     let mut causal = Some(CausalKeys::load(cluster).await?);
     let mut progress = Progress::of("exported", total, false);
+
     if pattern == b"*" {
         match libraries::sources(cluster).await {
             Ok(sources) => {
@@ -75,6 +78,7 @@ async fn write_text(
             Err(error) => return Err(cluster.failure(&error)),
         }
     }
+
     let keys = cluster.client.scan_databases(pattern, Level::One);
     let mut groups = main_shard::groups(cluster, pattern, keys, usize::MAX).await?;
     let mut written = Ok(());
@@ -104,6 +108,7 @@ async fn write_text(
             }
         }
     }
+
     written.and_then(|()| out.flush())?;
     drop(out);
     output.commit()?;
@@ -122,6 +127,7 @@ fn encode(format: FileFormat, key: &Bytes, item: &Item, is_collection: bool, sel
                 Value::Array(vec![Value::bulk("SELECT"), Value::Bulk(database.to_string().into())])
                     .encode(Wire::Resp2, &mut command);
             }
+
             for args in commands(key.slice_ref(name), item, is_collection) {
                 Value::Array(args.into_iter().map(Value::Bulk).collect()).encode(Wire::Resp2, &mut command);
             }
@@ -138,6 +144,7 @@ fn commands(key: Bytes, item: &Item, is_collection: bool) -> Vec<Vec<Bytes>> {
         let expiry = ttl_ms.into_iter().flat_map(|ms| ["PX".into(), ms]);
         return vec![["SET".into(), key, value].into_iter().chain(expiry).collect()];
     }
+
     match export::to_commands(&key, &value) {
         Some(commands) => commands.into_iter().chain(ttl_ms.map(|ms| vec!["PEXPIRE".into(), key, ms])).collect(),
         None => vec![vec!["RESTORE".into(), key, ttl_ms.unwrap_or("0".into()), value, "REPLACE".into()]],

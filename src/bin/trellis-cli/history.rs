@@ -80,9 +80,11 @@ impl Cluster {
         if chain.head.height == 0 {
             return Err(Failure::Request("the key has no transactions".into()));
         }
+
         if let Some(path) = &export {
             save(&chain, path).map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
         }
+
         match export {
             Some(path) if verify && output::is_stdout(&path) => {
                 chain.verify(trust.head, &trust.signer).map_err(|fault| Failure::Request(fault.to_string()))
@@ -102,6 +104,7 @@ impl Cluster {
             if (chain.db, &chain.key.0[..]) != (db, key) {
                 return Err(Failure::Request("the node returned the history of another key".into()));
             }
+
             while let Some(after) = chain.cursor.take().and_then(|text| text.parse::<u64>().ok())
                 && after < chain.head.height
             {
@@ -140,6 +143,7 @@ impl Cluster {
             ttl_ms: ttl.map_or(0, |ttl| ttl.as_millis() as u64),
             signed: None,
         };
+
         if let Some(path) = &options.sign {
             let signer = SigningKey::read(path)?;
             let mut chain: Chain =
@@ -151,6 +155,7 @@ impl Cluster {
             chain.head.hash = write.head;
             write.signed = Some((signer.public_key(), signer.sign(&chain.statement(&write.draft(&chain)))));
         }
+
         let Position { height, hash } = self.ask_history(options.db, key, Request::Write(Box::new(write))).await?;
         if self.json { line(&json!({ field: true, "height": height, "hash": hash }).to_string()) } else { line(text) }
     }
@@ -209,6 +214,7 @@ pub(crate) fn load(path: &Path) -> Result<Chain, Failure> {
     let input = if path.as_os_str() == "-" { Text::new(io::stdin()) } else { File::open(path).and_then(Text::new) };
     let mut bytes = Vec::new();
     input.and_then(|input| input.into_reader().read_to_end(&mut bytes)).map_err(|error| invalid(error.to_string()))?;
+
     serde_json::from_slice(&bytes).map_err(|error| {
         let failed = bytes.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
         let hint = if failed.contains(&0) { Some(text::BINARY) } else { text::hint(failed) };
@@ -230,5 +236,6 @@ fn table(chain: &Chain) -> String {
             entry.hash.to_string(),
         ]);
     }
+
     show::lines(&table)
 }

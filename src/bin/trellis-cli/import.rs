@@ -47,10 +47,12 @@ fn command(lines::Entry { key, value, ttl, flags, is_collection }: lines::Entry)
     let (database, name) = split(&key);
     let key = key.slice_ref(name);
     let ttl_ms = ttl.map(|ttl| Bytes::from(ttl.as_millis().to_string()));
+
     if flags == 0 && !is_collection {
         let set = [stored_key(database, b"SET"), key, value].into_iter();
         return set.chain(ttl_ms.into_iter().flat_map(|ms| [Bytes::from_static(b"PX"), ms])).collect();
     }
+
     // Only `RESTORE` can carry flags. A TTL of 0 means no expiry.
     let ttl_ms = ttl_ms.unwrap_or(Bytes::from_static(b"0"));
     let payload = if is_collection { value } else { dump::pack(&value, flags) };
@@ -73,13 +75,16 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: Option<FileForma
             return loader.progress.conclude(cluster.json, result);
         }
     };
+
     let is_aof_base = file.to_string_lossy().ends_with(".base.aof");
     let detected = if is_aof_base { Err(rdb::AOF_BASE) } else { source::detect(text.head()) };
     let detected =
         detected.map_err(|why| Failure::Request(format!("{}: nothing was imported: {why}", file.display())))?;
     let format = format.unwrap_or(detected);
+
     let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || read_ahead(Source::new(text.into_reader(), format), &sender));
+
     let mut import = Loader::new(cluster, Progress::of("imported", total, true));
     let mut lost = Ok(());
     let broken = loop {
@@ -94,6 +99,7 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: Option<FileForma
             break chunk.end.and_then(Result::err);
         }
     };
+
     if lost.is_ok() {
         lost = import.flush().await;
     }
@@ -114,12 +120,14 @@ fn open(path: &Path) -> io::Result<Input> {
         Some(file) => Box::new(file.try_clone()?),
         None => Box::new(io::stdin()),
     };
+
     // Decoding as text could alter binary data, so the signature is checked first.
     let mut head = Vec::new();
     if (input.by_ref().take(SIGNATURE_BYTES).read_to_end(&mut head)? as u64) < SIGNATURE_BYTES {
         // A terminal reports the end of input only once.
         input = Box::new(io::empty());
     }
+
     let is_rdb = has_signature(&head);
     let mut input = Cursor::new(head).chain(input);
     match file.filter(|_| size.is_some()) {
@@ -155,6 +163,7 @@ fn read_ahead(mut source: Source<impl BufRead>, chunks: &mpsc::Sender<Chunk>) {
             };
             chunk.bytes = source.offset - start;
         }
+
         let is_last = chunk.end.is_some();
         if chunks.blocking_send(chunk).is_err() || is_last {
             return;

@@ -107,6 +107,7 @@ impl Init {
                 return Err(Failure::Usage(format!("init: two hosts would have the node ID `{}`", host.id)));
             }
         }
+
         let dir = self.dir.display();
         let is_new = !self.dir.join(SHARED_SETTINGS).exists();
         if !self.dir.exists() && self.hosts[0].resembles(&dir.to_string()) {
@@ -115,10 +116,12 @@ impl Init {
         } else if !is_new && !self.from.is_empty() {
             return Err(Failure::Usage(format!("init: {dir} has a cluster already; omit --from, or use a new folder")));
         }
+
         let imported =
             if self.from.is_empty() { Imported::default() } else { Imported::from(&self.from, self.insecure)? };
         let shared = if is_new { self.create_cluster(&imported)? } else { read(&self.dir.join(SHARED_SETTINGS))? };
         let settings = self.check(&shared)?;
+
         let mut changes = Changes::default();
         for host in &self.hosts {
             let is_new = !self.dir.join(&host.name).join(HOST_SETTINGS).exists();
@@ -127,15 +130,18 @@ impl Init {
             }
         }
         self.validate(&self.hosts[0], &shared)?;
+
         changes.outdated = self.outdated_hosts(&shared, &settings)?;
         if changes.is_empty() {
             return Err(Failure::Request(format!("{dir} has all these files; nothing was changed")));
         }
+
         let gap = imported.report.first().map(|_| String::new());
         for text in imported.report.iter().chain(&gap) {
             line(&escape(text.as_bytes()))?;
         }
         line(&self.next_steps(&changes, &settings, &imported))?;
+
         let is_stale = !self.update && changes.added.is_empty() && changes.renewed.is_empty();
         if imported.is_serious || is_stale { Err(Failure::Reported) } else { Ok(()) }
     }
@@ -157,11 +163,13 @@ impl Init {
         for host in hosts.filter_map(|entry| Host::parse(entry.file_name().to_str()?).ok()) {
             let folder = self.dir.join(&host.name);
             let old = read(&folder.join(HOST_SETTINGS))?;
+
             // The first paragraph has the host's own settings.
             let own = old.lines().take_while(|line| !line.trim().is_empty()).collect::<Vec<_>>().join("\n");
             let new = format!("{own}\n\n{shared}");
             let parsed =
                 new.parse::<Table>().map_err(|error| file_error(&folder.join(HOST_SETTINGS), error.message()))?;
+
             if old.parse().ok() == Some(parsed) {
                 continue;
             } else if self.update {
@@ -172,6 +180,7 @@ impl Init {
             }
             outdated.push(host);
         }
+
         outdated.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(outdated)
     }
@@ -196,10 +205,12 @@ impl Init {
         if imported.password.as_ref().is_some_and(|new| fs::read(&path).is_ok_and(|old| old != *new)) {
             return Err(file_error(&path, "differs from the password of Redis; use a new folder"));
         }
+
         create_dir(dir)?;
         if !dir.join("ca.pem").exists() {
             certs::create_authority(dir)?;
         }
+
         let text = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).into_owned();
         let random = || format!("{}\n", hex::encode(rand::random::<[u8; 24]>()));
         let password = (!imported.is_open).then(|| imported.password.as_ref().map_or_else(random, text));
@@ -207,11 +218,13 @@ impl Init {
             content.map(|content| write_missing(&dir.join(name), content.as_bytes())).transpose()?;
         }
         imported.users.as_ref().map(|users| write_missing(&dir.join(USERS_FILE), users)).transpose()?;
+
         let mut table = Table::from_iter([("port".to_owned(), PORT.into()), ("mode".to_owned(), "lww".into())]);
         table.extend(imported.settings.clone());
         table.extend(self.chosen());
         let seeds = Vec::from_iter(self.hosts.iter().map(|host| format!("{}:{}", host.bracketed(), table["port"])));
         table.insert("seeds".to_owned(), seeds.into());
+
         if self.sentinel {
             table.entry("sentinel-port").or_insert(SENTINEL_PORT.into());
         }
@@ -220,6 +233,7 @@ impl Init {
             table.entry("replica-port").or_insert(Value::from(port + step));
             table.insert("cluster-commands".to_owned(), "off".into());
         }
+
         if is_strong(&table) && self.hosts.len() >= usize::from(VOTERS) {
             table.insert("replication-factor".to_owned(), VOTERS.into());
         }
@@ -229,6 +243,7 @@ impl Init {
         if table.contains_key("replica-port") {
             table.entry("replica-read-only").or_insert(true.into());
         }
+
         let backup_dir = table.remove("backup-dir").unwrap_or(BACKUP_DIR.into());
         let login = "password-file = \"password\"\n# This file exists only while the password is being changed.\n\
                      previous-password-file = \"previous-password\"\n";
@@ -241,6 +256,7 @@ impl Init {
              {login}cluster-key-file = \"cluster.key\"\n\
              tls-cert = \"node.pem\"\ntls-key = \"node-key.pem\"\ntls-ca = \"ca.pem\"\n"
         );
+
         // A later run takes `cluster.toml` as proof that the secrets exist.
         sync_dir(dir)?;
         write_missing(&dir.join(SHARED_SETTINGS), text.as_bytes())?;
@@ -271,12 +287,14 @@ impl Init {
         }
         let title = "# See docs/reference/CONFIGURATION.md or `trellis --help` for all settings.";
         files.push((HOST_SETTINGS, format!("{title}\n{}\n{shared}", host.settings())));
+
         create_dir(&folder)?;
         let mut is_changed = !folder.join("node.pem").exists();
         if is_changed {
             certs::for_node(&self.dir, &host.id, std::slice::from_ref(&host.name), certs::DAYS)?
                 .write(&folder, "node")?;
         }
+
         for (name, text) in files {
             is_changed |= write_missing(&folder.join(name), text.as_bytes())?;
         }

@@ -21,10 +21,12 @@ impl Installed {
         let file = std::env::var_os("TRELLIS_CONFIG").filter(|file| !file.is_empty());
         let file = PathBuf::from(file.unwrap_or_else(|| CONFIG_FILE.into()));
         let settings: Table = read(&file).ok()?.parse().ok()?;
+
         let text =
             |name: &str| settings.get(name).map(|value| value.as_str().map_or_else(|| value.to_string(), Into::into));
         let path =
             |name: &str| Some(file.parent().unwrap_or(Path::new("")).join(settings.get(name).and_then(Value::as_str)?));
+
         let ip = match text("host").and_then(|host| host.trim_matches(['[', ']']).parse::<IpAddr>().ok()) {
             Some(ip) if !ip.is_unspecified() => ip,
             Some(IpAddr::V6(_)) => Ipv6Addr::LOCALHOST.into(),

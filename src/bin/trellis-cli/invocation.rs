@@ -23,6 +23,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
             .try_get_matches_from(args)
             .expect_err("no arguments"));
     }
+
     parse_redacted(rewrite(args.clone())?).map_err(|error| {
         let swapped = match args.get(1..3) {
             Some([command, node]) if error.use_stderr() => command.to_str().zip(node.to_str()),
@@ -54,6 +55,7 @@ fn rewrite(mut args: Vec<OsString>) -> Result<Vec<OsString>, clap::Error> {
     let mut at = 1;
     let mut has_address = false;
     let mut is_literal = false;
+
     let name = loop {
         let Some(word) = args.get(at).map(|word| word.to_string_lossy().into_owned()) else { return Ok(args) };
         let has_value = args.get(at + 1).is_some_and(|next| !next.to_string_lossy().starts_with('-'));
@@ -73,6 +75,7 @@ fn rewrite(mut args: Vec<OsString>) -> Result<Vec<OsString>, clap::Error> {
             _ => break word.to_ascii_lowercase(),
         }
     };
+
     // The built-in `restore` takes a directory, and Redis's a key and a TTL.
     let has_ttl = args.get(at + 2).is_some_and(|ttl| ttl.to_string_lossy().parse::<i64>().is_ok());
     if Command::has_subcommand(&name) && !(name == "restore" && has_ttl) {

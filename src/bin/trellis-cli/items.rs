@@ -91,6 +91,7 @@ pub(crate) fn of_keys(
     let pages = keys.try_chunks(PAGE_KEYS).map_err(|error| error.1);
     let grouped = pages.map_ok(|keys| group_by_size(cluster, keys)).try_buffer_unordered(PAGES_AT_ONCE);
     let groups = grouped.map_ok(|groups| stream::iter(groups.into_iter().map(Ok))).try_flatten();
+
     let read = move |(mut keys, bytes): (Vec<Bytes>, usize)| {
         let budget = budget.clone();
         async move {
@@ -107,6 +108,7 @@ pub(crate) fn of_keys(
 async fn group_by_size(cluster: &Cluster, keys: Vec<Bytes>) -> Result<Vec<(Vec<Bytes>, usize)>, Error> {
     // One replica is enough for an estimate. Keep keys that it lacks, because other replicas may have them.
     let lengths = cluster.client.lengths(&keys).consistency(Level::One).await?;
+
     let mut groups: Vec<(Vec<Bytes>, usize)> = Vec::new();
     for (key, length) in keys.into_iter().zip(lengths) {
         let more = key.len() + length.unwrap_or(0);
@@ -145,6 +147,7 @@ impl Group {
             }
             attempt += 1;
         };
+
         for (key, found) in keys.into_iter().zip(found) {
             match found {
                 Some((item, false)) => self.items.push((key, item)),

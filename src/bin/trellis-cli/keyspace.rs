@@ -125,6 +125,7 @@ impl Cluster {
                 if !yes {
                     confirm(RECOVERY_QUESTION, &name)?;
                 }
+
                 let target = target(&["keyspaces", &name, "recover"], &json!({ "empty": empty }));
                 let reply: Json = parse(&self.request("POST", &target, "").await?)?;
                 line(&if self.json { reply.to_string() } else { recovered(&reply) })

@@ -122,6 +122,7 @@ pub(crate) fn read(line: &[u8]) -> Result<Entry, String> {
     if !line.starts_with(b"{") {
         return Err(text::hint(line).unwrap_or(ONE_PER_LINE).into());
     }
+
     let mut line: Fields<'_> = serde_json::from_slice(line).map_err(|error| describe(line, &error))?;
     let flags = whole_number("flags", &line.flags)?.unwrap_or(0);
     let ttl = match whole_number("ttl_ms", &line.ttl_ms)? {
@@ -129,6 +130,7 @@ pub(crate) fn read(line: &[u8]) -> Result<Entry, String> {
         Some(ms) if i64::try_from(ms).is_err() => return Err("`ttl_ms` is too large".into()),
         ttl_ms => ttl_ms.map(Duration::from_millis),
     };
+
     let Ok(db @ 0..DATABASES) = u8::try_from(whole_number("db", &line.db)?.unwrap_or(0)) else {
         return Err(format!("`db` must be below {DATABASES}"));
     };
@@ -136,10 +138,12 @@ pub(crate) fn read(line: &[u8]) -> Result<Entry, String> {
     if is_reserved(&key) {
         return Err("the key starts with a prefix that is reserved for internal use".into());
     }
+
     let is_collection = !line.dump_base64.is_null() || !(line.type_name.is_null() || line.type_name == "string");
     if is_collection && (flags != 0 || !line.value_base64.is_null()) {
         return Err("only a string can have `flags` or `value_base64`".into());
     }
+
     Ok(Entry {
         key: stored_key(db, &key),
         value: if is_collection { collection(line)? } else { string(line)? },

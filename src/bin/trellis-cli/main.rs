@@ -88,6 +88,7 @@ fn main() -> ExitCode {
         Some(command) => command.unwrap_or_else(|error| error.exit()).run(),
         None => run_online(invocation::parse(args).unwrap_or_else(|error| error.exit())),
     };
+
     match done {
         Ok(()) => ExitCode::SUCCESS,
         // The reader closed the pipe, as `head` does.

@@ -79,11 +79,13 @@ impl MainShard {
             }
             return Ok(None);
         }
+
         let list = cluster.admin_ok(b"v1/keyspaces").await?;
         let range =
             |rule: &serde_json::Value| Some((rule["db"].as_u64()? as u8, rule["prefix"].as_str()?.to_owned().into()));
         let keyspaces = list["keyspaces"].as_array().into_iter().flatten().filter_map(range).collect();
         let started_at = cluster.client.time().await.map_err(|error| cluster.failure(&error))?;
+
         let image = ShardImage::new(rand::random());
         let image = if in_parts { image.passing_parts() } else { image };
         let mut shard = Self { copy: rand::random(), page: Some(0), image, keyspaces, started_at };
@@ -131,6 +133,7 @@ impl MainShard {
         if keyspaces.is_empty() {
             return stream::empty().boxed_local();
         }
+
         let is_selected = move |(database, key): (u8, &[u8])| {
             keyspaces.iter().any(|(db, prefix)| *db == database && key.starts_with(prefix))
         };
@@ -140,6 +143,7 @@ impl MainShard {
     async fn next_group(&mut self, cluster: &Cluster, pattern: &[u8]) -> Result<Option<Group>, Failure> {
         let mut group = Group::exact_at(self.started_at);
         let selects = |key: &[u8]| glob::matches(pattern, split(key).1);
+
         let keys = match self.next(cluster).await? {
             Some(Piece::Keys(keys)) => keys,
             Some(Piece::Part(part)) => {
@@ -148,6 +152,7 @@ impl MainShard {
             }
             None => return Ok(None),
         };
+
         for (key, entry) in keys.values(&selects) {
             let entry = entry.map_err(|error| Failure::Request(format!("{}: {error}", key.escape_ascii())))?;
             let Body::Live { value, deadline, marks } = entry.body else { continue };
@@ -156,6 +161,7 @@ impl MainShard {
             let is_stale = marks.is_stale;
             let is_promised = marks.is_promised;
             let item = Item { value, version: entry.version, ttl, flags, is_stale, is_promised };
+
             // Only collections have a CAS unique here.
             let list = if marks.cas.is_some() { &mut group.collections } else { &mut group.items };
             if ttl != Some(Duration::ZERO) {
@@ -176,6 +182,7 @@ pub(crate) async fn groups<'a>(
 ) -> Result<LocalBoxStream<'a, Result<Group, Failure>>, Failure> {
     let shard = MainShard::open(cluster, bytes_max < usize::MAX).await?;
     let others = items::of_keys(cluster, MainShard::other_keys(shard.as_ref(), keys), bytes_max);
+
     let own = stream::try_unfold(shard, move |shard| async move {
         let Some(mut shard) = shard else { return Ok(None) };
         Ok(shard.next_group(cluster, pattern).await?.map(|group| (group, Some(shard))))

@@ -56,7 +56,9 @@ pub(crate) async fn leave(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), 
     let others = others.filter_map(|member| member["address"].as_str().map(str::to_owned));
     let mut addresses: Vec<String> = std::iter::once(cluster.server.clone()).chain(others).collect();
     let held = held_by(&members, &id);
+
     cluster.admin_ok(format!("POST v1/members/{id}/leave").as_bytes()).await?;
+
     let progress = Progress::of("moved", Some(held), false);
     let mut polls = 0;
     let mut is_known = false;
@@ -69,6 +71,7 @@ pub(crate) async fn leave(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), 
         let Some(member) = list(&members).iter().find(|m| m["id"] == id.as_str() && m["state"] != "left") else {
             break;
         };
+
         let is_leaving = member["leaving"] == true;
         if member["state"] == "down" && is_leaving {
             return Err(Failure::Request(format!("`{id}` went down before all its data had moved")));
@@ -78,16 +81,19 @@ pub(crate) async fn leave(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), 
         }
         polls += 1;
         is_known |= is_leaving;
+
         let waits_for = waits_for(member);
         waited = if waits_for.is_some() { waited + 1 } else { 0 };
         if waited >= POLLS_WAITING_MIN && waits_for != reported {
             progress.print(waits_for.as_deref().unwrap_or_default());
             reported = waits_for;
         }
+
         let gone = held.saturating_sub(held_by(&members, &id));
         progress.step(gone.saturating_sub(moved));
         moved = moved.max(gone);
     }
+
     drop(progress);
     line(&if cluster.json { json!({ "left": true }).to_string() } else { "left".into() })
 }

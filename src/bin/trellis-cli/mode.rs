@@ -55,6 +55,7 @@ impl Cluster {
         if !is_confirmed {
             confirm("type `strong` to continue", "strong")?;
         }
+
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
         let progress = Progress::of("copied", None, false);
@@ -70,6 +71,7 @@ impl Cluster {
                 sleep(PROGRESS_EVERY / 10).await;
             }
         };
+
         let response = tokio::select! {
             biased;
             response = self.convert(NAME, &body, || ()) => response,
@@ -77,6 +79,7 @@ impl Cluster {
             never = cancel => never,
         };
         progress.finish();
+
         match response {
             Err(Failure::Request(_)) if is_cancelled.get() => {
                 Err(Failure::Request("the conversion was cancelled".into()))
@@ -108,6 +111,7 @@ fn changes(plan: &Json) -> Vec<String> {
     let keyspaces = (!keyspaces.is_empty()).then(|| {
         format!("keyspaces: the keys of {keyspaces} can no longer share a writing transaction or script with the rest")
     });
+
     let all = [
         Some(format!("about {} keys ({mebibytes} MiB) will be converted; both copies fit on every node", plan["keys"])),
         Some("capacity: the cluster will hold what one node holds, and needs a majority to answer".into()),

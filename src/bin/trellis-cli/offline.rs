@@ -125,6 +125,7 @@ fn user(name: &str, right: &str, keys: Vec<String>) -> Result<(), Failure> {
     if let Some(warning) = secrets::pattern_warning(name, &keys) {
         terminal::report(warning);
     }
+
     let password = password()?;
     let mut entry = toml::Table::new();
     entry.insert("password".into(), hash(password.as_bytes(), rand::random()).into());
@@ -143,6 +144,7 @@ fn password() -> Result<String, Failure> {
         let _ = write!(io::stderr(), "Password: ");
         NoEcho::new()
     });
+
     let mut text = String::new();
     let read = match hidden {
         Some(_) => input.lock().read_line(&mut text),
@@ -152,6 +154,7 @@ fn password() -> Result<String, Failure> {
         let _ = writeln!(io::stderr());
     }
     drop(hidden);
+
     read.map_err(|error| Failure::Usage(format!("standard input: {error}")))?;
     let text = text.trim_end_matches(['\r', '\n']);
     match text.len() {

@@ -33,6 +33,7 @@ impl Progress {
     pub(crate) fn of(verb: &'static str, steps: Option<u64>, in_bytes: bool) -> Self {
         let is_terminal = std::io::stderr().is_terminal();
         let target = if is_terminal { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+
         let (position, of) = if in_bytes { ("{bytes}", "{total_bytes}") } else { ("{human_pos}", "{human_len}") };
         let (bar, template) = match steps {
             Some(steps) => (
@@ -42,6 +43,7 @@ impl Progress {
             None => (ProgressBar::with_draw_target(None, target), format!("{{spinner}} {position}, {{msg}}")),
         };
         bar.set_style(ProgressStyle::with_template(&template).expect("the template is valid").progress_chars("=> "));
+
         Self { bar, verb, done: 0, failed: 0, expired: 0, reasons: BTreeMap::new(), took: None }
     }
 
@@ -124,6 +126,7 @@ impl Progress {
         let expired = self.expired;
         let reasons = std::mem::take(&mut self.reasons);
         let (summary, mut json) = self.finish();
+
         if as_json {
             (json["expired"], json["reasons"]) = (expired.into(), json!(reasons));
             line(&json.to_string())?;
@@ -133,6 +136,7 @@ impl Progress {
                 report(format_args!("  {count} failed: {reason}"));
             }
         }
+
         result.and(if failed > 0 { Err(Failure::Reported) } else { Ok(()) })
     }
 
@@ -145,6 +149,7 @@ impl Progress {
     pub(crate) fn finish(self) -> (String, Json) {
         let took = self.took.unwrap_or_else(|| self.bar.elapsed());
         self.bar.finish_and_clear();
+
         let rate = self.done as f64 / took.as_secs_f64().max(1e-3);
         let Self { verb, done, failed, .. } = self;
         let text = format!("{verb} {done} keys in {:.1} s ({rate:.0}/s), {failed} failed", took.as_secs_f64());

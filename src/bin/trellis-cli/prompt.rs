@@ -44,6 +44,7 @@ pub(crate) fn run(runtime: Runtime, arguments: &Arguments) -> Result<(), Failure
     let handle = runtime.handle().clone();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let driver = std::thread::spawn(move || runtime.block_on(async { stopped.await.is_ok() }));
+
     let result = repl(session, &handle);
     // These fail only if the driver panicked, which has already been reported.
     let _ = stop.send(());
@@ -58,6 +59,7 @@ fn repl(mut session: Session<'_>, handle: &Handle) -> Result<(), Failure> {
         .and_then(|config| config.history_ignore_dups(true))
         .map_err(readline_failure)?
         .build();
+
     let mut editor: Editor<Completion, DefaultHistory> = Editor::with_config(config).map_err(readline_failure)?;
     let is_terminal = std::io::stdin().is_terminal();
     let history = history_file().filter(|_| is_terminal);
@@ -68,6 +70,7 @@ fn repl(mut session: Session<'_>, handle: &Handle) -> Result<(), Failure> {
     if is_terminal {
         line("Type `help` for commands, Ctrl-D to exit.")?;
     }
+
     loop {
         editor.set_helper(Some(Completion { client: session.client_for_keys(), handle: handle.clone() }));
         let typed = match editor.readline(&session.prompt()) {
@@ -79,9 +82,11 @@ fn repl(mut session: Session<'_>, handle: &Handle) -> Result<(), Failure> {
         if typed.trim().is_empty() {
             continue;
         }
+
         if !may_hold_password(&typed) {
             let _ = editor.add_history_entry(typed.as_str());
         }
+
         let result = handle.block_on(async {
             tokio::select! {
                 biased;
@@ -89,6 +94,7 @@ fn repl(mut session: Session<'_>, handle: &Handle) -> Result<(), Failure> {
                 result = Box::pin(run_line(&mut session, &typed)) => result,
             }
         });
+
         match result {
             Ok(true) | Err(Failure::Reported) => {}
             Ok(false) => break,
@@ -98,6 +104,7 @@ fn repl(mut session: Session<'_>, handle: &Handle) -> Result<(), Failure> {
             Err(failure) => terminal::report(format_args!("(error) {failure}")),
         }
     }
+
     if let Some(file) = &history {
         let created = file.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(ReadlineError::from);
         if let Err(error) = created.and_then(|()| editor.save_history(file)) {
@@ -140,6 +147,7 @@ async fn run_line(session: &mut Session<'_>, typed: &str) -> Result<bool, Failur
         .map_err(|_| Failure::Usage("unbalanced quotes".into()))?
         .into_vec();
     let Some(name) = args.first().map(|name| String::from_utf8_lossy(name).to_lowercase()) else { return Ok(true) };
+
     match name.as_str() {
         "exit" | "quit" => return Ok(false),
         "help" => line(&help::about(args.get(1)))?,
@@ -159,6 +167,7 @@ async fn built_in(session: &mut Session<'_>, args: Vec<Bytes>) -> Result<(), Fai
         Ok(parsed) => parsed,
         Err(error) => return line(error.to_string().trim_end()),
     };
+
     cluster.json |= parsed.json;
     cluster.level = parsed.consistency.or(cluster.level);
     let Some(command) = parsed.command else { return Ok(()) };
@@ -166,6 +175,7 @@ async fn built_in(session: &mut Session<'_>, args: Vec<Bytes>) -> Result<(), Fai
         // An export covers all databases.
         cluster.database = 0;
     }
+
     if matches!(&command, Command::Put { value, .. } if value == "-") {
         let message = "cannot read a value from standard input at the prompt; `set KEY -` stores a `-`";
         return Err(Failure::Usage(message.into()));
@@ -176,6 +186,7 @@ async fn built_in(session: &mut Session<'_>, args: Vec<Bytes>) -> Result<(), Fai
     if matches!(&command, Command::Blob(BlobCommand::Put { file, .. }) if file.as_os_str() == "-") {
         return Err(Failure::Usage("cannot read a blob from standard input at the prompt".into()));
     }
+
     Box::pin(cluster.execute(command, None)).await
 }
 

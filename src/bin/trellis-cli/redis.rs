@@ -24,14 +24,17 @@ pub(crate) async fn run(arguments: &Arguments, words: &[OsString]) -> Result<(),
     if let Some(advice) = unsupported::alternative(name.as_bytes()) {
         return Err(Failure::Request(format!("{} is not supported: {advice}", name.to_uppercase())));
     }
+
     if arguments.last_from_stdin {
         command.push(standard_input()?.into());
     }
+
     let mut connection = connect(arguments).await?;
     let is_streaming = STREAMING.contains(&name.as_str());
     if !is_streaming && name != "wait" && !lookup(name.as_bytes()).is_some_and(|known| known.has_flag("blocking")) {
         return print(arguments, &connection.pipeline(vec![command]).await?[0]);
     }
+
     connection.send([command]).await?;
     loop {
         print(arguments, &connection.next().await?)?;
@@ -47,8 +50,10 @@ pub(crate) async fn connect(arguments: &Arguments) -> Result<Connection, Failure
         // Only the native protocol checks the name.
         cluster::Cluster::connect(arguments).await?;
     }
+
     let (endpoint, database) = arguments.connect.resolve()?;
     let mut connection = endpoint.connect().await?;
+
     if arguments.json {
         // RESP3 distinguishes maps and numbers.
         connection.call(args!["HELLO", "3"]).await?;

@@ -73,6 +73,7 @@ fn lines(path: &Path) -> Result<Vec<(String, Vec<u8>)>, Failure> {
     } else if bytes.contains(&0) {
         return Err(unreadable(BINARY));
     }
+
     let mut lines = Vec::new();
     for (index, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
         let line = line.strip_prefix(BOM.as_bytes()).unwrap_or(line).trim_ascii();
@@ -121,6 +122,7 @@ impl RedisConfig {
     fn add_file(&mut self, path: &Path) -> Result<(), Failure> {
         self.open.push(identity(path));
         self.files += 1;
+
         for (place, line) in lines(path)? {
             let directive = parse(place, &line)?;
             match directive.name.as_str() {
@@ -135,6 +137,7 @@ impl RedisConfig {
                 _ => self.directives.push(directive),
             }
         }
+
         self.open.pop();
         Ok(())
     }
@@ -150,6 +153,7 @@ impl RedisConfig {
             }
             self.add_file(file)?;
         }
+
         if files.is_empty() {
             self.directives.push(directive);
         }
@@ -170,6 +174,7 @@ impl RedisConfig {
         if let Some(found) = self.working_dir.as_deref().map(under).transpose()?.filter(|found| !found.is_empty()) {
             return Ok(found);
         }
+
         let beside = under(&self.base)?;
         let current = under(Path::new(""))?;
         let identities = |files: &[PathBuf]| files.iter().map(|file| identity(file)).collect::<Vec<_>>();
@@ -178,6 +183,7 @@ impl RedisConfig {
             let base = self.base.display();
             return Err(directive.invalid(&format!("{path} is in {base} and in this directory; write its full path")));
         }
+
         match (beside.is_empty() && current.is_empty(), path.file_name()) {
             // The files may have been copied from another machine into one directory.
             (true, Some(name)) if path.is_absolute() && !has_wildcard(name.as_bytes()) => {
@@ -217,6 +223,7 @@ fn expand(dir: &Path, path: &Path, is_pattern: bool) -> io::Result<Vec<PathBuf>>
             }
             continue;
         }
+
         let pattern = part.to_string_lossy().replace("[!", "[^");
         for dir in std::mem::take(&mut found) {
             let entries = match fs::read_dir(Path::new(".").join(&dir)) {
@@ -232,6 +239,7 @@ fn expand(dir: &Path, path: &Path, is_pattern: bool) -> io::Result<Vec<PathBuf>>
             }
         }
     }
+
     // Opening a path that cannot be examined gives the reason.
     found.retain(|path| path.try_exists().unwrap_or(!is_pattern));
     found.sort_by(|a, b| a.as_os_str().cmp(b.as_os_str()));

@@ -86,8 +86,10 @@ impl Endpoint {
         };
         let unreachable = |error| Failure::Unreachable(format!("{} cannot be reached: {error}", self.server));
         let stream = open.await.map_err(unreachable)?;
+
         let replies = ReplyReader::new(COMMAND_BYTES_MAX);
         let mut connection = Connection { server: self.server.clone(), stream, buf: BytesMut::new(), replies };
+
         if let Some((user, password)) = &self.login {
             // A server without a password accepts any for the user `default`, but only in this form.
             match connection.call(args!["AUTH", user, password]).await {
@@ -143,6 +145,7 @@ impl Connection {
         for command in commands {
             Value::Array(command.into_iter().map(Value::Bulk).collect()).encode(Wire::Resp2, &mut bytes);
         }
+
         let written = timeout(REPLY_MAX, self.stream.write_all(&bytes)).await;
         written.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| self.lost(error))
     }
@@ -159,6 +162,7 @@ impl Connection {
     pub(crate) async fn pipeline(&mut self, commands: Vec<Args>) -> Result<Vec<Value>, Failure> {
         let count = commands.len();
         self.send(commands).await?;
+
         let mut replies = Vec::with_capacity(count);
         for _ in 0..count {
             let reply = timeout(REPLY_MAX, self.next()).await;

@@ -17,10 +17,12 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
     let is_forming = is_strong && page["leader"].is_null();
     let has_work = |count: &Json| !is_forming && count.as_u64().is_some_and(|count| count > 0);
     let ring_count = |name: &str| (!is_strong || has_work(&page[name])).then(|| text(&page[name]));
+
     let mut out = String::new();
     let mut fact = |name: &str, value: String| {
         let _ = writeln!(out, "{name:<18}{value}");
     };
+
     fact("node", text(&page["node_id"]));
     fact("cluster", text(&page["cluster"]));
     fact("version", text(&page["version"]));
@@ -28,12 +30,14 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
     fact("mode", format!("{}{leader}", text(&page["mode"])));
     let reason = page["not_ready"].as_str().map_or_else(String::new, |reason| format!(", {reason}"));
     fact("state", format!("{}{reason}", text(&page["state"])));
+
     for problem in list(&page["problems"]).iter() {
         fact("problem", text(problem));
     }
     for warning in list(&page["warnings"]).iter() {
         fact("warning", text(warning));
     }
+
     fact("up", page["uptime_ms"].as_u64().map_or("-".into(), uptime));
     if !is_strong {
         fact("ring epoch", text(&page["ring_epoch"]));
@@ -47,6 +51,7 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
         let [node, path] = ["node", "path"].map(|name| text(&page["last_backup"][name]));
         fact("last backup", format!("{time} on {node}: {path}"));
     }
+
     if let Some(hints) = ring_count("hints_pending") {
         fact("hints", format!("{hints} pending"));
     }
@@ -61,6 +66,7 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
     if let Some(lacking) = ring_count("under_replicated_partitions") {
         fact("under-replicated", format!("{lacking} partitions"));
     }
+
     match page["failures_tolerated"].as_u64() {
         None => {}
         Some(0) => fact("tolerates", "no failure".into()),
@@ -75,6 +81,7 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
             _ => "-".into(),
         },
     );
+
     format!("{out}\n{}{}", members(page, is_strong), groups(page))
 }
 
@@ -83,6 +90,7 @@ fn members(page: &Json, is_strong: bool) -> String {
     let of_mode: &[&str] = if is_strong { &["ROLE", "LAG"] } else { &["WEIGHT", "PARTITIONS", "OWNS"] };
     let header = [&["MEMBER", "ADDRESS", "ADMIN", "STATE", "ZONE"], of_mode, &["PATH", "RTT"]].concat();
     let mut table = table(&header, if is_strong { 6 } else { 5 });
+
     for member in list(&page["members"]) {
         let address = if member["outbound_only"] == true { "outbound-only".into() } else { text(&member["address"]) };
         let mut row = vec![text(&member["id"]), address, text(&member["admin"]), state(member), text(&member["zone"])];
@@ -147,6 +155,7 @@ pub(crate) fn shares(page: &Json) -> String {
             *firsts += if place == 0 { partitions } else { 0 };
         }
     }
+
     let all: u64 = held.values().map(|(copies, _)| copies).sum();
     let mut table = table(&["MEMBER", "ADDRESS", "STATE", "ZONE", "WEIGHT", "PARTITIONS", "FIRST FOR", "SHARE"], 4);
     for member in list(&page["members"]) {
@@ -178,6 +187,7 @@ pub(crate) fn replicas(page: &Json) -> String {
         table.add_row([text(&replica["id"]), text(&replica["address"]), text(&replica["state"]), holds.into()]);
         copies.add_row(["id", "copy", "version"].map(|field| text(&replica[field])));
     }
+
     let place = match page.get("group") {
         Some(group) => format!("shard {}, leader {}", text(&group["shard"]), text(&group["leader"])),
         None => format!("partition {}", text(&page["partition"])),
@@ -194,6 +204,7 @@ pub(crate) fn plan(page: &Json) -> String {
     let moves = &page["moves"];
     let all =
         format!("{} partitions, {} keys, {}", text(&moves["partitions"]), text(&moves["keys"]), size(&moves["bytes"]));
+
     let head = ["MEMBER", "PARTITIONS", "THEN", "GETS", "KEYS", "BYTES", "GIVES", "KEYS", "BYTES"];
     let mut table = table(&head, 1);
     for member in list(&page["members"]) {
@@ -211,6 +222,7 @@ pub(crate) fn plan(page: &Json) -> String {
             size(&gives["bytes"]),
         ]);
     }
+
     format!("copies {copies}\nmoves  {all}\n\n{}", lines(&table))
 }
 

@@ -26,6 +26,7 @@ impl SigningKey {
             writeln!(file, "-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----", base64::encode(&der))?;
             file.persist_noclobber(path)?.sync_all()
         };
+
         write().map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists => Failure::Usage(format!("{} exists, nothing was written", path.display())),
             _ => Failure::Usage(format!("{}: {error}", path.display())),

@@ -107,6 +107,7 @@ impl Users {
             if !names.insert(name.clone()) {
                 return Err(directive.invalid(&format!("`{name}` is defined twice")));
             }
+
             match rules {
                 _ if name == DEFAULT_USER => {
                     users.default = Some(DefaultUser { directive, rules: rules.unwrap_or_default().into() });
@@ -142,6 +143,7 @@ impl Users {
             Some(_) => report("the user `default` keeps the password that the nodes' configuration gives it"),
             None => {}
         }
+
         for (name, rules) in &self.accepted {
             if has_rule(rules, "on") && has_rule(rules, "nopass") && !existing.is_open() {
                 report(format_args!("warning: user {name} accepts any password"));
@@ -232,6 +234,7 @@ async fn import(cluster: &Cluster, file: &Path, ignore_default: bool) -> Result<
     if lines.is_empty() {
         return Err(Failure::Usage(format!("{}: the file has no users", file.display())));
     }
+
     let mut users = Users::parse(lines)?;
     let existing = Existing::read(cluster).await?;
     existing.check(&mut users, &file.to_string_lossy())?;
@@ -243,8 +246,10 @@ async fn import(cluster: &Cluster, file: &Path, ignore_default: bool) -> Result<
     } else if !ignore_default && existing.is_open() && users.default.as_ref().is_some_and(|user| !user.is_open()) {
         return Err(Failure::Request(format!("no user was imported. {NO_LOGIN}, or give --ignore-default")));
     }
+
     store(cluster, &users.accepted, true).await?;
     users.warn(&existing);
+
     let names: Vec<&str> = users.accepted.iter().map(|(name, _)| name.as_str()).collect();
     let replaced: Vec<&str> = names.iter().copied().filter(|name| existing.0.contains_key(*name)).collect();
     line(&match cluster.json {
@@ -264,6 +269,7 @@ pub(crate) async fn copy(cluster: &Cluster, list: Value, only_check: bool) -> Re
         report(format_args!("warning: users are not copied, because the source refuses ACL LIST: {error}"));
         return Ok(Vec::new());
     }
+
     let lines = strings(list).iter().map(|line| acl_line(PLACE.into(), line)).collect::<Result<_, _>>()?;
     let mut users = Users::parse(lines)?;
     let copied = async {
@@ -277,6 +283,7 @@ pub(crate) async fn copy(cluster: &Cluster, list: Value, only_check: bool) -> Re
         }
         Ok::<_, Failure>(())
     };
+
     match copied.await {
         Err(failure) => users.refuse(PLACE, &|_| Some(failure.to_string())),
         Ok(()) if only_check || users.accepted.is_empty() => {}

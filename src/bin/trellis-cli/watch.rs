@@ -33,15 +33,19 @@ pub(crate) async fn run(cluster: &Cluster, pattern: &[u8]) -> Result<(), Failure
     if !matches!(hello_reply, Value::Map(_)) {
         return Err(node.reply_failure(&hello_reply));
     }
+
     let set = node.call(&GET_EVENT_CLASSES).await?;
     let event_classes = node.event_classes(&set)?;
+
     let channels = [KEYSPACE, pattern].concat();
     let confirmed = node.call(&[b"PSUBSCRIBE", &channels]).await?;
     if !matches!(&confirmed, Value::Push(parts) if parts.len() == 3) {
         return Err(node.reply_failure(&confirmed));
     }
+
     // The subscription is now active, so a script that waits for this line misses no events.
     writeln!(std::io::stderr(), "watching {} through {}: {event_classes}", quoted(pattern), cluster.server)?;
+
     loop {
         match node.next().await? {
             Value::Push(parts) => {
@@ -115,6 +119,7 @@ impl Subscriber {
             _ => None,
         };
         let event_classes = letters.ok_or_else(|| self.reply_failure(set))?;
+
         if !event_classes.has(Classes::BY_KEY) || event_classes.effective() == Classes::NONE {
             return Err(Failure::Request(format!(
                 "{} has keyspace events disabled: start it with --notify-keyspace-events KA, or send it CONFIG SET notify-keyspace-events KA",

@@ -33,6 +33,7 @@ pub(super) async fn save(cluster: &Cluster, mut to: Writer, counts: &mut Counts)
         }
         Err(error) => return Err(cluster.failure(&error)),
     };
+
     for blob in blobs {
         let folder = to.folder();
         match copy(cluster, blob, to.folder()).await {
@@ -43,6 +44,7 @@ pub(super) async fn save(cluster: &Cluster, mut to: Writer, counts: &mut Counts)
             }
             result => result?,
         }
+
         to = blocking(move || to.add_records(&[blob_record(blob.hash)])).await?;
         counts.blobs += 1;
     }
@@ -53,6 +55,7 @@ async fn copy(cluster: &Cluster, blob: Blob, to: Arc<dyn Folder>) -> Result<(), 
     let path = to.path().join(blob_name(blob.hash));
     let named = |error: io::Error| Failure::Output(path_error(&path, error));
     let mut file = blocking(move || to.create(&blob_name(blob.hash))).await.map_err(named)?;
+
     let progress = Progress::of_bytes("saving a blob", Some(blob.size));
     let mut checksum = Checksum::new();
     let mut parts = pin!(cluster.client.read_blob(blob.hash, 0..blob.size));
@@ -62,6 +65,7 @@ async fn copy(cluster: &Cluster, blob: Blob, to: Arc<dyn Folder>) -> Result<(), 
         file = blocking(move || file.write_all(&part).map(|()| file)).await.map_err(named)?;
     }
     progress.finish();
+
     if !checksum.matches(blob.hash) {
         return Err(Failure::Request(TransferError::Mismatch.to_string()));
     }
@@ -74,6 +78,7 @@ pub(super) async fn restore(cluster: &Cluster, from: Arc<dyn Folder>, hashes: &[
         let path = from.path().join(&name);
         let from = from.clone();
         let (file, size) = blocking(move || from.open(&name)).await.map_err(|error| file_error(&path, error))?;
+
         let parts = stream::try_unfold(file, |mut file| {
             blocking(move || {
                 let mut part = Vec::with_capacity(READ_BYTES);
@@ -81,6 +86,7 @@ pub(super) async fn restore(cluster: &Cluster, from: Arc<dyn Folder>, hashes: &[
                 Ok((read > 0).then(|| (Bytes::from(part), file)))
             })
         });
+
         let upload = cluster.client.begin_upload(Some(size)).await.map_err(|error| cluster.failure(&error))?;
         let progress = Progress::of_bytes("restoring a blob", Some(size));
         let content = StreamReader::new(Box::pin(parts.fuse()));

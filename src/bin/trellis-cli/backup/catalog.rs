@@ -23,6 +23,7 @@ pub(super) async fn save(cluster: &Cluster, to: Writer, counts: &mut Counts) -> 
         // Release 0.2.0 has neither.
         return Ok(to);
     }
+
     let failed = || Failure::Request(format!("cannot save users and function libraries: {reason}"));
     let Page { records, .. } = Page::from_json(&body).ok_or_else(failed)?;
     add_counts(&body, counts);
@@ -40,6 +41,7 @@ pub(super) async fn restore(
     let catalog = if with_users { Some(catalog) } else { CatalogRequest::without_users(catalog) };
     let catalog =
         catalog.ok_or_else(|| Failure::Request("the saved users and function libraries are unreadable".into()))?;
+
     let (status, body) = send_encoded(cluster, &CatalogRequest::Write { catalog, replace }.encode()).await?;
     if status != 200 {
         return Err(Failure::Request(format!(
@@ -47,6 +49,7 @@ pub(super) async fn restore(
             reason(status, &body)
         )));
     }
+
     add_counts(&body, counts);
     counts.user_names = serde_json::from_value(body["user_names"].clone()).unwrap_or_default();
     Ok(())

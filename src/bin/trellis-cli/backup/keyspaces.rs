@@ -68,6 +68,7 @@ pub(super) async fn save(
         let mut keyspace = Keyspace::parse(definition.as_bytes())?;
         let record = (keyspace_key(&keyspace.name), definition.into());
         to = blocking(move || to.add_records(&[record])).await?;
+
         for shard in keyspace.shards().collect::<Vec<_>>() {
             let Some(image) = read_shard(cluster, &shard).await? else {
                 let name = shard.keyspace;
@@ -83,6 +84,7 @@ pub(super) async fn save(
         }
         keyspaces.push(keyspace);
     }
+
     counts.keyspaces = keyspaces.len();
     Ok((to, keyspaces))
 }
@@ -96,6 +98,7 @@ pub(super) async fn save_main_shard(
     let start = to.mark();
     let done = progress.done;
     let mut attempts = 1;
+
     while let Some(mut shard) = MainShard::open(cluster, true).await? {
         let stop = loop {
             match shard.next(cluster).await {
@@ -111,6 +114,7 @@ pub(super) async fn save_main_shard(
                 Err(stop) => break stop,
             }
         };
+
         if attempts == ATTEMPTS_MAX || !matches!(stop, Stop::Interrupted(_)) {
             return Err(stop.into());
         }
@@ -147,6 +151,7 @@ async fn read_shard(cluster: &Cluster, shard: &Shard) -> Result<Option<ShardImag
     let start = || (rand::random(), 0, ShardImage::new(rand::random()));
     let (mut copy, mut page, mut image) = start();
     let mut attempts = 1;
+
     loop {
         let (status, body) = send(cluster, &Request::Shard(shard.clone(), ShardTask::Read { copy, page })).await?;
         match image.add(&body) {
@@ -169,6 +174,7 @@ pub(super) async fn create(cluster: &Cluster, from: &mut Reader, replace: bool) 
         for (_, definition) in from.read_records(offset)? {
             let keyspace = Keyspace::parse(&definition)?;
             let (_, present) = cluster.page(format!("GET v1/keyspaces/{}", keyspace.name).as_bytes()).await?;
+
             let layout =
                 |of: &Keyspace| (of.db, of.prefix.clone(), of.mode.clone(), of.shards, of.has_history(), of.immutable);
             // Old options could trim the existing history, or bring back a removed signer.
@@ -202,6 +208,7 @@ pub(super) async fn restore_histories(
             }
         }
     }
+
     for offset in from.blocks_of(Section::Shards) {
         for (key, entries) in from.read_records(offset)? {
             let shard =
@@ -209,6 +216,7 @@ pub(super) async fn restore_histories(
             if skipped.contains(&&shard.keyspace) {
                 continue;
             }
+
             let (status, body) = send(cluster, &Request::Shard(shard.clone(), ShardTask::Write(entries))).await?;
             let stored =
                 body["stored"].as_u64().ok_or_else(|| failure("restore", &shard.keyspace, reason(status, &body)))?;

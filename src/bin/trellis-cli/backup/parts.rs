@@ -15,6 +15,7 @@ use super::records::{reason, send_encoded};
 pub(super) async fn save(cluster: &Cluster, mut to: Writer, key: &Bytes) -> Result<(Writer, bool), Failure> {
     let mut next = Some(ReadPart::first(key.clone()));
     let mut has_begun = false;
+
     while let Some(request) = next {
         let (status, body) = send_encoded(cluster, &request.encode()).await?;
         let Some((entry, rest)) = request.advance(&body) else {
@@ -23,6 +24,7 @@ pub(super) async fn save(cluster: &Cluster, mut to: Writer, key: &Bytes) -> Resu
             }
             return Err(Failure::Request(format!("cannot save {}: {}", quoted(key), reason(status, &body))));
         };
+
         to = blocking(move || to.add_encoded(&entry, 1)).await?;
         next = rest;
         has_begun = true;

@@ -50,6 +50,7 @@ impl Counts {
             json["indexes"] = self.indexes.into();
             *summary += &format!("; {} search indexes", self.indexes);
         }
+
         json["routes"] = routes.into();
         json["jobs"] = jobs.into();
         json["hooks"] = hooks.into();
@@ -58,6 +59,7 @@ impl Counts {
         if routes + jobs + hooks + skipped > 0 {
             *summary += &format!("; {routes} routes, {jobs} jobs, {hooks} hooks, {skipped} skipped");
         }
+
         if !self.user_names.is_empty() {
             json["user_names"] = self.user_names.clone().into();
             let names = Vec::from_iter(self.user_names.iter().map(|name| quoted(name.as_bytes())));
@@ -102,8 +104,10 @@ pub(super) async fn save(cluster: &Cluster, mut to: Writer, counts: &mut Counts)
                 counts.omitted = true;
                 return Ok(to);
             }
+
             let failed = || Failure::Request(format!("cannot save jobs, routes and hooks: {reason}"));
             let Page { records, cursor } = Page::from_json(&body).ok_or_else(failed)?;
+
             counts.copied[section as usize] += records.len() as u64;
             to = blocking(move || to.add_records(&records)).await?;
             next = cursor.map(|cursor| Request::Read(section, Some(cursor)));

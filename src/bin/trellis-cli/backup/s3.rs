@@ -86,6 +86,7 @@ impl Prefix {
         for name in [MANIFEST, ENTRIES, MANIFEST, NO_KEYS] {
             self.remove(name)?;
         }
+
         let blobs = self.child(BLOBS);
         for name in self.bucket.list(&blobs.key, Depth::All, usize::MAX)?.iter() {
             blobs.remove(name)?;
@@ -126,6 +127,7 @@ impl Folder for Prefix {
         let id = entries.start().map_err(named)?;
         let is_ours = |name: &str| name == ENTRIES || name.split_once('/').is_some_and(|(first, _)| first == BLOBS);
         self.abort_others(&is_ours, Some(&id));
+
         // Consoles create an empty object that stands for a folder.
         let names = self.bucket.list(&self.key, Depth::All, bucket::PAGE_NAMES).map_err(named)?;
         if names.iter().any(|name| !name.is_empty() && !name.ends_with('/')) {
@@ -150,6 +152,7 @@ impl Folder for Prefix {
     fn commit(&self, manifest: &[u8]) -> io::Result<()> {
         let named = |error: io::Error| self.error(MANIFEST, &error);
         self.bucket.put(&self.key_of(MANIFEST), Bytes::copy_from_slice(manifest)).map_err(named)?;
+
         // A later backup of the series may have taken this one for abandoned.
         if !self.bucket.exists(&self.key_of(ENTRIES)).map_err(named)? {
             self.remove(MANIFEST).map_err(named)?;

@@ -94,6 +94,7 @@ impl Series {
         let dir = if bucket.is_some() { dir.to_owned() } else { std::path::absolute(dir).map_err(named)? };
         let mut series = Self { dir, bucket, cluster: cluster.into(), keep, name: String::new(), earlier: Vec::new() };
         series.earlier = series.prepare().map_err(named)?;
+
         for second in (now_ms / 1_000).cast_signed().. {
             let time = Timestamp::from_second(second).map_err(io::Error::other)?;
             series.name = format!("{cluster}-{}", time.strftime(TIME_FORMAT));
@@ -114,10 +115,12 @@ impl Series {
             names.retain(|name| self.suffix(name) == Some(""));
             return Ok(names);
         }
+
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         for name in self.names(&[PARTIAL, DELETED])?.iter() {
             self.remove(name);
         }
+
         let taken = self.names(&["", NO_KEYS])?;
         self.prune(&taken, self.keep, true);
         Ok(taken)
@@ -142,10 +145,12 @@ impl Series {
             writer.verify_and_finish()?;
             return self.complete(has_keys).map_err(named);
         };
+
         if !has_keys {
             bucket.child(&self.name).mark_without_keys().map_err(named)?;
         }
         writer.verify_and_finish()?;
+
         if let Err(error) = self.prune_bucket(bucket, has_keys) {
             terminal::report(format!("warning: cannot remove older backups: {}", named(error)));
         }
@@ -171,6 +176,7 @@ impl Series {
         let name = format!("{}{}", self.name, if has_keys { "" } else { NO_KEYS });
         fs::rename(self.partial(), self.dir.join(&name))?;
         File::open(&self.dir)?.sync_all()?;
+
         // The new backup is the newest, even if the clock was set back.
         let mut older = self.names(&["", NO_KEYS])?;
         older.retain(|other| *other != name);
@@ -236,6 +242,7 @@ pub(super) fn choices(prefix: &Prefix) -> Option<io::Error> {
             State::WithoutKeys => Some(format!("{} (no keys)", backup.path().display())),
         }
     };
+
     let names = prefix.children().ok()?;
     let found = Vec::from_iter(names.iter().rev().take(CANDIDATES_MAX).filter_map(describe).take(CHOICES_MAX));
     let reason = format!("is a series of backups; restore one of them, such as {}", found.join(", "));

@@ -52,6 +52,7 @@ pub(super) async fn save(cluster: &Cluster, mut to: Writer, keys: Vec<Bytes>, no
         (key, reply)
     };
     let mut replies = stream::iter(keys).map(read).buffered(KEYS_AT_ONCE);
+
     let mut block = Vec::new();
     let mut bytes = 0;
     while let Some((key, reply)) = replies.next().await {
@@ -61,6 +62,7 @@ pub(super) async fn save(cluster: &Cluster, mut to: Writer, keys: Vec<Bytes>, no
             let ttl = expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now)));
             block.push((key.clone(), Item { value, version, ttl, flags, is_stale: false, is_promised: false }));
         }
+
         left -= 1;
         if left == 0 || bytes >= GROUP_BYTES {
             let items = std::mem::take(&mut block);
@@ -92,6 +94,7 @@ async fn restore_key(cluster: &Cluster, saved: &[Entry], replace: bool) -> Resul
     if !replace && !is_incomplete {
         return Ok(false);
     }
+
     let mut context = replace.then_some(context);
     for entry in &saved[if replace { 0 } else { siblings.len() }..] {
         let ttl_ms = match entry.deadline {

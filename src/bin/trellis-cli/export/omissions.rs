@@ -90,14 +90,17 @@ impl Omissions {
                 found.histories.add(name);
             }
         }
+
         if let Err(reason) = found.count_records(cluster).await {
             found.cannot_check("jobs, routes and hooks", &reason);
         }
+
         match cluster.client.list_blobs().try_fold(0, async |count, _| Ok(count + 1)).await {
             Ok(count) => found.blobs.count = count,
             Err(error) if error.to_string() == UNSUPPORTED => {}
             Err(error) => found.cannot_check("blobs", &error),
         }
+
         match cluster.client.command(["ACL", "USERS"]).await {
             Ok(Value::Array(users)) => {
                 for user in users.iter() {
@@ -110,6 +113,7 @@ impl Omissions {
             Ok(reply) => found.cannot_check("users", &Error::unexpected(reply)),
             Err(error) => found.cannot_check("users", &error),
         }
+
         match cluster.client.command(["FT._LIST"]).await {
             Ok(Value::Array(names) | Value::Set(names)) => {
                 for name in names.iter() {
@@ -120,6 +124,7 @@ impl Omissions {
             Ok(reply) => found.cannot_check("search indexes", &Error::unexpected(reply)),
             Err(error) => found.cannot_check("search indexes", &error),
         }
+
         Ok(found)
     }
 
@@ -151,6 +156,7 @@ impl Omissions {
         for (key, _) in group.items.extract_if(.., |(_, item)| item.is_promised && item.value.is_empty()) {
             self.placeholders.add(&key);
         }
+
         for (key, item) in &group.items {
             if item.flags != 0 {
                 self.flags.add(key);
@@ -159,6 +165,7 @@ impl Omissions {
                 self.stale.add(key);
             }
         }
+
         let keys = group.items.iter().map(|(key, _)| key).filter(|key| causal.contains(key));
         let mut counts = stream::iter(keys).map(|key| count_siblings(cluster, key)).buffered(CAUSAL_READS_AT_ONCE);
         while let Some((key, count)) = counts.try_next().await? {
@@ -192,6 +199,7 @@ impl Omissions {
                 json["omitted"][field] = tally.count.into();
             }
         }
+
         for (what, reason) in &self.unchecked {
             terminal::report(format_args!("warning: the file omits any {what}, which could not be listed: {reason}"));
         }

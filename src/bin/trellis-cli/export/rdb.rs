@@ -73,6 +73,7 @@ impl Draft {
                 }
             };
         }
+
         if let Some(part) = part
             && let Some(written) = self.writer.collection_part(&part, now)?
         {
@@ -88,11 +89,13 @@ impl Draft {
             Some("ReJSON-RL" | "MBbloom--") => self.modules.add(key),
             _ => {}
         }
+
         match written {
             Written::FieldExpiry => self.field_expiry.add(key),
             Written::AmbiguousLength => self.ambiguous_length.add(key),
             Written::Portable | Written::Nothing => {}
         }
+
         if self.writer.omitted_producers() {
             self.producers.add(key);
         }
@@ -110,10 +113,12 @@ pub(super) async fn run(
     if output.file().is_terminal() {
         return Err(Failure::Usage("an RDB file is binary; name a file or redirect the output".into()));
     }
+
     let cluster = &at_quorum(cluster).0;
     let failure = |error: Error| cluster.failure(&error);
     let mut omissions = Omissions::of_cluster(cluster).await?;
     let causal = CausalKeys::load(cluster).await?;
+
     let mut writer = Writer::new(BufWriter::with_capacity(BUFFER_BYTES, output.file().try_clone()?), server.target())?;
     let libraries = libraries(cluster, &mut omissions).await.map_err(failure)?;
     for code in libraries.iter() {
@@ -132,6 +137,7 @@ pub(super) async fn run(
         omissions.inspect(cluster, &causal, &mut group).await.map_err(failure)?;
         let mut entries = read::entries(cluster, &mut group).await.map_err(failure)?;
         entries.extend(large);
+
         let count;
         (count, draft) = blocking(move || Ok((draft.add(entries, group.part, group.at)?, draft))).await?;
         progress.advance(count);
@@ -199,6 +205,7 @@ fn compatible_servers(server: Server, draft: &Draft) -> Vec<&'static str> {
             "warning: {affected} when they read these streams, because of a string's length: {ambiguous_length}"
         ));
     }
+
     let fits_lengths = |is_redis_7: bool| ambiguous_length.count == 0 || is_redis_7 == (server == Server::Redis);
     let servers = [
         ("Redis 7.4", server != Server::Valkey && fits_lengths(true)),

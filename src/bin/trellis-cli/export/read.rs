@@ -45,6 +45,7 @@ pub(super) async fn in_parts(cluster: &Cluster, key: &Bytes) -> Result<Option<En
     let mut next = Some(ReadPart::first(key.clone()));
     let mut parts = Vec::new();
     let mut expires_at = None;
+
     while let Some(request) = next {
         let (status, body) = send_encoded(cluster, &request.encode()).await?;
         let part = request.advance(&body).and_then(|(encoded, rest)| Some((archive::entries(&encoded)?.pop()?, rest)));
@@ -54,6 +55,7 @@ pub(super) async fn in_parts(cluster: &Cluster, key: &Bytes) -> Result<Option<En
             }
             return Err(Failure::Request(format!("cannot export {}: {}", key_name(key), reason(status, &body))));
         };
+
         parts.push(part.value);
         next = rest;
         expires_at = part.deadline;

@@ -39,6 +39,7 @@ async fn page(cluster: &Cluster, database: u8, cursor: u64, pattern: &[u8]) -> R
     if cluster.level != Some(Level::One) {
         args.extend(["FROM".into(), "REPLICAS".into()]);
     }
+
     let reply = cluster.client.pipeline(vec![args], cluster.level).await.remove(0)?;
     parse(database, &reply).ok_or_else(|| Error::unexpected(reply))
 }

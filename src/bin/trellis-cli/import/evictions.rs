@@ -16,6 +16,7 @@ impl Evictions {
         if servers.is_empty() {
             servers.push(cluster.server.clone());
         }
+
         for server in servers {
             let endpoint = Endpoint { server: server.clone(), ..cluster.endpoint.clone() };
             let info = async { endpoint.connect().await?.call(args!["INFO", "stats"]).await }.await;

@@ -90,17 +90,20 @@ impl<'a> Loader<'a> {
                 return Ok(());
             }
         };
+
         if let [name, _, _, payload, ..] = &command[..]
             && split(name).1.eq_ignore_ascii_case(b"restore")
             && let Some(parts) = dump::split(payload)
         {
             return self.restore_in_parts(origin, &command, parts).await;
         }
+
         let Some(n) = lane(&command) else {
             self.flush().await?;
             let results = self.cluster.client.pipeline(vec![command], self.cluster.level).await;
             return self.record_batch((None, vec![origin], results));
         };
+
         let lane = &mut self.lanes[n];
         lane.bytes += command.iter().map(Bytes::len).sum::<usize>();
         lane.commands.push(command);
@@ -111,6 +114,7 @@ impl<'a> Loader<'a> {
     /// A node would need several times the size of a large collection to store it at once.
     async fn restore_in_parts(&mut self, origin: Origin, whole: &[Bytes], parts: Vec<Bytes>) -> Result<(), Failure> {
         self.flush().await?;
+
         let mut results = Vec::new();
         for part in parts {
             let command = [&whole[..3], &[part], &whole[4..]].concat();
@@ -127,6 +131,7 @@ impl<'a> Loader<'a> {
         while self.lanes[n].is_in_flight {
             self.await_batch().await?;
         }
+
         let Lane { commands, origins, .. } = std::mem::take(&mut self.lanes[n]);
         if !commands.is_empty() {
             self.lanes[n].is_in_flight = true;
@@ -159,6 +164,7 @@ impl<'a> Loader<'a> {
         if let Some(n) = lane {
             self.lanes[n].is_in_flight = false;
         }
+
         let mut lost = None;
         for (origin, result) in origins.into_iter().zip(results) {
             match result {
@@ -170,6 +176,7 @@ impl<'a> Loader<'a> {
                 }
             }
         }
+
         self.progress.show();
         lost.map_or(Ok(()), Err)
     }

@@ -71,6 +71,7 @@ impl Loader<'_> {
             self.progress.expired += 1;
             return Ok(());
         }
+
         let command = match u8::try_from(key.database) {
             Ok(database @ ..DATABASES) => command(&key).map(|mut command| {
                 command[0] = stored_key(database, &command[0]);
@@ -105,6 +106,7 @@ impl Verified {
             if reader.is_aof_base() {
                 return Err(AOF_BASE.into());
             }
+
             let libraries = reader.take_libraries();
             let size = reader.offset();
             let stream_database = reader.stream_database();
@@ -122,6 +124,7 @@ impl Verified {
     ) -> Result<(), Failure> {
         let now = loader.cluster_time().await?;
         loader.take_libraries(self.libraries).await?;
+
         let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
         let decoding = spawn_blocking(move || read_ahead(&self.file, &sender));
         while let Some((records, bytes)) = chunks.recv().await {
@@ -134,6 +137,7 @@ impl Verified {
             }
             loader.progress.step(bytes);
         }
+
         loader.flush().await?;
         let decoded = decoding.await.map_err(io::Error::other)?;
         decoded.map_err(|error| Failure::Request(format!("stopped because the file has changed: {error}")))
@@ -153,6 +157,7 @@ fn read_ahead(file: &File, chunks: &mpsc::Sender<(Vec<Record>, u64)>) -> Result<
                 None => is_last = true,
             }
         }
+
         is_last |= chunks.blocking_send((records, reader.offset() - start)).is_err();
     }
     Ok(())

@@ -33,6 +33,7 @@ impl Session {
         let args = found.command.as_deref().unwrap_or_default();
         let is = |name: &str| args.first().is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()));
         let stop = |why: &str| Err(format!("at command {number}: {why}"));
+
         match &mut self.transaction {
             _ if is("SELECT") => {
                 match (args.len(), args.last().and_then(|index| str::from_utf8(index).ok()?.parse().ok())) {

@@ -35,12 +35,14 @@ pub(super) fn detect(head: &[u8]) -> Result<FileFormat, &'static str> {
     if COMPRESSED.iter().any(|magic| head.starts_with(magic)) {
         return Err("the file is compressed; decompress it first");
     }
+
     let lines = head.split(|byte| *byte == b'\n');
     // Only the values of RESP commands may be binary.
     let is_resp = |line: &[u8]| matches!(line, [b'*', b'0'..=b'9', ..]);
     if lines.clone().take_while(|line| !is_resp(line)).any(|line| line.contains(&0)) {
         return Err(BINARY);
     }
+
     match lines.filter_map(content).next() {
         Some([b'{', ..]) => Ok(FileFormat::Json),
         Some([b'[', ..]) => Err("expected one JSON object per line, not an array; convert it with jq -c '.[]'"),
@@ -76,6 +78,7 @@ impl<R: BufRead> Source<R> {
             FileFormat::Json => self.json(),
             FileFormat::Resp => self.command().map(|command| command.map(Ok)),
         };
+
         let command = command.map_err(|why| format!("after {} {}: {why}", self.format.unit(), self.count))?;
         self.count += 1;
         Ok(command.map(|command| Parsed { number: self.count, command }))
@@ -128,6 +131,7 @@ impl<R: BufRead> Source<R> {
                 [b'$', len @ ..] => length(len, VALUE_BYTES_MAX.min(bytes_left))?,
                 [other, ..] => return Err(io::Error::other(format!("expected '$', got '{}'", other.escape_ascii()))),
             };
+
             let mut arg = Vec::with_capacity(RESERVE_BYTES_MAX.min(len + 2));
             self.offset += self.input.by_ref().take(len as u64 + 2).read_to_end(&mut arg)?;
             match arg.get(len..len + 2) {
@@ -158,6 +162,7 @@ fn inline_command(line: &[u8]) -> Result<Vec<Bytes>, String> {
     if line.contains(&0) {
         return Err(BINARY.into());
     }
+
     let args = inline::split(line).map_err(|_| "unbalanced quotes in request")?.into_vec();
     let is_name = |name: &Bytes| name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(byte));
     match args.first().filter(|name| !is_name(name)) {

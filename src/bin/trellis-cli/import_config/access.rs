@@ -49,6 +49,7 @@ fn users(server: &mut Directives) -> Result<Users, Failure> {
             lines.push(acl_line(file.place, b"user default on nopass ~* &* +@all")?);
         }
     }
+
     if server.choice("acl-pubsub-default", &["resetchannels", "allchannels"])? == "allchannels" {
         for Directive { args, .. } in lines.iter_mut().filter(|line| !line.args.is_empty()) {
             let start = args.iter().rposition(|rule| rule.eq_ignore_ascii_case(b"reset")).unwrap_or(0) + 1;
@@ -63,6 +64,7 @@ fn default_login(server: &mut Directives, users: &Users, plan: &mut Plan) -> Res
     let required = server.take_nonempty(&["requirepass"])?;
     let password = required.as_ref().map(|directive| directive.args[0].clone());
     let Some(default) = &users.default else { return Ok(password.map_or(Login::Open, Login::Password)) };
+
     let mut report =
         |severity, text: &str| plan.report(severity, &format!("{}: user default", default.directive.place), text);
     if default.is_open() {
@@ -78,6 +80,7 @@ fn default_login(server: &mut Directives, users: &Users, plan: &mut Plan) -> Res
         report(Serious, &format!("{text} with these rules. {RANDOM}, for admins only"));
         return Ok(Login::Other { needs_password: !default.needs_no_password() });
     }
+
     let hashes = default.password_hashes();
     let rules = default.directive.args.iter();
     let mut candidates =
@@ -89,6 +92,7 @@ fn default_login(server: &mut Directives, users: &Users, plan: &mut Plan) -> Res
         );
         return Ok(Login::Other { needs_password: true });
     };
+
     if hashes.len() > 1 {
         report(Serious, "it has several passwords, and the file `password` has only one of them");
     }
@@ -102,10 +106,12 @@ pub(super) fn login(redis: &mut Directives, plan: &mut Plan) -> Result<Login, Fa
     for Refused { place, name, reason } in &users.refused {
         plan.report(Serious, &format!("{place}: user {name}"), reason);
     }
+
     if !users.accepted.is_empty() {
         let lines = users.accepted.iter().flat_map(|(name, rules)| [b"user ", name.as_bytes(), b" ", rules, b"\n"]);
         plan.add_secret(USERS_FILE, lines.flatten().copied().collect());
     }
+
     match &login {
         Login::Open => {}
         Login::Password(password) if fits_in_a_file(password) => set_password(password, plan)?,
@@ -142,12 +148,14 @@ fn set_password(password: &[u8], plan: &mut Plan) -> Result<(), Failure> {
 /// The addresses of `bind`, with those that other machines reach first. The default is all interfaces.
 pub(super) fn addresses(server: &mut Directives) -> Result<Vec<IpAddr>, Failure> {
     let Some(bind) = server.take(&["bind"]) else { return Ok(vec![Ipv4Addr::UNSPECIFIED.into()]) };
+
     let parse = |word: &String| match word.trim_start_matches('-') {
         "*" => Ok(Ipv4Addr::UNSPECIFIED.into()),
         "::*" => Ok(Ipv6Addr::UNSPECIFIED.into()),
         "localhost" => Ok(Ipv4Addr::LOCALHOST.into()),
         text => text.parse().map_err(|_| bind.invalid(&format!("`{text}` is not an IP address; replace it with one"))),
     };
+
     let mut addresses: Vec<IpAddr> = bind.words().iter().map(parse).collect::<Result<_, _>>()?;
     addresses.sort_by_key(|address| (address.is_loopback(), !address.is_unspecified(), address.is_ipv6()));
     Ok(addresses)
@@ -168,6 +176,7 @@ pub(super) fn listener(
     if !has_tcp {
         plan.report(Serious, "port", "Redis has no TCP port, but a node always listens on one, here on loopback");
     }
+
     let is_protected = redis.choice("protected-mode", &["yes", "no"])? == "yes" && !login.needs_password();
     let public = addresses.first().copied().filter(|address| has_tcp && !address.is_loopback());
     let announced = redis.take_nonempty(&["replica-announce-ip", "slave-announce-ip", "cluster-announce-ip"])?;
@@ -182,6 +191,7 @@ pub(super) fn listener(
             plan.set("host", addresses.first().filter(|_| has_tcp).map_or("127.0.0.1".into(), IpAddr::to_string).into())
         }
     }
+
     let is_exposed = public.is_some() && !is_protected;
     if command.insecure && is_exposed && port != 0 {
         plan.set("insecure", true.into());
@@ -189,6 +199,7 @@ pub(super) fn listener(
     if tls_port != 0 {
         tls(redis, port, plan)?;
     }
+
     let permissions = redis.take_all(&["unixsocketperm", "unixsocketgroup"]);
     if let Some(socket) = redis.take_nonempty(&["unixsocket"])? {
         plan.set("unix", socket.text()?.into());
@@ -208,6 +219,7 @@ fn expose(host: IpAddr, all: &[IpAddr], advertise: Option<&str>, is_allowed: boo
     if !is_allowed {
         missing.push("`tls-cert` and `tls-key`, or `insecure = true` for plain text (or import with --insecure)");
     }
+
     if missing.is_empty() {
         plan.set("host", host.to_string().into());
     } else {
@@ -218,6 +230,7 @@ fn expose(host: IpAddr, all: &[IpAddr], advertise: Option<&str>, is_allowed: boo
     if let Some(advertise) = advertise {
         plan.set("advertise", advertise.into());
     }
+
     let is_covered = |other: &IpAddr| *other == host || host.is_unspecified() && other.is_ipv4() == host.is_ipv4();
     let others: Vec<String> = all.iter().filter(|other| !is_covered(other)).map(IpAddr::to_string).collect();
     if !others.is_empty() {
@@ -237,6 +250,7 @@ fn tls(redis: &mut Directives, plain_port: u32, plan: &mut Plan) -> Result<(), F
         let path = redis.path(&directive).or_else(|_| directive.text().map(Into::into))?;
         plan.set_path(setting, &path)?;
     }
+
     plan.report(
         Notice,
         "tls-port",
@@ -251,6 +265,7 @@ pub(super) fn tls_clients(redis: &mut Directives, plain_port: u32, plan: &mut Pl
     if protocols.is_none_or(|protocols| protocols.to_ascii_lowercase().contains("tlsv1.2")) {
         plan.set("tls-min-version", "1.2".into());
     }
+
     if plain_port != 0 {
         plan.report(
             Serious,
@@ -258,6 +273,7 @@ pub(super) fn tls_clients(redis: &mut Directives, plain_port: u32, plan: &mut Pl
             &format!("a node has one port for clients, so it does not listen on {plain_port}"),
         );
     }
+
     if redis.choice("tls-auth-clients", &["yes", "no", "optional"])? == "yes" {
         let mut text = "Redis requires a client certificate, but a node does not".to_owned();
         if plan.setting("password-file").is_none() {
@@ -292,15 +308,18 @@ pub(super) fn sentinel(
     if names.is_empty() {
         return Err(Failure::Usage(format!("{file}: expected a Sentinel's file, with a `sentinel monitor` line")));
     }
+
     let port = sentinel.port("port", 26379)?;
     let tls_port = sentinel.port("tls-port", 0)?;
     plan.set("sentinel-port", if has_tls && tls_port != 0 || port == 0 { tls_port } else { port }.into());
     plan.set("sentinel-name", names.into());
+
     let needs_certificate = sentinel.choice("tls-auth-clients", &["yes", "no", "optional"])? == "yes" && tls_port != 0;
     if (port != 0, tls_port != 0) != (!has_tls, has_tls) || needs_certificate {
         let text = "Sentinel has one port, which uses TLS if the main port does and requires no client certificate";
         plan.report(Serious, &file, text);
     }
+
     let users = users(sentinel)?;
     // Its findings are about the main port's password file.
     let own_login = default_login(sentinel, &users, &mut Plan::default())?;
@@ -312,12 +331,14 @@ pub(super) fn sentinel(
         let text = "Sentinel has no password or users of its own: its port has those of the main port, if any";
         plan.report(Serious, &file, text);
     }
+
     let is_protected = sentinel.choice("protected-mode", &["no", "yes"])? == "yes" && !own_login.needs_password();
     let is_reached = addresses(sentinel)?.iter().any(|address| !address.is_loopback()) && !is_protected;
     if is_reached != is_exposed {
         let severity = if is_exposed { Serious } else { Notice };
         plan.report(severity, &file, "Sentinel listens on the address of the main port, which differs from its own");
     }
+
     sentinel.take(&["dir"]);
     Ok(())
 }

@@ -45,6 +45,7 @@ fn read(files: &[PathBuf]) -> Result<(Directives, Option<Directives>), Failure> 
         let directives = Directives::read(file)?;
         if directives.has("sentinel monitor") { &mut sentinels } else { &mut servers }.push(directives);
     }
+
     let server = servers.pop();
     let sentinel = sentinels.pop();
     let usage = "init: --from takes one redis.conf, and optionally one sentinel.conf with a `sentinel monitor` line";
@@ -59,12 +60,14 @@ impl Imported {
         let mut plan = Plan::new(PathBuf::new());
         plan.is_for_cluster = true;
         let login = access::login(&mut redis, &mut plan)?;
+
         let port = redis.port("port", 6379)?;
         let tls_port = redis.port("tls-port", 0)?;
         let is_protected = redis.choice("protected-mode", &["yes", "no"])? == "yes" && !login.needs_password();
         // The nodes get other addresses, so a name that cannot be resolved here does not matter.
         let is_local = access::addresses(&mut redis).is_ok_and(|all| all.iter().all(|address| address.is_loopback()));
         let is_exposed = !is_local && !is_protected;
+
         // A node that accepts plain text has one port for both kinds of clients.
         let uses_tls = tls_port != 0 && !(is_insecure && port != 0);
         if let port @ 1.. = if uses_tls { tls_port } else { port } {
@@ -79,16 +82,19 @@ impl Imported {
         } else if !is_insecure {
             plan.report(Notice, "port", "clients now need TLS. With --insecure, they would need no change");
         }
+
         if login == Login::Open && !is_exposed {
             plan.report(Notice, "requirepass", "clients now need a password, because they may be on other machines");
         } else if login == Login::Open && !is_insecure {
             plan.report(Notice, "requirepass", "clients now need a password. With --insecure, they would need none");
         }
+
         if let Some(socket) = redis.take_nonempty(&["unixsocket"])? {
             plan.report_at(Notice, &socket, "set `unix` in cluster.toml to a path that the service can write");
         }
         redis.take_all(&["unixsocketperm", "unixsocketgroup"]);
         redis.take_all(&["replica-announce-ip", "slave-announce-ip", "cluster-announce-ip", "availability-zone"]);
+
         settings::mode(&mut redis, sentinel.is_some(), &mut plan)?;
         if let Some(sentinel) = &mut sentinel {
             access::sentinel(sentinel, &login, is_exposed, uses_tls, &mut plan)?;
@@ -99,6 +105,7 @@ impl Imported {
         for directives in [Some(redis), sentinel].into_iter().flatten() {
             leftovers::report(directives.into_rest(), &mut plan);
         }
+
         let secret = |wanted| plan.secrets.iter().find(|(name, _)| *name == wanted).map(|(_, bytes)| bytes.clone());
         let is_kept = |name: &str| !["data-dir", "password-file", "cluster-key-file"].contains(&name);
         let kept = plan.settings.iter().filter(|(name, _)| is_kept(name));

@@ -75,6 +75,7 @@ pub(super) fn report(directives: Vec<Directive>, plan: &mut Plan) {
         if !matches(REPEATABLE, ' ', name) && directives[index + 1..].iter().any(|later| later.name == *name) {
             continue;
         }
+
         if matches(DEFAULTS, ',', &format!("{name} {}", words.join(" "))) {
             plan.defaults += 1;
         } else if let Some((_, severity, text)) = DIFFERENCES.iter().find(|(names, ..)| matches(names, ' ', name)) {

@@ -52,10 +52,12 @@ impl ImportConfig {
         let mut plan = self.plan()?;
         let files = plan.files();
         write_all(&plan.dir, &files)?;
+
         let config = plan.dir.join(CONFIG_FILE);
         if let Err(reason) = check(&config) {
             plan.report(Severity::Serious, CONFIG_FILE, &format!("correct this before a node can start: {reason}"));
         }
+
         let names: Vec<&str> = files.iter().map(|(name, _)| *name).collect();
         let mut lines = vec![format!("Wrote {} to {}.", names.join(", "), plan.dir.display())];
         lines.extend(plan.summary());
@@ -66,6 +68,7 @@ impl ImportConfig {
             let users = shell_word(&plan.dir.join(USERS_FILE));
             lines.push(format!("  trellis-cli ADDRESS{} users import {users}", login.unwrap_or_default()));
         }
+
         for text in lines.iter() {
             line(&escape(text.as_bytes()))?;
         }
@@ -79,6 +82,7 @@ impl ImportConfig {
         }
         let mut sentinel = self.sentinel.as_deref().map(Directives::read).transpose()?;
         let mut plan = Plan::new(path::absolute(&self.out)?);
+
         let login = access::login(&mut redis, &mut plan)?;
         let is_exposed = access::listener(self, &mut redis, &login, &mut plan)?;
         let is_strong = settings::mode(&mut redis, sentinel.is_some(), &mut plan)?;
@@ -88,6 +92,7 @@ impl ImportConfig {
         settings::persistence(&mut redis, self.data_dir.as_deref(), is_strong, &mut plan)?;
         settings::limits(&mut redis, &mut plan)?;
         settings::others(&mut redis, &mut plan)?;
+
         for directives in [Some(redis), sentinel].into_iter().flatten() {
             leftovers::report(directives.into_rest(), &mut plan);
         }
@@ -99,6 +104,7 @@ impl ImportConfig {
 fn write_all(dir: &Path, files: &[(&str, Vec<u8>)]) -> Result<(), Failure> {
     let failed = |path: &Path, error| Failure::Usage(format!("{}: {error}; nothing was written", path.display()));
     fs::create_dir_all(dir).map_err(|error| failed(dir, error))?;
+
     let mut created = Vec::new();
     for (name, content) in files {
         let path = dir.join(name);

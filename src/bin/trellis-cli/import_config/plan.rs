@@ -94,6 +94,7 @@ impl Plan {
         if !self.tuning.is_empty() {
             lines.push(format!("Ignored, because they only tune Redis or its process: {}.", self.tuning.join(", ")));
         }
+
         for (wanted, title) in [
             (Severity::Notice, "Different in Trellis:"),
             (Severity::Serious, "Not carried over, and affecting access or durability:"),

@@ -31,11 +31,13 @@ const SCRIPT_MS_MAX: u32 = 300_000;
 pub(super) fn mode(redis: &mut Directives, has_sentinel: bool, plan: &mut Plan) -> Result<bool, Failure> {
     const JOIN: &str = "This file starts a cluster of one node. Give each other node a copy with its own address and \
                         `seeds = [\"HOST:PORT\"]`, and the same password and cluster.key, if any";
+
     let primary = redis.take(&["replicaof", "slaveof"]).map(|primary| primary.words()).unwrap_or_default();
     let is_replica = !primary.is_empty() && primary != ["no", "one"];
     let replicas = redis.number(&["min-replicas-to-write", "min-slaves-to-write"], u32::MAX)?.unwrap_or(0);
     let is_sharded = redis.choice("cluster-enabled", &["no", "yes"])? == "yes";
     let is_strong = has_sentinel || is_replica || replicas > 0 && !is_sharded;
+
     if is_strong {
         plan.set("mode", "strong".into());
         let is_writable = redis.choice("slave-read-only", &["yes", "no"])? == "no";
@@ -44,6 +46,7 @@ pub(super) fn mode(redis: &mut Directives, has_sentinel: bool, plan: &mut Plan) 
             (redis.choice("replica-read-only", &["yes", "no"])? == "yes" && !is_writable).into(),
         );
     }
+
     if plan.is_for_cluster {
         if !is_strong && !is_sharded {
             plan.report(
@@ -64,6 +67,7 @@ pub(super) fn mode(redis: &mut Directives, has_sentinel: bool, plan: &mut Plan) 
         let text = "lww, which suits a cache. For queues and locks, add `mode = \"strong\"`, which needs a data-dir";
         plan.report(Notice, "mode", text);
     }
+
     if replicas > 0 {
         let text = match is_strong {
             true => "a write waits for a majority of the nodes, which is one node until others have joined",
@@ -90,6 +94,7 @@ pub(super) fn persistence(
         }
         has_save_points = !words.is_empty();
     }
+
     let has_log = redis.choice("appendonly", &["no", "yes"])? == "yes";
     let fsync = redis.choice("appendfsync", &["everysec", "always", "no"])?;
     redis.take(&["dir"]);
@@ -99,6 +104,7 @@ pub(super) fn persistence(
         }
         return Ok(());
     }
+
     plan.set_path("data-dir", data_dir.unwrap_or(&plan.dir.join("data")))?;
     plan.set(
         "fsync",
@@ -111,6 +117,7 @@ pub(super) fn persistence(
         }
         .into(),
     );
+
     let text = match has_save_points || has_log {
         true => "the node logs every write to its data-dir, which starts empty. `trellis-cli migrate` copies the keys",
         false => "Redis keeps nothing on disk, but this node logs every write to its data-dir",
@@ -123,12 +130,14 @@ pub(super) fn limits(redis: &mut Directives, plan: &mut Plan) -> Result<(), Fail
     if let Some(bytes) = redis.size("maxmemory")?.filter(|bytes| *bytes > 0) {
         plan.set("max-memory", size(bytes).into());
     }
+
     // Always written, because the default of mode lww evicts and that of Redis does not.
     let policy = redis.choice("maxmemory-policy", &POLICIES)?;
     plan.set("eviction", policy.replace("lrm", "lru").into());
     if policy.ends_with("lrm") {
         plan.report(Notice, "maxmemory-policy", "the node evicts the keys least recently used, not modified");
     }
+
     if let Some(bytes) = redis.size("proto-max-bulk-len")? {
         let max = VALUE_BYTES_MAX as u64;
         plan.set("max-value-size", size(bytes.min(max)).into());
@@ -136,6 +145,7 @@ pub(super) fn limits(redis: &mut Directives, plan: &mut Plan) -> Result<(), Fail
             plan.report(Notice, "proto-max-bulk-len", &format!("a value may have at most {}", size(max)));
         }
     }
+
     if let Some(clients) = redis.number(&["maxclients"], u32::MAX)? {
         plan.set("max-connections", clients.into());
     }
@@ -146,9 +156,11 @@ pub(super) fn limits(redis: &mut Directives, plan: &mut Plan) -> Result<(), Fail
     if let Some(seconds @ 1..) = redis.number(&["timeout"], u32::MAX)? {
         plan.set("client-timeout", format!("{seconds}s").into());
     }
+
     if redis.number(&["databases"], u32::MAX)?.is_some_and(|count| count > DATABASES.into()) {
         plan.report(Notice, "databases", &format!("there are only {DATABASES}"));
     }
+
     match redis.number(&["busy-reply-threshold", "lua-time-limit"], u32::MAX)? {
         Some(ms) if ms == 0 || ms > SCRIPT_MS_DEFAULT => {
             let ms = if ms == 0 { SCRIPT_MS_MAX } else { ms.min(SCRIPT_MS_MAX) };
@@ -169,6 +181,7 @@ pub(super) fn others(redis: &mut Directives, plan: &mut Plan) -> Result<(), Fail
             plan.report_at(Notice, &events, &format!("there are no events of the classes {unknown}"));
         }
     }
+
     if let Some(zone) = redis.take_nonempty(&["availability-zone"])? {
         plan.set("zone", zone.text()?.into());
     }

@@ -21,6 +21,7 @@ impl Host {
         if ip.map_or(is_mistyped_ip || !certs::is_dns_name(&name), |ip| ip.is_unspecified() || ip.is_multicast()) {
             return Err("expected the name or IP address of one host, without a port".into());
         }
+
         let id = match ip {
             Some(_) => format!("node-{}", name.replace(['.', ':'], "-").trim_end_matches('-')).parse(),
             None => name.parse().or_else(|_| name.split('.').next().unwrap_or_default().parse()),

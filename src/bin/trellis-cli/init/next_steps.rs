@@ -32,6 +32,7 @@ impl Init {
             let login = if settings.contains_key("password-file") { "" } else { " or a password" };
             text += &format!("The cluster is insecure: it accepts clients without TLS{login}. Its members use TLS.\n");
         }
+
         match settings.get("backup-dir").and_then(Value::as_str).filter(|path| *path != BACKUP_DIR) {
             _ if added.is_empty() && outdated.is_empty() => {}
             Some(bucket) if is_bucket(bucket) => {
@@ -42,6 +43,7 @@ impl Init {
             }
             None => {}
         }
+
         if !outdated.is_empty() && !self.update {
             let names = Vec::from_iter(outdated.iter().map(|host| &*host.name)).join(", ");
             text += &format!("\nThe settings of {names} differ from cluster.toml. Add --update to rewrite them.\n");
@@ -52,6 +54,7 @@ impl Init {
                 text += &format!("  ssh root@{0} sh {0}/install.sh --update\n", host.name);
             }
         }
+
         if !renewed.is_empty() {
             text += "\nCopy the new certificates. The nodes load them within 10 seconds:\n\n";
         }
@@ -60,6 +63,7 @@ impl Init {
             let target = host.bracketed();
             text += &format!("  scp {dir}/{name}/node.pem {dir}/{name}/node-key.pem root@{target}:/etc/trellis/\n");
         }
+
         if !added.is_empty() {
             text += "\nInstall and start the nodes:\n\n";
         }
@@ -73,6 +77,7 @@ impl Init {
         if is_strong(settings) && added.len() > 1 {
             text += "\nA new strong cluster forms once all its nodes have started.\n";
         }
+
         let port = settings.get("port").and_then(Value::as_integer).unwrap_or(PORT);
         let login = if settings.contains_key("password-file") {
             format!(" --password-file {dir}/password")
@@ -81,6 +86,7 @@ impl Init {
         };
         let cli = format!("{} {}:{port} --tls-ca {dir}/ca.pem{login}", shell_word(&program), self.hosts[0].bracketed());
         text += &format!("\nCheck the cluster:\n\n  {cli} status");
+
         if !self.from.is_empty() {
             let scheme = if imported.needs_tls { "rediss" } else { "redis" };
             let source = match imported.login {

@@ -122,6 +122,7 @@ impl<'a> Applier<'a> {
         if let Some(level) = cluster.level {
             target.call(args!["TRELLIS", "CONSISTENCY", level.to_string()]).await?;
         }
+
         let limit = target.call(args!["CONFIG", "GET", "proto-max-bulk-len"]).await.map(strings).unwrap_or_default();
         let limit = limit.get(1).and_then(|limit| str::from_utf8(limit).ok()?.parse().ok());
         Ok(Self {
@@ -168,11 +169,13 @@ impl<'a> Applier<'a> {
                 break;
             }
         }
+
         let has_advanced = !batch.steps.is_empty() || self.stream.offset > self.spool.applied.get();
         if batch.steps.is_empty() {
             // A node that has restarted may have lost the data.
             batch.push(args!["PING"], Step::Control);
         }
+
         let mut replies = self.target.pipeline(batch.commands).await?.into_iter();
         for step in batch.steps {
             self.complete(step, &mut replies).await?;
@@ -204,6 +207,7 @@ impl<'a> Applier<'a> {
         let name = String::from_utf8_lossy(&command[0]).to_lowercase();
         let database = self.stream.database;
         let stop = |reason: &str| Step::Stop(format!("stopped: the source ran {}, {reason}", name.to_uppercase()));
+
         let kind = classify(&name, &command[1..]);
         let scope = self.scope;
         match kind {
@@ -250,17 +254,20 @@ impl<'a> Applier<'a> {
         if database >= DATABASES.into() || self.is_too_large(&command) {
             return batch.steps.push(Step::MarkStale(keys));
         }
+
         batch.select(database);
         let Filters { expiring, existing } = &mut self.filters;
         let inputs = if write.overwrites { &[] } else { names };
         let probed: Vec<_> = inputs.iter().filter(|name| expiring.may_contain(name)).collect();
         batch.commands.extend(probed.iter().map(|name| args!["PTTL", name]));
+
         // `RENAME` and `COPY` pass an expiry time on.
         if write.sets_expiry || !probed.is_empty() {
             for name in names.iter() {
                 expiring.insert(name);
             }
         }
+
         let is_late = write.is_relative && self.stream.offset <= self.late_until;
         let is_stale = write.is_unverifiable
             || inputs.iter().any(|name| existing.may_contain(name))
@@ -285,6 +292,7 @@ impl<'a> Applier<'a> {
                 {
                     self.mark_stale(&keys);
                 }
+
                 match error {
                     None => self.writes += 1,
                     // Every shard of a Redis Cluster sends the deletion.

@@ -44,6 +44,7 @@ pub(super) fn classify(name: &str, args: &[Bytes]) -> Kind {
     // Options follow a key and one more argument.
     let option = |name: &str| (2..args.len()).find(|index| args[*index].eq_ignore_ascii_case(name.as_bytes()));
     let has_any = |names: &[&str]| names.iter().any(|name| option(name).is_some());
+
     let mut write = Write::default();
     match (name, args) {
         ("function", [action, rest @ ..]) => return function(action, rest),

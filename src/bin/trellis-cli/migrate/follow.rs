@@ -23,9 +23,11 @@ impl Applier<'_> {
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
         let mut stop = async || tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} };
+
         self.progress.stop_clock();
         let advice = "To cut over, stop writing to the source and press Ctrl-C";
         self.progress.print(&format!("copied {} keys; following. {advice}", self.progress.done));
+
         let mut result = self.follow(&mut stop).await;
         if result.is_ok() {
             result = tokio::select! {
@@ -33,6 +35,7 @@ impl Applier<'_> {
                 () = stop() => Err(Failure::Request("interrupted before the cluster had caught up".into())),
             };
         }
+
         self.finish();
         result
     }
@@ -42,6 +45,7 @@ impl Applier<'_> {
         let mut copied_bytes = 0_usize;
         let mut last_error = String::new();
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         // The writes so far have waited for the whole copy.
         let mut end = self.spool.received.get();
         self.late_until = end;
@@ -50,6 +54,7 @@ impl Applier<'_> {
             if is_idle && self.spool.failure.borrow().is_some() {
                 return Ok(());
             }
+
             // Unlike a batch, this part can be cancelled.
             let wait = async {
                 let is_tick = tokio::select! {
@@ -63,6 +68,7 @@ impl Applier<'_> {
                     self.late_until = end;
                     end = self.show_lag().await.unwrap_or(end);
                 }
+
                 if (is_tick || self.stale.waiting.len() >= COPY_KEYS_MAX) && copied_bytes < COPIED_BYTES_PER_TICK {
                     copied_bytes += self.request_copies().await.unwrap_or_else(|error| {
                         if std::mem::replace(&mut last_error, error.to_string()) != last_error {
@@ -73,6 +79,7 @@ impl Applier<'_> {
                     });
                 }
             };
+
             tokio::select! {
                 biased;
                 () = stop() => return Ok(()),
@@ -112,6 +119,7 @@ impl Applier<'_> {
         self.apply_up_to(*end.as_ref().unwrap_or(&self.spool.received.get())).await?;
         self.check_stream()?;
         end?;
+
         let mut left = self.stale.waiting.len();
         while left > 0 && !self.stale.waiting.is_empty() {
             self.request_copies().await?;

@@ -38,11 +38,13 @@ impl Indexes {
                 return Ok(Vec::new());
             }
         };
+
         let mut own = cluster.endpoint.connect().await?;
         let mut left_behind = Vec::new();
         for dropped in self.0.difference(&names) {
             own.pipeline(vec![args!["FT.DROPINDEX", dropped]]).await?;
         }
+
         for name in names {
             let info = source.ask(args!["FT.INFO", name]).await?;
             let present = creation(&own.pipeline(vec![args!["FT.INFO", name]]).await?[0]);
@@ -95,12 +97,14 @@ fn creation(info: &Value) -> Option<Args> {
             entry(rule, name).map(word).filter(|it| it != default).into_iter().flat_map(|it| args![option, it]),
         );
     }
+
     for (option, items) in [("PREFIX", list(rule, "prefixes")), ("STOPWORDS", list(info, "stopwords_list"))] {
         if let Some(items) = items {
             command.extend(args![option, items.len().to_string()].into_iter().chain(items.iter().map(word)));
         }
     }
     command.extend(list(info, "index_options").unwrap_or_default().iter().map(word));
+
     command.push("SCHEMA".into());
     for attribute in list(info, "attributes")? {
         let Value::Array(attribute) = attribute else { return None };
@@ -109,6 +113,7 @@ fn creation(info: &Value) -> Option<Args> {
         if let Some(at) = words.windows(2).position(|pair| pair[0] == "SEPARATOR" && pair[1].is_empty()) {
             words.drain(at..at + 2);
         }
+
         let [_, path, _, name, _, kind, options @ ..] = &words[..] else { return None };
         command.extend(args![path, "AS", name, kind]);
         command.extend(if kind == "VECTOR" { vector_options(options)? } else { options.to_vec() });

@@ -116,12 +116,14 @@ impl Migrate {
         let password = self.source_password_file.as_deref().map(read_password).transpose()?;
         let login = self.source.login(Credentials { user: self.source_user.clone(), password }, None);
         let login = login.map_err(|reason| Failure::Usage(format!("{reason}: give --source-password-file")))?;
+
         let ca = self.source_tls_ca.as_deref().map(read).transpose()?;
         let own = client_certificate(self.source_tls_cert.as_deref(), self.source_tls_key.as_deref())?;
         let host = server.rsplit_once(':').map_or("localhost", |(host, _)| host);
         let uses_tls = self.source.needs_tls || ca.is_some() || own.is_some();
         let host_tls = uses_tls.then(|| HostTls::new(host, ca.as_deref(), own.as_ref())).transpose();
         let host_tls = host_tls.map_err(|error| Failure::Usage(format!("TLS for the source: {error}")))?;
+
         Ok(Endpoint { login, server: server.to_owned(), connector: Net::Os.into(), host_tls })
     }
 
@@ -158,6 +160,7 @@ impl Migrate {
             require_empty(cluster).await?;
         }
         settings::compare(cluster, &mut source).await;
+
         let shards = source.shards().await?;
         let addressed = vec![source.endpoint.server.clone()];
         let servers = shards.as_ref().map_or_else(|| addressed.clone(), |shards| shards.keys().cloned().collect());
@@ -168,6 +171,7 @@ impl Migrate {
         } else if shards.is_some() {
             report(format_args!("the source is a Redis Cluster; copying its {} primaries", servers.len()));
         }
+
         if self.follow {
             report("while it follows, this command counts as a replica towards WAIT on the source");
             // Users are copied at the cut-over, when it is too late to correct them.
@@ -175,9 +179,11 @@ impl Migrate {
                 report(format_args!("warning: user {name} will not be copied: {reason}"));
             }
         }
+
         let scope =
             Scope { database: self.source.database, is_merge: self.merge, is_cluster: shards.is_some(), is_one_shard };
         let sources = self.connect_all(if is_one_shard { &addressed } else { &servers }, &shards).await?;
+
         // The keys are then indexed as they arrive.
         let mut indexes = Indexes::default();
         let has_indexes = scope.includes(0);
@@ -186,6 +192,7 @@ impl Migrate {
                 report(format_args!("warning: {name} will not be copied: {reason}"));
             }
         }
+
         let job = Job { cluster, scope, follow: self.follow, copied: Barrier::new(sources.len()) };
         let evictions = Evictions::read(cluster).await;
         let (mut progress, mut result) = match try_join_all(sources.into_iter().map(|source| job.copy(source))).await {
@@ -194,6 +201,7 @@ impl Migrate {
             Err((None, failure)) => return Err(failure),
         };
         evictions.report(cluster, &mut progress).await;
+
         if result.is_ok() && progress.failed == 0 {
             result = async { verify(cluster, &mut self.connect_all(&servers, &shards).await?, scope).await }.await;
         }
@@ -211,6 +219,7 @@ impl Migrate {
                 }
             });
         }
+
         progress.conclude(cluster.json, result)
     }
 }
@@ -228,9 +237,11 @@ impl Job<'_> {
         {
             report(format_args!("skipping database {database} with {keys} keys: the URL selects another"));
         }
+
         if self.follow {
             source.offset().await.map_err(before_writing)?;
         }
+
         report(format_args!("requesting a snapshot from {}", source.endpoint.server));
         let (progress, result) = match Replica::start(source.endpoint.clone(), self.follow).await {
             Ok((replica, file)) if self.follow => {
@@ -262,6 +273,7 @@ impl Job<'_> {
             }
             Err(failure) => return Err((None, failure)),
         };
+
         match result {
             Ok(()) => Ok(progress),
             Err(failure) => Err((Some(progress), failure)),
@@ -280,6 +292,7 @@ impl Job<'_> {
         if scope.is_merge && stream.is_some() {
             filters.existing = existing_keys(cluster).await?;
         }
+
         let mut loader = Loader::new(cluster, Progress::of("migrated", Some(snapshot.size), true));
         let database = snapshot.stream_database;
         let loading = snapshot.load(&mut loader, |key| {
@@ -290,6 +303,7 @@ impl Job<'_> {
         });
         let mut result = loading.await;
         let mut progress = loader.progress;
+
         if let (Ok(()), Some((source, spool))) = (&result, stream) {
             self.copied.wait().await;
             let applier =
@@ -324,6 +338,7 @@ async fn require_empty(cluster: &Cluster) -> Result<(), Failure> {
         Some(keys) => format!("the cluster already has {keys} keys"),
         None => "the cluster's keys cannot be counted".into(),
     };
+
     let advice = "keep them with --merge, or use FLUSHALL if they are all from an earlier attempt and the \
                   source is complete";
     Err(Failure::Request(format!("nothing was migrated: {reason}; {advice}")))

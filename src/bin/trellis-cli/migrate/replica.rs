@@ -61,8 +61,10 @@ async fn handshake(endpoint: &Endpoint, follow: bool, id: &str, offset: &str) ->
     if !follow {
         options.push(args!["REPLCONF", "rdb-only", "1"]);
     }
+
     // A server refuses the options that it does not know.
     connection.pipeline(options).await?;
+
     connection.send([args!["PSYNC", id, offset]]).await?;
     let reply = read_line(&mut connection).await?;
     Ok((connection, reply))
@@ -78,6 +80,7 @@ async fn download(connection: &mut Connection) -> Result<File, Failure> {
     if mark.is_none() && left.is_none() {
         return Err(connection.lost(format_args!("the server sent no snapshot: {header}")));
     }
+
     let progress = Progress::of_bytes("receiving the snapshot", left);
     loop {
         let buf = &mut connection.buf;
@@ -86,6 +89,7 @@ async fn download(connection: &mut Connection) -> Result<File, Failure> {
         file.write_all(&buf.split_to(len)).map_err(temporary_file_failure)?;
         progress.step(len as u64);
         left = left.map(|left| left - len as u64);
+
         if left == Some(0) || mark == Some(buf) {
             buf.advance(mark.map_or(0, <[u8]>::len));
             progress.finish();
@@ -107,6 +111,7 @@ impl Replica {
             let is_disabled = reason.starts_with("ERR ") || reason.starts_with("NOPERM ");
             return Err(if is_disabled { Failure::Request(message) } else { Failure::Unreachable(message) });
         };
+
         let file = download(&mut connection).await?;
         Ok((Self { endpoint, connection, replication_id: id.to_owned(), offset }, file))
     }
@@ -122,6 +127,7 @@ impl Replica {
                 break failure;
             }
         };
+
         spool.failure.replace(Some(failure));
         spool.changed.notify_one();
         std::future::pending().await
@@ -131,9 +137,11 @@ impl Replica {
         let mut ticks = interval(ACK_INTERVAL);
         let mut silent_intervals = 0;
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         while silent_intervals < SILENT_INTERVALS_MAX {
             spool.push(&self.connection.buf).map_err(temporary_file_failure)?;
             self.connection.buf.clear();
+
             tokio::select! {
                 received = self.connection.receive() => {
                     received?;
@@ -158,12 +166,14 @@ impl Replica {
                 result => break result?,
             }
         };
+
         let Some(new_id) = reply.strip_prefix("+CONTINUE").map(str::trim) else {
             return Err(connection.lost(
                 "the source cannot resume the stream; if the source is complete and the cluster holds only this \
                  attempt, empty the cluster and migrate again",
             ));
         };
+
         if !new_id.is_empty() {
             new_id.clone_into(&mut self.replication_id);
         }

@@ -16,6 +16,7 @@ pub(super) async fn compare(cluster: &Cluster, source: &mut Source) {
         let request = args!["CONFIG", "GET", name];
         let values = [source.ask(request.clone()).await, own.call(request).await].map(|it| it.ok().and_then(value));
         let [Some(theirs), Some(ours)] = values else { continue };
+
         let classes = |text: &str| Classes::parse(text.as_bytes());
         if theirs != ours && (classes(&ours).is_none() || classes(&ours) != classes(&theirs)) {
             report(format_args!(

@@ -77,6 +77,7 @@ impl Source {
             self.connection = Some(connection);
             return Ok(replies);
         }
+
         let mut connection = self.endpoint.connect().await?;
         let replies = connection.pipeline(commands).await?;
         self.connection = Some(connection);
@@ -121,6 +122,7 @@ impl Source {
         if let Some(info) = self.info("keyspace").await? {
             return Ok(Some(info.into_iter().filter_map(parse).collect()));
         }
+
         let mut counts = BTreeMap::new();
         for database in 0..DATABASES_MAX {
             match &self.pipeline(vec![args!["SELECT", database.to_string()], args!["DBSIZE"]]).await?[..] {
@@ -177,6 +179,7 @@ impl Source {
             commands.extend(each(name));
             last_indices.push(commands.len() - 1);
         }
+
         let mut replies = self.pipeline(commands).await?;
         let last = last_indices.into_iter().map(|index| std::mem::replace(&mut replies[index], Value::Null)).collect();
         replies.iter().find(|reply| matches!(reply, Value::Error(_))).map_or(Ok(last), |error| Err(self.refusal(error)))
@@ -194,6 +197,7 @@ impl Source {
             has_room
         });
         let keys = &keys[..fitting.count()];
+
         let expiry = if self.has_expire_time { "PEXPIRETIME" } else { "PTTL" };
         let offset_command = with_offsets.then(|| self.offset_command());
         let transaction = |name: &Bytes| {
@@ -201,6 +205,7 @@ impl Source {
             reads.into_iter().chain(offset_command.clone()).chain([args!["EXEC"]]).collect()
         };
         let replies = self.for_each_key(keys, transaction).await?;
+
         let copies = keys.iter().zip(&replies).map(|(id, reply)| self.parse_copy(id.clone(), reply).ok_or(reply));
         copies.collect::<Result<_, _>>().map_err(|reply| self.refusal(reply))
     }
@@ -210,6 +215,7 @@ impl Source {
         let [payload, Value::Int(expiry), Value::Array(time), info @ ..] = &results[..] else { return None };
         let part = |index: usize| text(time.get(index)?).parse::<i64>().ok();
         let base = if self.has_expire_time { 0 } else { part(0)? * 1000 + part(1)? / 1000 };
+
         let (value, size) = match payload {
             Value::Null => (rdb::Value::Empty, 0),
             Value::Bulk(payload) => {
@@ -220,6 +226,7 @@ impl Source {
             }
             other => (rdb::Value::Unsupported(text(other)), 0),
         };
+
         let key = Key { database, name, expires_at: (*expiry >= 0).then(|| base.saturating_add(*expiry)), value };
         Some(KeyCopy { offset: info.first().and_then(offset_in).unwrap_or(0), key, size })
     }
@@ -236,6 +243,7 @@ impl Source {
             refusal if text(&refusal).starts_with("ERR unknown") => {}
             refusal => loader.progress.print(&format!("warning: cannot copy function libraries: {}", text(&refusal))),
         }
+
         for database in databases {
             let mut next = Some("0".to_owned());
             while let Some(cursor) = next {

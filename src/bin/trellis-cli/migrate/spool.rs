@@ -44,9 +44,11 @@ impl Spool {
         if segments.back().is_none_or(|last| last.written >= SEGMENT_BYTES) {
             segments.push_back(Segment { file: tempfile::tempfile()?, written: 0, read: 0 });
         }
+
         let last = segments.back_mut().expect("there is a segment");
         last.file.write_all(bytes)?;
         last.written += bytes.len() as u64;
+
         self.received.set(self.received.get() + bytes.len() as u64);
         self.changed.notify_one();
         Ok(())
@@ -56,11 +58,13 @@ impl Spool {
     pub(super) fn pop(&self, buf: &mut BytesMut) -> io::Result<u64> {
         let mut segments = self.segments.borrow_mut();
         let Some(first) = segments.front_mut() else { return Ok(0) };
+
         let start = buf.len();
         let len = READ_BYTES_MAX.min(first.written - first.read);
         buf.resize(start + len as usize, 0);
         first.file.read_exact_at(&mut buf[start..], first.read)?;
         first.read += len;
+
         if first.read == first.written && first.written >= SEGMENT_BYTES {
             segments.pop_front();
         }

@@ -34,6 +34,7 @@ impl<'a> Stream<'a> {
                 let command = Some(strings(value)).filter(|command| !command.is_empty());
                 return command.map(Some).ok_or_else(|| invalid("expected a command".into()));
             }
+
             match self.spool.pop(&mut self.buf)? {
                 0 => return Ok(None),
                 len => self.buffered += len,

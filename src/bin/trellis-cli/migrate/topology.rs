@@ -30,6 +30,7 @@ fn parse_shard(line: &str, asked: &str, uses_tls: bool) -> Option<(String, Strin
     let (ip, port) = endpoint.split(['@', ',']).next()?.rsplit_once(':')?;
     // A certificate names the host, if the cluster announces one.
     let host = endpoint.split(',').nth(1).filter(|name| uses_tls && !name.is_empty()).unwrap_or(ip);
+
     let has_flag = |flag| flags.split(',').any(|given| given == flag);
     let server = if has_flag("myself") { asked.to_owned() } else { address(host, port) };
     (has_flag("master") && !slots.is_empty()).then(|| (server, slots.join(" ")))
@@ -47,6 +48,7 @@ impl Source {
                 (None, _) => Ok(None),
             };
         };
+
         let describe = |master: Value| {
             let words: Vec<String> = strings(master).iter().map(|word| word.escape_ascii().to_string()).collect();
             let field = |name: &str| Some(words.chunks_exact(2).find(|pair| pair[0] == name)?[1].clone());
@@ -54,6 +56,7 @@ impl Source {
         };
         let mut masters: BTreeMap<String, String> = masters.into_iter().filter_map(describe).collect();
         let names = masters.keys().cloned().collect::<Vec<_>>().join(", ");
+
         match wanted.or((masters.len() == 1).then_some(&names)).and_then(|name| masters.remove(name)) {
             None if masters.is_empty() => failure("the source is a Sentinel that monitors no master"),
             None => failure(format!("the source is a Sentinel; give --source-master with one of: {names}")),
@@ -70,10 +73,12 @@ impl Source {
         if !is_cluster {
             return Ok(None);
         }
+
         let nodes = match self.ask(args!["CLUSTER", "NODES"]).await? {
             refusal @ Value::Error(_) => return Err(self.refusal(&refusal)),
             nodes => text(&nodes),
         };
+
         let asked = &self.endpoint.server;
         let uses_tls = self.endpoint.host_tls.is_some();
         let shards: Shards = nodes.lines().filter_map(|line| parse_shard(line, asked, uses_tls)).collect();
@@ -101,6 +106,7 @@ impl Source {
             (None, Value::Array(role)) => matches!(&role[..], [_, _, _, state, _] if text(state) != "connected"),
             (None, _) => false,
         };
+
         let server = &self.endpoint.server;
         let reason = format!("{server} is a replica that has lost its primary (NOMASTERLINK), and may lack writes");
         if is_down { Err(Failure::Unreachable(reason)) } else { Ok(()) }

@@ -28,10 +28,12 @@ pub(super) async fn verify(cluster: &Cluster, sources: &mut [Source], scope: Sco
         total += counts.values().sum::<u64>();
         databases.push(counts.into_keys().collect());
     }
+
     let held = items::count(cluster).await;
     if !scope.is_merge && held == Some(total) {
         return Ok(());
     }
+
     let (count, example) = match find_missing(cluster, sources, databases).await {
         Ok((count, Some(example))) => (count, example),
         Err(Failure::Request(reason)) if held >= Some(total) => {
@@ -40,6 +42,7 @@ pub(super) async fn verify(cluster: &Cluster, sources: &mut [Source], scope: Sco
         }
         other => return other.map(drop),
     };
+
     let advice = match scope.is_one_shard {
         true => "with --merge and --follow, run one migration for each primary of a Redis Cluster",
         false => "without --follow the source must take no writes, and nothing else may delete keys in the cluster",
@@ -57,6 +60,7 @@ async fn find_missing(
 ) -> Result<(usize, Option<Origin>), Failure> {
     let mut count = 0;
     let mut example = None;
+
     for (source, databases) in sources.iter_mut().zip(databases) {
         for database in databases {
             let mut next = Some("0".to_owned());
@@ -86,6 +90,7 @@ async fn missing_among(
         names =
             names.into_iter().zip(replies).filter(|(_, reply)| *reply == Value::Int(0)).map(|(name, _)| name).collect();
     }
+
     let ttls = source.times_to_live(database, &names).await?;
     let lasts = |ttl: &Value| matches!(*ttl, Value::Int(ms) if ms == -1 || ms > EXPIRING_MS);
     Ok(names.into_iter().zip(ttls).filter(|(_, ttl)| lasts(ttl)).map(|(name, _)| name).collect())

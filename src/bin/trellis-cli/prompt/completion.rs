@@ -36,6 +36,7 @@ impl Completion {
             prefix.chars().flat_map(|c| "*?[]\\".contains(c).then_some('\\').into_iter().chain([c])).collect();
         let Some(client) = &self.client else { return Vec::new() };
         let scan = client.scan(format!("{escaped}*"));
+
         let found = async move {
             let mut keys = BTreeSet::new();
             let mut scan = std::pin::pin!(scan);
@@ -47,6 +48,7 @@ impl Completion {
             }
             keys
         };
+
         let keys = self.handle.block_on(async { tokio::time::timeout(COMPLETION_TIMEOUT, found).await });
         keys.unwrap_or_default().iter().map(as_word).collect()
     }
@@ -73,12 +75,14 @@ impl Completer for Completion {
         let start = line[..at].rfind(' ').map_or(0, |space| space + 1);
         let word = &line[start..at];
         let before = line[..start].trim();
+
         let mut found = match word {
             _ if before.is_empty() || before.eq_ignore_ascii_case("help") => commands(word),
             _ if ["job", "route", "hook", "keyspace", "blob"].contains(&before) => subcommands(before, word),
             _ if word.starts_with(['"', '\'']) => Vec::new(),
             _ => self.keys(word),
         };
+
         // A unique match completes the word.
         if let [only] = &mut found[..] {
             only.push(' ');

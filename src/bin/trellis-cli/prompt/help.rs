@@ -19,6 +19,7 @@ pub(super) fn about(name: Option<&Bytes>) -> String {
              \"double\" and 'single' quotes work as in redis-cli. Tab completes commands and keys."
         );
     };
+
     let text = String::from_utf8_lossy(name).to_lowercase();
     if BUILT_IN.contains(&text.as_str()) {
         let mut command = Arguments::command();
@@ -26,6 +27,7 @@ pub(super) fn about(name: Option<&Bytes>) -> String {
             .find_subcommand_mut(&text)
             .map_or(text, |found| found.render_help().to_string().trim_end().to_owned());
     }
+
     let Some(command) = lookup(name) else { return format!("there is no command `{text}`") };
     let name = command.name.to_uppercase();
     let mut lines = vec![format!("{name}: {}", command.summary)];

@@ -59,10 +59,12 @@ impl<'a> Session<'a> {
             is_watching: false,
             cluster: None,
         };
+
         if arguments.cluster_name.is_some() {
             // Only the native protocol checks the name.
             session.cluster().await?;
         }
+
         session.connection = Some(session.connect().await?);
         session.prepare_completion().await;
         Ok(session)
@@ -128,6 +130,7 @@ impl<'a> Session<'a> {
                 self.connect().await?
             }
         };
+
         connection.send([args.clone()]).await?;
         // An unsubscription is confirmed for each channel, and has no other reply.
         let mut confirmations = if name.ends_with("unsubscribe") { args.len().max(2) - 1 } else { usize::MAX };
@@ -144,6 +147,7 @@ impl<'a> Session<'a> {
                 break reply;
             }
         };
+
         let is_done = !matches!(reply, Value::Error(_));
         if let Some(login) = login_of(name, &args).filter(|_| is_done && !self.is_in_transaction()) {
             self.endpoint.login = Some(login);
@@ -153,6 +157,7 @@ impl<'a> Session<'a> {
             }
             self.prepare_completion().await;
         }
+
         self.connection = Some(connection);
         self.follow(name, &args, &reply);
         Ok(())
@@ -177,6 +182,7 @@ impl<'a> Session<'a> {
             }
             _ => {}
         }
+
         self.is_watching =
             name == "watch" || self.is_watching && !["exec", "discard", "unwatch", "reset"].contains(&name);
     }

@@ -22,6 +22,7 @@ pub(crate) fn table(kind: &str, rows: &[Box<RawValue>]) -> String {
     };
     let header: Vec<_> = columns.iter().map(|name| label(name).to_uppercase()).collect();
     let mut table = show::table(&header.iter().map(String::as_str).collect::<Vec<_>>(), columns.len());
+
     for row in rows {
         let row = fields(row);
         let value = |name: &str| match name {
@@ -38,6 +39,7 @@ pub(super) fn record(record: &RawValue) -> String {
     let mut fields = fields(record);
     let kind = if fields.contains_key("groups") { "groups" } else { "attempts" };
     let rows = fields.remove(kind).and_then(|list| serde_json::from_str::<Vec<_>>(list.get()).ok());
+
     let ordered = fields.remove_entry("id").or_else(|| fields.remove_entry("name")).into_iter().chain(fields);
     let mut lines: Vec<_> =
         ordered.map(|(name, value)| format!("{:<14}{}", label(&name), cell(&name, value))).collect();
@@ -64,6 +66,7 @@ fn label(name: &str) -> String {
 fn cell(name: &str, raw: &RawValue) -> String {
     let value: Json = serde_json::from_str(raw.get()).unwrap_or_default();
     let time = value.as_i64().filter(|_| name.ends_with("_ms")).map(jiff::Timestamp::from_millisecond);
+
     let text = match (name, value, time) {
         ("meta", ..) => json(raw.get()),
         ("duration_ms", ..) => format!("{raw}ms"),

@@ -24,6 +24,7 @@ pub(super) fn job(job: &PutJob) -> String {
     let PutJob { route, at, delay, cron, timezone, missed, .. } = job;
     let id = job.id.clone().unwrap_or_else(random_id);
     let trigger_ms = at.as_ref().and_then(|at| at.parse::<u64>().ok());
+
     let fields = body(json!({
         "id": id, "route": route, "trigger_ms": trigger_ms, "at": at.as_ref().filter(|_| trigger_ms.is_none()),
         "delay": delay, "cron": cron, "timezone": timezone, "missed": missed
@@ -41,6 +42,7 @@ pub(super) fn route(route: &RouteFields) -> Result<String, Failure> {
         (_, Some(_)) => "publish",
         _ => "exec",
     };
+
     let secret = route.secret_file.as_deref().map(read).transpose()?;
     Ok(body(json!({
         "type": kind, "url": url, "channel": channel, "command": command,
@@ -104,10 +106,12 @@ fn read_source(input: Text) -> io::Result<String> {
     if input.head().contains(&0) {
         return Err(io::Error::other(BINARY));
     }
+
     let mut bytes = Vec::new();
     if input.into_reader().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other(format!("larger than {} MiB, split the file", FILE_BYTES_MAX >> 20)));
     }
+
     let source = std::str::from_utf8(&bytes).map_err(|_| io::Error::other(text::hint(&bytes).unwrap_or(BINARY)))?;
     Ok(source.split_inclusive('\n').map(content).collect())
 }
@@ -116,6 +120,7 @@ fn parse_jobs(source: &str, route: Option<&str>) -> io::Result<Vec<String>> {
     let route = route.map(to_raw_value).transpose()?;
     let mut jobs = Vec::new();
     let mut ids = HashSet::new();
+
     for value in Deserializer::from_str(source).into_iter::<&RawValue>() {
         let value = value.map_err(|error| {
             let hint = source.lines().nth(error.line().saturating_sub(1)).and_then(|line| text::hint(line.as_bytes()));
@@ -125,11 +130,13 @@ fn parse_jobs(source: &str, route: Option<&str>) -> io::Result<Vec<String>> {
             let invalid = |reason| io::Error::other(format!("job {} {reason}", jobs.len() + 1));
             let generated = to_raw_value(&random_id())?;
             let mut fields: Fields<'_> = serde_json::from_str(job.get()).map_err(|_| invalid("is not an object"))?;
+
             match fields.get("id").map(|id| id.get()) {
                 None | Some("null") => _ = fields.insert("id".into(), &generated),
                 Some(id) if !ids.insert(id.to_owned()) => return Err(invalid("has the ID of an earlier job")),
                 Some(_) => {}
             }
+
             if let Some(route) = &route {
                 fields.entry("route".into()).or_insert(route);
             }

@@ -75,6 +75,7 @@ impl Cluster {
         if jobs.is_empty() {
             report("the input has no jobs");
         }
+
         let mut results = Vec::<Json>::new();
         let mut outcome = Ok(());
         let mut sent = 0;
@@ -86,6 +87,7 @@ impl Cluster {
                 results.extend(serde_json::from_str(&response.body).map_or(Vec::new(), |page: Page<_>| page.items));
                 parse::<Json>(&response).map(drop)
             });
+
             if outcome.is_err() && batch.len() < jobs.len() {
                 let last = sent + batch.len();
                 report(format_args!(
@@ -95,6 +97,7 @@ impl Cluster {
             }
             sent += batch.len();
         }
+
         let printed = if self.json {
             line(&json!({ "jobs": results }).to_string())
         } else {
@@ -109,6 +112,7 @@ impl Cluster {
         let limit = limit.map_or(usize::MAX, usize::from);
         let mut rows: Vec<Box<RawValue>> = Vec::new();
         query["cursor"] = cursor.into();
+
         let cursor = loop {
             query["limit"] = PAGE_ENTRIES.min(limit - rows.len()).into();
             let page: Page<_> = parse(&self.request("GET", &target(path, &query), "").await?)?;
@@ -118,6 +122,7 @@ impl Cluster {
             }
             query["cursor"] = page.cursor.into();
         };
+
         if self.json {
             let rows = serde_json::to_string(&rows).map_err(std::io::Error::from)?;
             return line(&display::json(&format!("{{\"{kind}\":{rows},\"cursor\":{cursor}}}")));

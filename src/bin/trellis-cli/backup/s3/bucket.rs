@@ -50,6 +50,7 @@ impl Bucket {
     pub(super) fn from_environment(name: &str) -> io::Result<Self> {
         let settings = Settings::load()?;
         let (endpoint, is_aws) = settings.endpoint("s3")?;
+
         // Other stores rarely have a host name for each bucket, and AWS's certificate covers only one label.
         let is_label = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
         let style = match settings.of_profile("s3.addressing_style") {
@@ -57,6 +58,7 @@ impl Bucket {
             None | Some("auto") if is_aws && is_label => UrlStyle::VirtualHost,
             _ => UrlStyle::Path,
         };
+
         let address = rusty_s3::Bucket::new(endpoint, style, name.to_owned(), settings.region()?);
         let address = address.map_err(|_| io::Error::other("the bucket and the endpoint do not form a host name"))?;
         let credentials = Credentials::find(&settings)?;
@@ -100,6 +102,7 @@ impl Bucket {
             }
             reply => reply?,
         };
+
         let size = match reply.header(&CONTENT_RANGE) {
             Some(range) => range.rsplit_once('/').and_then(|(_, size)| size.parse().ok()),
             None => (start == 0).then_some(reply.body.len() as u64),
@@ -128,6 +131,7 @@ impl Bucket {
         if matches!(depth, Depth::One) {
             query.push(("delimiter", "/"));
         }
+
         let mut names = Vec::new();
         self.pages("ListObjectsV2", &query, &[("continuation-token", "NextContinuationToken")], &mut |page| {
             let keys = page.children().filter_map(|item| field(item, "Key").or_else(|| field(item, "Prefix")));
@@ -160,12 +164,14 @@ impl Bucket {
         visit: &mut dyn FnMut(Node<'_, '_>) -> bool,
     ) -> io::Result<()> {
         let mut next: Vec<(&str, String)> = Vec::new();
+
         for _ in 0..PAGES_MAX {
             let mut operation = Operation::new(name, Method::Get, "", query);
             operation.query.extend(next.iter().map(|(parameter, value)| (*parameter, value.as_str())));
             let reply = self.send(operation)?;
             let document = reply.xml().ok_or_else(|| missing(name, "XML"))?;
             let page = document.root_element();
+
             if !visit(page) || field(page, "IsTruncated") != Some("true") {
                 return Ok(());
             }
@@ -198,6 +204,7 @@ impl Bucket {
             xml += &format!("<Part><ETag>{etag}</ETag><PartNumber>{number}</PartNumber></Part>");
         }
         let body = (xml + "</CompleteMultipartUpload>").into();
+
         let operation = Operation::new("CompleteMultipartUpload", Method::Post, key, &[("uploadId", id)]);
         match self.send(Operation { body, ..operation }) {
             // An attempt whose reply was lost may have succeeded. The object is verified later in any case.

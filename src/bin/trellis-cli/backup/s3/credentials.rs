@@ -45,10 +45,12 @@ impl Credentials {
             let prefixed = || settings.of_profile(&format!("aws_{name}"));
             settings.of_profile(name).or_else(prefixed).map(str::to_owned)
         };
+
         for get in [&of_environment as &dyn Fn(&str) -> Option<String>, &of_profile] {
             if let Some((id, secret)) = get("access_key_id").zip(get("secret_access_key")) {
                 return Ok(Self::Fixed(Keys { id, secret, token: get("session_token") }));
             }
+
             if let Some((role, token_file)) = get("role_arn").zip(get("web_identity_token_file")) {
                 let (url, _) = settings.endpoint("sts")?;
                 return Ok(Self::WebIdentity(Box::new(WebIdentity {
@@ -93,6 +95,7 @@ impl WebIdentity {
         if let Some(current) = session.as_ref().filter(|current| now() < current.renews_at) {
             return Ok(current.keys.clone());
         }
+
         match self.assume_role() {
             Ok(new) => Ok(session.insert(new).keys.clone()),
             Err(error) => {
@@ -113,10 +116,12 @@ impl WebIdentity {
             let header = Some((CONTENT_TYPE, "application/x-www-form-urlencoded".into()));
             Ok(Call { method: Method::Post, url: self.url.clone(), header, body })
         })?;
+
         let invalid = || io::Error::other(format!("{ASSUME_ROLE}: the reply has no credentials"));
         let get = |name| reply.text_of(name).ok_or_else(invalid);
         let keys = Keys { id: get("AccessKeyId")?, secret: get("SecretAccessKey")?, token: Some(get("SessionToken")?) };
         let expires_at: Timestamp = get("Expiration")?.parse().map_err(|_| invalid())?;
+
         // Half of the lifetime leaves room for a slow request, an outage of STS and a wrong clock.
         let renews_at = Timestamp::from_millisecond(now().as_millisecond().midpoint(expires_at.as_millisecond()));
         Ok(Session { keys, renews_at: renews_at.map_err(|_| invalid())?, expires_at })

@@ -82,6 +82,7 @@ impl Reply {
     fn into_error(self, operation: &'static str) -> Error {
         let is_word = |it: &&str| it.len() <= CODE_BYTES_MAX && it.chars().all(|c| c.is_alphanumeric() || c == '-');
         let code = self.text_of("Code").as_deref().filter(is_word).unwrap_or_default().to_owned();
+
         let region = self.header(&HeaderName::from_static("x-amz-bucket-region")).filter(is_word);
         let region = region.filter(|_| matches!(self.status.as_u16(), 301 | 307 | 400));
         let advice = region.map(|region| format!("; the bucket needs AWS_REGION={region}")).unwrap_or_default();
@@ -146,10 +147,12 @@ impl Server {
         let host = url.host_str().unwrap_or_default();
         let tls = (url.scheme() == "https").then(|| HostTls::new(host, ca, None)).transpose()?;
         let address = format!("{host}:{}", url.port_or_known_default().unwrap_or_default());
+
         let own = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let runtime = own.handle().clone();
         let (stop, stopped) = oneshot::channel();
         std::thread::Builder::new().name("s3".into()).spawn(move || own.block_on(stopped))?;
+
         Ok(Self { address, tls, idle: Mutex::new(None), is_down: AtomicBool::new(false), runtime, _stops_thread: stop })
     }
 
@@ -165,6 +168,7 @@ impl Server {
             self.run(async move { tokio::time::sleep(delay).await });
             result = self.attempt(operation, prepare);
         }
+
         self.is_down.store(result.as_ref().is_err_and(Error::is_transient), Ordering::Relaxed);
         result
     }
@@ -174,11 +178,13 @@ impl Server {
         let method = call.method;
         let transfer = Duration::from_secs(call.body.len() as u64 / BYTES_PER_SECOND_MIN);
         let time_max = if method == Method::Post { POST_MAX } else { ATTEMPT_MAX + transfer };
+
         let idle = || self.idle.lock().expect("nothing panics under the lock");
         let exchange = exchange(idle().take(), self.address.clone(), self.tls.clone(), call);
         let result = self.run(async move { tokio::time::timeout(time_max, exchange).await? });
         let no_reply = |reason| Error::NoReply { operation, address: self.address.clone(), reason };
         let (connection, reply) = result.map_err(no_reply)?;
+
         if !reply.is_success(method) {
             return Err(reply.into_error(operation));
         }
@@ -219,6 +225,7 @@ async fn exchange(
         request = request.header(name, value);
     }
     let request = request.body(Full::new(body)).map_err(io::Error::other)?;
+
     let Connection { mut sender, mut buffer } = match idle {
         Some(idle) if !idle.sender.is_closed() => idle,
         closed => {
@@ -226,8 +233,10 @@ async fn exchange(
             Connection { sender: connect(&address, tls).await?, buffer }
         }
     };
+
     sender.ready().await.map_err(io::Error::other)?;
     let (head, mut incoming) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
+
     buffer.reserve(incoming.size_hint().lower().min(REPLY_BYTES_MAX as u64) as usize);
     while let Some(frame) = incoming.frame().await {
         buffer.extend_from_slice(&frame.map_err(io::Error::other)?.into_data().unwrap_or_default());
@@ -235,6 +244,7 @@ async fn exchange(
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the reply is too large"));
         }
     }
+
     let reply = Reply { status: head.status, headers: head.headers, body: buffer.split().freeze() };
     Ok((Connection { sender, buffer }, reply))
 }

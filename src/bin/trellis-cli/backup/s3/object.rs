@@ -52,6 +52,7 @@ impl Upload {
         if self.sent.len() == PARTS_MAX {
             return Err(io::Error::other("is too large for one object"));
         }
+
         let id = self.start()?;
         let part = self.unsent.split().freeze();
         self.sent.push(self.bucket.upload_part(&self.key, &id, self.sent.len() + 1, part)?);
@@ -64,6 +65,7 @@ impl Write for Upload {
         if self.unsent.len() == self.part_bytes() {
             self.send_part()?;
         }
+
         let room = self.part_bytes() - self.unsent.len();
         // This reuses the last part's memory.
         self.unsent.reserve(room);
@@ -133,12 +135,14 @@ impl Read for Download {
         if self.position >= self.size {
             return Ok(0);
         }
+
         if !(self.start..self.start + self.range.len() as u64).contains(&self.position) {
             // Free the old range before the new one arrives.
             self.range = Bytes::new();
             self.start = self.position;
             self.range = self.bucket.get(&self.key, self.position, PART_BYTES)?.0;
         }
+
         let read = (&self.range[(self.position - self.start) as usize..]).read(buffer)?;
         self.position += read as u64;
         Ok(read)

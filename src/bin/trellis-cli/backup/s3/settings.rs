@@ -23,6 +23,7 @@ impl Settings {
         let selected = variable("AWS_PROFILE");
         let profile = selected.as_deref().unwrap_or("default");
         let config = read("AWS_CONFIG_FILE", "config")?;
+
         let mut settings = Self(section(&read("AWS_SHARED_CREDENTIALS_FILE", "credentials")?, &[profile]));
         settings.0.extend(section(&config, &["profile", profile]));
         if profile == "default" {
@@ -31,6 +32,7 @@ impl Settings {
         if let Some(name) = settings.of_profile("services").map(str::to_owned) {
             settings.0.extend(section(&config, &["services", &name]));
         }
+
         if profile != "default" && settings.0.is_empty() {
             return Err(io::Error::other(format!("AWS_PROFILE names `{profile}`, which no AWS file defines")));
         }
@@ -60,6 +62,7 @@ impl Settings {
         let own_variable = format!("AWS_ENDPOINT_URL_{}", service.to_uppercase());
         let own_name = format!("{service}.endpoint_url");
         let chosen = self.get(&[&own_variable, "AWS_ENDPOINT_URL"], &[&own_name, "endpoint_url"]);
+
         let region = self.region()?;
         let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
         let url = Url::parse(chosen.as_deref().unwrap_or(&format!("https://{service}.{region}.{domain}")));
@@ -95,6 +98,7 @@ fn section(text: &str, header: &[&str]) -> Vec<(String, String)> {
     let mut settings = Vec::new();
     let mut is_inside = false;
     let mut parent = None;
+
     for line in text.trim_start_matches('\u{feff}').lines() {
         let content = line.trim_start();
         let indent = line.len() - content.len();
@@ -105,6 +109,7 @@ fn section(text: &str, header: &[&str]) -> Vec<(String, String)> {
             if name.starts_with(['#', ';']) {
                 continue;
             }
+
             let value = [" #", " ;"].iter().fold(value, |rest, mark| rest.split_once(*mark).map_or(rest, |it| it.0));
             let name = name.trim().to_lowercase();
             let value = value.trim().to_owned();
