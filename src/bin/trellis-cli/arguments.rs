@@ -6,17 +6,22 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
-use super::blob::BlobCommand;
-use super::bulk::BulkOptions;
-use super::connect_options::ConnectOptions;
-use super::history::{self, History, WriteOptions};
-use super::keyspace::KeyspaceCommand;
-use super::migrate::Migrate;
 use trellis::base::id::{ClusterName, NodeId, Zone};
 use trellis::base::level::Level;
 use trellis::config::quantity::{DURATION_SYNTAX, parse_duration};
 
-use super::scheduler::arguments::{HookFields, JobCommand, Manage, RouteFields};
+use crate::commands::backup::SeriesOptions;
+use crate::commands::blobs::BlobCommand;
+use crate::commands::cluster::keyspace::KeyspaceCommand;
+use crate::commands::cluster::mode::ModeCommand;
+use crate::commands::cluster::settings::SettingsCommand;
+use crate::commands::export::Server;
+use crate::commands::keys::history::{self, History, WriteOptions};
+use crate::commands::migrate::Migrate;
+use crate::commands::redis::bulk::BulkOptions;
+use crate::commands::scheduler::arguments::{HookFields, JobCommand, Manage, RouteFields};
+use crate::commands::users::UsersCommand;
+use crate::connection::options::ConnectOptions;
 
 /// Command-line client for Trellis. Any node serves any key.
 #[derive(Debug, Parser)]
@@ -150,11 +155,11 @@ pub(crate) enum Command {
     /// Show the node's status and the cluster's members
     Status,
     /// Show the mode of the cluster, lww or strong, or convert it
-    Mode(super::mode::ModeCommand),
+    Mode(ModeCommand),
     /// Show each member's run-time settings and where they come from, or reset one
     Settings {
         #[command(subcommand)]
-        command: Option<super::settings::SettingsCommand>,
+        command: Option<SettingsCommand>,
     },
     /// Show each member's share of the ring, or the replicas of one key
     Ring {
@@ -210,7 +215,7 @@ pub(crate) enum Command {
     },
     /// Import run-time users from Redis or Valkey
     #[command(subcommand)]
-    Users(super::users::UsersCommand),
+    Users(UsersCommand),
     /// Copy a running Redis or Valkey server, with all its databases and users
     ///
     /// Connects to the source as a replica. Exits 1 if anything was not copied, and lists it.
@@ -233,7 +238,7 @@ pub(crate) enum Command {
         /// A new or empty directory, or s3://BUCKET/PREFIX
         dir: PathBuf,
         #[command(flatten)]
-        series: super::backup::SeriesOptions,
+        series: SeriesOptions,
     },
     /// Restore a backup into a cluster of any size
     ///
@@ -264,7 +269,7 @@ pub(crate) enum Command {
         format: ExportFormat,
         /// The server that an RDB file is for, where servers differ [default: redis]
         #[arg(long, value_name = "SERVER")]
-        target: Option<super::export::Server>,
+        target: Option<Server>,
         /// Only keys that match this glob
         #[arg(long, default_value = "*", allow_hyphen_values = true)]
         pattern: OsString,
@@ -397,7 +402,7 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Result<Arguments, clap::Error> {
-        super::super::invocation::parse(["trellis-cli"].into_iter().chain(line.split(' ')).map(OsString::from))
+        crate::invocation::parse(["trellis-cli"].into_iter().chain(line.split(' ')).map(OsString::from))
     }
 
     #[test]

@@ -6,13 +6,14 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 use clap::{Arg, CommandFactory, Subcommand};
 
-use super::address::Address;
-use super::arguments::{Arguments, Command};
-use super::bulk;
-use super::connect_options::{URL_VARIABLE, variable};
 use trellis::commands::{lookup, unsupported};
 use trellis::config::redact;
 use trellis::options::parse_redacted;
+
+use crate::arguments::{Arguments, Command};
+use crate::commands::redis::bulk;
+use crate::connection::address::Address;
+use crate::connection::options::{URL_VARIABLE, variable};
 
 /// Parses a command line, including the program name.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Arguments, clap::Error> {

@@ -2,52 +2,22 @@
 //!
 //! Exit codes: 0 success, 1 request failed or key not found, 2 usage error, 3 node unreachable.
 
-mod address;
 mod archive;
 mod arguments;
-mod backup;
-mod blob;
-mod bulk;
-mod causal;
-mod certs;
-mod changes;
-mod cluster;
 mod commands;
-mod connect_options;
-mod disk;
-mod export;
-mod history;
-mod import;
-mod import_config;
-mod init;
-mod installed;
+mod connection;
+mod dispatch;
+mod formats;
 mod invocation;
-mod items;
-mod keyspace;
-mod libraries;
-mod lines;
-mod main_shard;
-mod manuals;
-mod members;
-mod migrate;
-mod mode;
 mod offline;
 mod output;
-mod progress;
 mod prompt;
-mod redis;
-mod redis_files;
-mod replies;
-mod resp;
-mod scheduler;
-mod settings;
-mod show;
-mod signing;
-mod terminal;
-mod users;
-mod watch;
+mod scan;
 
 use std::process::ExitCode;
+
+use self::commands::redis::bulk;
+use self::output::terminal;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -105,7 +75,7 @@ fn run_online(arguments: arguments::Arguments) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match arguments.command {
         _ if arguments.bulk.is_used() => runtime.block_on(bulk::run(&arguments)),
-        Some(_) => runtime.block_on(commands::run(arguments)),
+        Some(_) => runtime.block_on(dispatch::run(arguments)),
         None => prompt::run(runtime, &arguments),
     }
 }

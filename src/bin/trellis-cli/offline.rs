@@ -12,13 +12,15 @@ use trellis::base::user::{Right, User};
 use trellis::options::text::Text;
 use trellis::options::{parse_redacted, secrets};
 
-use super::certs::Certs;
-use super::disk::Disk;
-use super::history::{self, Trust};
-use super::init::Init;
-use super::signing::SigningKey;
-use super::terminal::line;
-use super::{Failure, manuals, terminal};
+use crate::Failure;
+use crate::commands::backup::disk::Disk;
+use crate::commands::keys::history::{self, Trust};
+use crate::commands::keys::signing::SigningKey;
+use crate::commands::setup::certs::Certs;
+use crate::commands::setup::import_config::ImportConfig;
+use crate::commands::setup::init::Init;
+use crate::commands::setup::manuals;
+use crate::output::terminal::{self, line};
 
 /// Creates and checks files without connecting to a node.
 #[derive(Debug, Parser)]
@@ -48,7 +50,7 @@ enum Command {
     ///
     /// Writes trellis.toml, the files that it names, and users.acl for `users import`. Lists what it could not carry
     /// over, and exits 1 if that affects access or durability.
-    ImportConfig(super::import_config::ImportConfig),
+    ImportConfig(ImportConfig),
     /// Write the man pages of `trellis` and `trellis-cli` to a directory
     Man {
         /// For example ~/.local/share/man/man1

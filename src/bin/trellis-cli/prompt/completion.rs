@@ -13,11 +13,12 @@ use rustyline::hint::Hinter;
 use rustyline::validate::Validator;
 use tokio::runtime::Handle;
 
-use super::super::arguments::Arguments;
-use super::super::replies::quoted;
-use super::BUILT_IN;
 use trellis::client::Client;
 use trellis::commands::COMMANDS;
+
+use super::BUILT_IN;
+use crate::arguments::Arguments;
+use crate::output::replies::quoted;
 
 /// Count and time limits for key completion.
 const COMPLETIONS_MAX: usize = 100;

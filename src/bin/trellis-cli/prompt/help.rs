@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use clap::CommandFactory;
 
-use super::super::arguments::Arguments;
-use super::BUILT_IN;
 use trellis::commands::lookup;
+
+use super::BUILT_IN;
+use crate::arguments::Arguments;
 
 /// Each line has the names of Redis commands, a colon, and their arguments.
 const SYNTAX: &str = include_str!("syntax.txt");

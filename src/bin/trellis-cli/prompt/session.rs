@@ -4,16 +4,17 @@ use std::io::{self, IsTerminal};
 
 use bytes::Bytes;
 
-use super::super::Failure;
-use super::super::arguments::Arguments;
-use super::super::cluster::Cluster;
-use super::super::redis::STREAMING;
-use super::super::replies::{json, show};
-use super::super::resp::{Args, Connection, Endpoint, args};
-use super::super::terminal::{line, report};
 use trellis::base::user::DEFAULT_USER;
 use trellis::client::{Client, Value};
 use trellis::config::redact;
+
+use crate::Failure;
+use crate::arguments::Arguments;
+use crate::commands::redis::STREAMING;
+use crate::connection::cluster::Cluster;
+use crate::connection::resp::{Args, Connection, Endpoint, args};
+use crate::output::replies::{json, show};
+use crate::output::terminal::{line, report};
 
 const LOST: &str = "EXECABORT the transaction was lost with its connection; EXEC or DISCARD ends it";
 

@@ -1,0 +1,219 @@
+//! The `blob` commands.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+
+use clap::Subcommand;
+use futures_util::TryStreamExt;
+use nix::libc::O_NOFOLLOW;
+use ring::digest::{Context, SHA256};
+use serde_json::json;
+
+use trellis::client::ErrorKind;
+use trellis::client::blob::{Blob, BlobHash, TransferError, Upload};
+
+use crate::Failure;
+use crate::connection::cluster::Cluster;
+use crate::output::file::{Output, is_stdout};
+use crate::output::progress::Progress;
+use crate::output::terminal::{self, line};
+
+/// From this size, the way to resume an upload is printed in advance, because the process may be killed.
+const LARGE_FILE_BYTES: u64 = 64 << 20;
+const HASH_BUFFER_BYTES: usize = 1 << 20;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum BlobCommand {
+    /// Upload a file and print its SHA-256
+    Put {
+        /// The file, or - for standard input
+        file: PathBuf,
+        /// Continue an interrupted upload of the same content
+        #[arg(long, value_name = "UPLOAD")]
+        resume: Option<Upload>,
+    },
+    /// Download and verify a blob; repeat the command to resume an interrupted download
+    Get {
+        /// The blob's SHA-256
+        hash: BlobHash,
+        /// The file to write, or - for standard output
+        #[arg(default_value = "-")]
+        file: PathBuf,
+    },
+    /// Print a blob's hash and size; exits 1 if it does not exist
+    Stat {
+        /// The blob's SHA-256
+        hash: BlobHash,
+    },
+    /// Print the hash and size of every blob
+    List,
+    /// Delete a blob; exits 1 if it does not exist
+    Delete {
+        /// The blob's SHA-256
+        hash: BlobHash,
+    },
+}
+
+impl Cluster {
+    pub(crate) async fn blob(&self, command: BlobCommand) -> Result<(), Failure> {
+        match command {
+            BlobCommand::Put { file, resume } => self.put_blob(&file, resume).await,
+            BlobCommand::Get { hash, file } => self.get_blob(hash, &file).await,
+            BlobCommand::Stat { hash } => self.print_blob(self.find_blob(hash).await?.ok_or_else(not_found)?),
+            BlobCommand::List => {
+                let blobs = self.client.list_blobs().map_err(|error| self.failure(&error));
+                blobs.try_for_each(async |blob| self.print_blob(blob)).await
+            }
+            BlobCommand::Delete { hash } => {
+                if !self.client.delete_blob(hash).await.map_err(|error| self.failure(&error))? {
+                    return Err(not_found());
+                }
+                if self.json { line(&json!({ "deleted": hash }).to_string()) } else { line("OK") }
+            }
+        }
+    }
+
+    fn print_blob(&self, blob: Blob) -> Result<(), Failure> {
+        line(&if self.json { json!(blob).to_string() } else { format!("{}  {}", blob.hash, blob.size) })
+    }
+
+    pub(crate) async fn find_blob(&self, hash: BlobHash) -> Result<Option<Blob>, Failure> {
+        self.client.stat_blob(hash).await.map_err(|error| self.failure(&error))
+    }
+
+    async fn put_blob(&self, path: &Path, resume: Option<Upload>) -> Result<(), Failure> {
+        let is_stdin = path.as_os_str() == "-";
+        let file = if is_stdin { io::stdin().as_fd().try_clone_to_owned().map(File::from) } else { File::open(path) };
+        let file = file.map_err(|error| file_error(path, error))?;
+        let metadata = file.metadata()?;
+        let size = metadata.is_file().then_some(metadata.len());
+
+        let upload = match resume {
+            Some(upload) => upload,
+            None => self.client.begin_upload(size).await.map_err(|error| self.failure(&error))?,
+        };
+        let hint = format!("repeat the command with --resume {upload}");
+        if size >= Some(LARGE_FILE_BYTES) {
+            terminal::report(format!("if the upload is interrupted, {hint}"));
+        }
+
+        let progress = Progress::of_bytes("uploading", size);
+        let sent =
+            self.client.send_upload(&upload, tokio::fs::File::from_std(file), |bytes| progress.step(bytes)).await;
+        progress.finish();
+
+        let lacks_quorum = matches!(&sent, Err(TransferError::Request(error)) if error.kind() == ErrorKind::NoQuorum);
+        match sent.map_err(|error| self.transfer_failure(path, error)) {
+            Ok(blob) if self.json => self.print_blob(blob),
+            Ok(blob) => line(&blob.hash.to_string()),
+            Err(Failure::Unreachable(reason)) => Err(Failure::Unreachable(format!("{reason}; {hint}"))),
+            Err(failure) if lacks_quorum => Err(Failure::Request(format!("{failure}; {hint}"))),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    pub(crate) fn transfer_failure(&self, path: &Path, error: TransferError) -> Failure {
+        match error {
+            TransferError::Request(error) => self.failure(&error),
+            error => file_error(path, error),
+        }
+    }
+
+    async fn get_blob(&self, hash: BlobHash, path: &Path) -> Result<(), Failure> {
+        let blob = self.find_blob(hash).await?.ok_or_else(not_found)?;
+        match Output::open(path).map_err(|error| file_error(path, error))? {
+            Output::Staged { file, target } => {
+                file.close()?;
+                self.download(blob, &target).await?;
+            }
+            Output::Stream(file) => {
+                if !self.append_blob(blob, &file, Checksum::new()).await? {
+                    return Err(Failure::Request(TransferError::Mismatch.to_string()));
+                }
+            }
+        }
+        if self.json && !is_stdout(path) { self.print_blob(blob) } else { Ok(()) }
+    }
+
+    /// Downloads into a partial file, continuing any earlier attempt, and renames it to `target` once it is verified.
+    async fn download(&self, blob: Blob, target: &Path) -> Result<(), Failure> {
+        let partial = target.with_file_name(format!("trellis-{}.partial", blob.hash));
+        let file =
+            File::options().read(true).append(true).create(true).mode(0o600).custom_flags(O_NOFOLLOW).open(&partial);
+        let file = file.map_err(|error| file_error(&partial, error))?;
+        file.try_lock().map_err(|error| file_error(&partial, format!("another download is running: {error}")))?;
+
+        if !self.append_blob(blob, &file, Checksum::of_file(&partial).await?).await? {
+            // The earlier attempt may have left damaged data.
+            file.set_len(0)?;
+            if !self.append_blob(blob, &file, Checksum::new()).await? {
+                return Err(Failure::Request(TransferError::Mismatch.to_string()));
+            }
+        }
+
+        file.sync_all()?;
+        fs::rename(&partial, target).map_err(|error| file_error(target, error))
+    }
+
+    /// Writes the part of a blob that follows `checksum`. Returns whether the whole content matches the hash.
+    async fn append_blob(&self, blob: Blob, mut to: &File, mut checksum: Checksum) -> Result<bool, Failure> {
+        let progress = Progress::of_bytes("downloading", Some(blob.size));
+        progress.step(checksum.size);
+
+        let mut parts = pin!(self.client.read_blob(blob.hash, checksum.size..blob.size));
+        while let Some(part) = parts.try_next().await.map_err(|error| self.failure(&error))? {
+            checksum.update(&part);
+            to.write_all(&part)?;
+            progress.step(part.len() as u64);
+        }
+
+        progress.finish();
+        Ok(checksum.matches(blob.hash))
+    }
+}
+
+/// The SHA-256 and size of the content seen so far.
+pub(crate) struct Checksum {
+    digest: Context,
+    size: u64,
+}
+
+impl Checksum {
+    pub(crate) fn new() -> Self {
+        Self { digest: Context::new(&SHA256), size: 0 }
+    }
+
+    async fn of_file(path: &Path) -> Result<Self, Failure> {
+        let mut file = File::open(path).map_err(|error| file_error(path, error))?;
+        let hashed = tokio::task::spawn_blocking(move || {
+            let mut checksum = Self::new();
+            let mut buffer = vec![0; HASH_BUFFER_BYTES];
+            while let read @ 1.. = file.read(&mut buffer)? {
+                checksum.update(&buffer[..read]);
+            }
+            io::Result::Ok(checksum)
+        });
+        hashed.await.map_err(io::Error::other)?.map_err(|error| file_error(path, error))
+    }
+
+    pub(crate) fn update(&mut self, bytes: &[u8]) {
+        self.digest.update(bytes);
+        self.size += bytes.len() as u64;
+    }
+
+    pub(crate) fn matches(self, hash: BlobHash) -> bool {
+        self.digest.finish().as_ref() == hash.0
+    }
+}
+
+fn not_found() -> Failure {
+    Failure::Request("no such blob".into())
+}
+
+pub(crate) fn file_error(path: &Path, reason: impl std::fmt::Display) -> Failure {
+    Failure::Usage(format!("{}: {reason}", path.display()))
+}

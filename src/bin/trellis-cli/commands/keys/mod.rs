@@ -1,0 +1,7 @@
+//! Commands that read, write and watch keys.
+
+mod causal;
+pub(crate) mod changes;
+pub(crate) mod history;
+pub(crate) mod signing;
+pub(crate) mod watch;

@@ -1,0 +1,197 @@
+//! The `job`, `route` and `hook` commands. With `--json` they print the bodies of the HTTP API.
+
+pub(crate) mod arguments;
+pub(crate) mod input;
+
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use serde_json::{Value as Json, json};
+
+use trellis::client::scheduler::{Cancelled, Page, Response, StoredJob, target};
+
+use self::arguments::{HookFields, JobCommand, JobName, Manage, Paging, RouteFields};
+use crate::Failure;
+use crate::connection::cluster::Cluster;
+use crate::output::terminal::{escape, line, report};
+use crate::output::{records, show};
+
+/// Limits of one request of a bulk creation.
+const BATCH_JOBS_MAX: usize = 10_000;
+const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Entries requested at a time.
+const PAGE_ENTRIES: usize = 1000;
+
+impl Cluster {
+    pub(crate) async fn job(&self, command: JobCommand) -> Result<(), Failure> {
+        match command {
+            JobCommand::Put(job) => {
+                let path = ["jobs", &job.collection];
+                match &job.file {
+                    Some(file) => self.put_jobs(&path, &input::jobs(file, job.route.as_deref())?).await,
+                    None => self.print_reply("POST", &path, &input::job(&job), |job| stored_id(&job)).await,
+                }
+            }
+            JobCommand::Get(JobName { collection, id }) => self.print_record(&["jobs", &collection, &id]).await,
+            JobCommand::List { collection, state, from, to, paging } => {
+                let path: Vec<_> = ["jobs"].into_iter().chain(collection.as_deref()).collect();
+                self.list(&path, json!({ "state": state, "from": from, "to": to }), paging).await
+            }
+            JobCommand::Cancel(JobName { collection, id }) => {
+                let text = |job: Cancelled| {
+                    if job.running { "cancelled, but an attempt had already started" } else { "cancelled" }.into()
+                };
+                self.print_reply("DELETE", &["jobs", &collection, &id], "", text).await
+            }
+            JobCommand::Retry(JobName { collection, id }) => {
+                self.print_reply("POST", &["jobs", &collection, &id, "retry"], "", word("scheduled")).await
+            }
+        }
+    }
+
+    pub(crate) async fn route(&self, command: Manage<RouteFields>) -> Result<(), Failure> {
+        self.manage("routes", command, input::route).await
+    }
+
+    pub(crate) async fn hook(&self, command: Manage<HookFields>) -> Result<(), Failure> {
+        self.manage("hooks", command, |hook| Ok(input::hook(hook))).await
+    }
+
+    async fn manage<T: clap::Args>(
+        &self,
+        kind: &str,
+        command: Manage<T>,
+        body: fn(&T) -> Result<String, Failure>,
+    ) -> Result<(), Failure> {
+        match command {
+            Manage::Put { id, fields } => self.print_reply("PUT", &[kind, &id], &body(&fields)?, word("OK")).await,
+            Manage::Get { id } => self.print_record(&[kind, &id]).await,
+            Manage::List(paging) => self.list(&[kind], Json::Null, paging).await,
+            Manage::Delete { id } => self.print_reply("DELETE", &[kind, &id], "", word("deleted")).await,
+        }
+    }
+
+    /// Sends jobs in batches until one fails. It prints only at the end, so that a closed pipe cannot stop it early.
+    async fn put_jobs(&self, path: &[&str], jobs: &[String]) -> Result<(), Failure> {
+        if jobs.is_empty() {
+            report("the input has no jobs");
+        }
+
+        let mut results = Vec::<Json>::new();
+        let mut outcome = Ok(());
+        let mut sent = 0;
+        while sent < jobs.len() && outcome.is_ok() {
+            let batch = first_batch(&jobs[sent..]);
+            let response = self.request("POST", &target(path, &Json::Null), &format!("[{}]", batch.join(","))).await;
+            outcome = response.and_then(|response| {
+                // A partial failure also has a result for each job.
+                results.extend(serde_json::from_str(&response.body).map_or(Vec::new(), |page: Page<_>| page.items));
+                parse::<Json>(&response).map(drop)
+            });
+
+            if outcome.is_err() && batch.len() < jobs.len() {
+                let last = sent + batch.len();
+                report(format_args!(
+                    "stored the first {sent} jobs; stopped at the batch of jobs {} to {last}",
+                    sent + 1
+                ));
+            }
+            sent += batch.len();
+        }
+
+        let printed = if self.json {
+            line(&json!({ "jobs": results }).to_string())
+        } else {
+            let mut stored = results.into_iter().filter_map(|result| serde_json::from_value(result).ok());
+            stored.try_for_each(|job| line(&stored_id(&job)))
+        };
+        outcome.and(printed)
+    }
+
+    async fn list(&self, path: &[&str], mut query: Json, Paging { limit, cursor }: Paging) -> Result<(), Failure> {
+        let kind = path[0];
+        let limit = limit.map_or(usize::MAX, usize::from);
+        let mut rows: Vec<Box<RawValue>> = Vec::new();
+        query["cursor"] = cursor.into();
+
+        let cursor = loop {
+            query["limit"] = PAGE_ENTRIES.min(limit - rows.len()).into();
+            let page: Page<_> = parse(&self.request("GET", &target(path, &query), "").await?)?;
+            rows.extend(page.items);
+            if page.cursor.is_none() || rows.len() >= limit {
+                break Json::from(page.cursor);
+            }
+            query["cursor"] = page.cursor.into();
+        };
+
+        if self.json {
+            let rows = serde_json::to_string(&rows).map_err(std::io::Error::from)?;
+            return line(&records::json(&format!("{{\"{kind}\":{rows},\"cursor\":{cursor}}}")));
+        }
+        line(&records::table(if path == ["jobs"] { "all jobs" } else { kind }, &rows))?;
+        if !cursor.is_null() {
+            report(format_args!("continue with --cursor {}", show::text(&cursor)));
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn print_record(&self, path: &[&str]) -> Result<(), Failure> {
+        self.print_reply("GET", path, "", |record: Box<RawValue>| records::record(&record)).await
+    }
+
+    /// Sends a request and prints its reply, as JSON or through `text`.
+    pub(crate) async fn print_reply<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        path: &[&str],
+        body: &str,
+        text: impl FnOnce(T) -> String,
+    ) -> Result<(), Failure> {
+        self.print_response(method, &self.request(method, &target(path, &Json::Null), body).await?, text)
+    }
+
+    pub(crate) fn print_response<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        response: &Response,
+        text: impl FnOnce(T) -> String,
+    ) -> Result<(), Failure> {
+        let reply = parse(response)?;
+        if let ("PUT", Ok(Json::String(warning))) =
+            (method, parse::<Json>(response).map(|mut body| body["warning"].take()))
+        {
+            report(format_args!("warning: {warning}"));
+        }
+        line(&if self.json { records::json(&response.body) } else { text(reply) })
+    }
+
+    pub(crate) async fn request(&self, method: &str, target: &str, body: &str) -> Result<Response, Failure> {
+        self.client.json_request(Some(&self.server), method, target, body).await.map_err(|error| self.failure(&error))
+    }
+}
+
+pub(crate) fn parse<T: DeserializeOwned>(response: &Response) -> Result<T, Failure> {
+    response.parse().map_err(|error| Failure::Request(error.to_string()))
+}
+
+/// Formats any reply as `text`.
+pub(crate) fn word(text: &'static str) -> impl FnOnce(Box<RawValue>) -> String {
+    move |_| text.into()
+}
+
+/// Returns the ID to print, and warns if the replaced job was running.
+fn stored_id(job: &StoredJob) -> String {
+    if job.running {
+        report(format_args!("{}: an attempt of the replaced job had already started", job.id));
+    }
+    escape(job.id.as_bytes())
+}
+
+/// The leading jobs that fit in one request, and at least one.
+fn first_batch(jobs: &[String]) -> &[String] {
+    let mut bytes = 0;
+    let fitting = jobs.iter().take(BATCH_JOBS_MAX).take_while(|job| {
+        bytes += job.len() + 1;
+        bytes < BATCH_BYTES_MAX
+    });
+    &jobs[..fitting.count().max(1)]
+}

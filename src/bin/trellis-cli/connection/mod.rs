@@ -1,0 +1,7 @@
+//! Connections to a cluster or a Redis server: addresses, logins, requests and their errors.
+
+pub(crate) mod address;
+pub(crate) mod cluster;
+mod installed;
+pub(crate) mod options;
+pub(crate) mod resp;

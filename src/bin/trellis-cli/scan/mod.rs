@@ -1,0 +1,4 @@
+//! Reads all keys of a cluster in bounded memory, for `backup` and `export`.
+
+pub(crate) mod items;
+pub(crate) mod main_shard;
