@@ -6,22 +6,25 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
-use trellis::base::id::{ClusterName, NodeId, Zone};
+use trellis::base::id::{ClusterName, NodeId};
 use trellis::base::level::Level;
 use trellis::config::quantity::{DURATION_SYNTAX, parse_duration};
 
-use crate::commands::backup::SeriesOptions;
+use crate::commands::backup::series::SeriesOptions;
 use crate::commands::blobs::BlobCommand;
 use crate::commands::cluster::keyspace::KeyspaceCommand;
+use crate::commands::cluster::members::{PlannedChange, Share};
 use crate::commands::cluster::mode::ModeCommand;
 use crate::commands::cluster::settings::SettingsCommand;
-use crate::commands::export::Server;
+use crate::commands::export::ExportFormat;
+use crate::commands::export::rdb::Server;
 use crate::commands::keys::history::{self, History, WriteOptions};
 use crate::commands::migrate::Migrate;
 use crate::commands::redis::bulk::BulkOptions;
 use crate::commands::scheduler::arguments::{HookFields, JobCommand, Manage, RouteFields};
 use crate::commands::users::UsersCommand;
 use crate::connection::options::ConnectOptions;
+use crate::formats::file_format::FileFormat;
 
 /// Command-line client for Trellis. Any node serves any key.
 #[derive(Debug, Parser)]
@@ -295,95 +298,6 @@ impl Command {
             | Self::Keyspace(KeyspaceCommand::Create { .. }) => false,
             _ => true,
         }
-    }
-}
-
-/// A membership change to preview.
-#[derive(Debug, Subcommand)]
-pub(crate) enum PlannedChange {
-    /// Preview adding a member
-    Join {
-        /// Id of the new member, if known
-        #[arg(long)]
-        id: Option<NodeId>,
-        #[command(flatten)]
-        share: Share,
-    },
-    /// Preview a member's graceful leave
-    Leave {
-        /// Id of the member
-        node: NodeId,
-    },
-    /// Preview removing a dead member
-    Forget {
-        /// Id of the member
-        node: NodeId,
-    },
-    /// Preview changing a member's weight or zone
-    Share {
-        /// Id of the member
-        node: NodeId,
-        #[command(flatten)]
-        share: Share,
-    },
-}
-
-/// A member's share of the ring.
-#[derive(Debug, clap::Args)]
-#[group(skip)]
-pub(crate) struct Share {
-    /// Weight relative to other members; 0 stores no data
-    #[arg(long, value_name = "W")]
-    pub(crate) weight: Option<u16>,
-    /// Failure domain; replicas are spread across zones. `-` clears it
-    #[arg(long, value_name = "ZONE", allow_hyphen_values = true, value_parser = zone)]
-    pub(crate) zone: Option<String>,
-}
-
-impl Share {
-    /// Formats the share as a URL query string.
-    pub(crate) fn query(&self) -> String {
-        let weight = self.weight.map(|weight| format!("weight={weight}"));
-        let zone = self.zone.as_ref().map(|zone| format!("zone={zone}"));
-        weight.into_iter().chain(zone).collect::<Vec<_>>().join("&")
-    }
-}
-
-/// The format of an export.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum ExportFormat {
-    /// A line of JSON for each key
-    Json,
-    /// Redis commands
-    Resp,
-    /// The snapshot format of Redis and Valkey
-    Rdb,
-}
-
-/// The format of a text file of keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum FileFormat {
-    /// A line of JSON for each key
-    Json,
-    /// Redis commands
-    Resp,
-}
-
-impl FileFormat {
-    /// Returns the unit of positions in error messages.
-    pub(crate) fn unit(self) -> &'static str {
-        match self {
-            Self::Json => "line",
-            Self::Resp => "command",
-        }
-    }
-}
-
-/// Parses a zone. `-` becomes the empty string, which means no zone.
-fn zone(text: &str) -> Result<String, String> {
-    match text {
-        "-" => Ok(String::new()),
-        text => text.parse::<Zone>().map(String::from).map_err(|error| error.to_string()),
     }
 }
 

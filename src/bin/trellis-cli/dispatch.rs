@@ -1,35 +1,23 @@
 //! Runs one command and prints its result.
 
-use std::ffi::OsStr;
-use std::io::{self, IsTerminal, Read, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::TryStreamExt;
-use serde_json::{Value as Json, json};
-
-use trellis::base::database::stored_key;
-use trellis::base::limits::VALUE_BYTES_MAX;
-use trellis::client::{Error, Value};
-
-use crate::Failure;
 use crate::arguments::{Arguments, Command};
-use crate::commands::blobs::file_error;
+use crate::commands::backup::{restore, save};
 use crate::commands::cluster::members;
 use crate::commands::keys::{changes, watch};
-use crate::commands::{backup, export, import, redis};
+use crate::commands::redis::command;
+use crate::commands::{export, import};
 use crate::connection::cluster::Cluster;
-use crate::connection::resp;
-use crate::formats::lines;
-use crate::output::show;
-use crate::output::terminal::{self, line, report};
+use crate::failure::{Failure, file_error};
+use crate::input::standard_input;
+use crate::output::terminal::line;
 
 /// Runs the command in `arguments`.
 pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     // Validate local input before connecting.
     let input = match &arguments.command {
-        Some(Command::Redis { args }) => return redis::run(&arguments, args).await,
+        Some(Command::Redis { args }) => return command::run(&arguments, args).await,
         _ if arguments.last_from_stdin => {
             return Err(Failure::Usage("-x needs a Redis command; `put KEY -` also reads standard input".into()));
         }
@@ -48,17 +36,6 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
         Some(command) => cluster.execute(command, input).await,
         None => Ok(()),
     }
-}
-
-pub(crate) fn standard_input() -> Result<Vec<u8>, Failure> {
-    let mut value = Vec::new();
-    let most = VALUE_BYTES_MAX as u64 + 1;
-    let read = io::stdin().lock().take(most).read_to_end(&mut value);
-    read.map_err(|error| Failure::Usage(format!("standard input: {error}")))?;
-    if value.len() > VALUE_BYTES_MAX {
-        return Err(Failure::Usage("standard input: exceeds the maximum value size".into()));
-    }
-    Ok(value)
 }
 
 impl Cluster {
@@ -119,126 +96,11 @@ impl Cluster {
             Command::Users(command) => command.run(self).await,
             Command::Migrate(migrate) => migrate.run(self).await,
             Command::Redis { .. } => unreachable!("it has its own connection"),
-            Command::Backup { dir, series } => backup::save(self, &dir, &series).await,
-            Command::Restore { dir, replace, no_users } => backup::restore(self, &dir, replace, !no_users).await,
+            Command::Backup { dir, series } => save::run(self, &dir, &series).await,
+            Command::Restore { dir, replace, no_users } => restore::run(self, &dir, replace, !no_users).await,
             Command::Export { file, format, target, pattern } => {
                 export::run(self, &file, format, target, pattern.as_bytes()).await
             }
         }
     }
-
-    async fn put(&self, key: &[u8], value: Vec<u8>, ttl: Option<Duration>, if_absent: bool) -> Result<(), Failure> {
-        let mut set = self.client.set(stored_key(self.database, key), value);
-        if let Some(level) = self.level {
-            set = set.consistency(level);
-        }
-        if let Some(ttl) = ttl {
-            set = set.ttl(ttl);
-        }
-        if if_absent {
-            set = set.if_absent();
-        }
-
-        match set.await.map_err(|error| self.failure(&error))? {
-            stored if self.json => self.answer(&json!({ "stored": stored }), stored),
-            true => line("OK"),
-            false => Err(Failure::Request("key exists, nothing was stored".into())),
-        }
-    }
-
-    async fn get(&self, key: &[u8], newline: bool) -> Result<(), Failure> {
-        if self.json {
-            let item = self.send(self.client.get_item(stored_key(self.database, key))).await?.ok_or_else(not_found)?;
-            return line(&lines::of_item(key, &item));
-        }
-        let value = self.send(self.client.get(stored_key(self.database, key))).await?.ok_or_else(not_found)?;
-        Ok(terminal::print(&value, newline)?)
-    }
-
-    async fn delete(&self, key: &[u8]) -> Result<(), Failure> {
-        match self.send(self.client.delete(stored_key(self.database, key))).await? {
-            deleted if self.json => self.answer(&json!({ "deleted": deleted }), deleted),
-            true => line("deleted"),
-            false => Err(not_found()),
-        }
-    }
-
-    async fn keys(&self, pattern: &[u8]) -> Result<(), Failure> {
-        let keys: Result<Vec<Bytes>, Error> = match self.database {
-            0 => self.client.scan(pattern).try_collect().await,
-            database => self.client.command([&stored_key(database, b"KEYS"), pattern]).await.map(resp::strings),
-        };
-        let mut keys = keys.map_err(|error| self.failure(&error))?;
-        keys.sort_unstable();
-        keys.dedup();
-
-        if self.json {
-            return line(&Json::from_iter(keys.iter().map(|key| lines::json_of(key))).to_string());
-        }
-
-        let mut out = io::BufWriter::new(io::stdout().lock());
-        let is_terminal = io::stdout().is_terminal();
-        for key in keys {
-            let key = if is_terminal { terminal::escape(&key).into() } else { key };
-            out.write_all(&key)?;
-            out.write_all(b"\n")?;
-        }
-        Ok(out.flush()?)
-    }
-
-    async fn health(&self) -> Result<(), Failure> {
-        let (status, page) = self.page(b"health").await?;
-        if self.json {
-            line(&page.to_string())?;
-        }
-        for problem in show::list(&page["problems"]).iter().filter(|problem| **problem != page["reason"]) {
-            report(format_args!("warning: {}", show::text(problem)));
-        }
-
-        match page["reason"].as_str() {
-            None if status == 200 && self.json => Ok(()),
-            None if status == 200 => line("ready"),
-            reason => Err(Failure::Request(format!("not ready: {}", reason.unwrap_or("no reason given")))),
-        }
-    }
-
-    async fn status(&self) -> Result<(), Failure> {
-        let page = self.admin_ok(b"v1/status").await?;
-        if self.json {
-            return line(&page.to_string());
-        }
-
-        // `DBSIZE` can fail in a degraded cluster, where the rest of the status is most needed.
-        let keys = match self.client.command(["DBSIZE"]).await {
-            Ok(Value::Int(keys)) => Some(keys),
-            Ok(_) => None,
-            Err(error) => match self.failure(&error) {
-                Failure::Request(_) => None,
-                failure => return Err(failure),
-            },
-        };
-        line(&show::status(&page, keys))
-    }
-
-    async fn ring(&self, key: Option<&OsStr>) -> Result<(), Failure> {
-        let page = match key {
-            Some(key) => self.admin_ok(&[b"v1/ring/", &stored_key(self.database, key.as_bytes())[..]].concat()).await?,
-            None => self.admin_ok(b"v1/ring").await?,
-        };
-        line(&match key {
-            _ if self.json => page.to_string(),
-            Some(_) => show::replicas(&page),
-            None => show::shares(&page),
-        })
-    }
-
-    /// Prints a JSON result. A negative result also sets the exit code.
-    fn answer(&self, answer: &Json, succeeded: bool) -> Result<(), Failure> {
-        line(&answer.to_string())?;
-        if succeeded { Ok(()) } else { Err(Failure::Reported) }
-    }
-}
-
-fn not_found() -> Failure {
-    Failure::Request("key not found".into())
 }

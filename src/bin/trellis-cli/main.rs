@@ -7,7 +7,9 @@ mod arguments;
 mod commands;
 mod connection;
 mod dispatch;
+mod failure;
 mod formats;
+mod input;
 mod invocation;
 mod offline;
 mod output;
@@ -17,40 +19,11 @@ mod scan;
 use std::process::ExitCode;
 
 use self::commands::redis::bulk;
+use self::failure::Failure;
 use self::output::terminal;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// A command failure, displayed to the user.
-#[derive(Debug, thiserror::Error)]
-enum Failure {
-    /// The request failed or the key does not exist.
-    #[error("{0}")]
-    Request(String),
-    /// A negative result that has already been printed.
-    #[error("")]
-    Reported,
-    /// Invalid arguments or input.
-    #[error("trellis-cli: {0}")]
-    Usage(String),
-    /// No node was reached, or the connection broke before the answer.
-    #[error("trellis-cli: {0}")]
-    Unreachable(String),
-    /// Local I/O failed.
-    #[error("trellis-cli: {0}")]
-    Output(#[from] std::io::Error),
-}
-
-impl Failure {
-    fn exit_code(&self) -> u8 {
-        match self {
-            Self::Request(_) | Self::Reported | Self::Output(_) => 1,
-            Self::Usage(_) => 2,
-            Self::Unreachable(_) => 3,
-        }
-    }
-}
 
 fn main() -> ExitCode {
     let args: Vec<_> = std::env::args_os().collect();

@@ -1,18 +1,12 @@
 //! Commands that need no node.
 
 use std::ffi::OsString;
-use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use trellis::access::users::hash;
-use trellis::base::limits::PASSWORD_BYTES_MAX;
-use trellis::base::user::{Right, User};
-use trellis::options::text::Text;
-use trellis::options::{parse_redacted, secrets};
+use trellis::options::parse_redacted;
 
-use crate::Failure;
 use crate::commands::backup::disk::Disk;
 use crate::commands::keys::history::{self, Trust};
 use crate::commands::keys::signing::SigningKey;
@@ -20,7 +14,9 @@ use crate::commands::setup::certs::Certs;
 use crate::commands::setup::import_config::ImportConfig;
 use crate::commands::setup::init::Init;
 use crate::commands::setup::manuals;
-use crate::output::terminal::{self, line};
+use crate::commands::users::entry;
+use crate::failure::Failure;
+use crate::output::terminal::line;
 
 /// Creates and checks files without connecting to a node.
 #[derive(Debug, Parser)]
@@ -115,89 +111,7 @@ impl Offline {
                 line(&key?.public_key().to_string())
             }
             Command::History { verify, trust, json } => trust.verify(&history::load(&verify)?, json),
-            Command::User { name, right, keys } => user(&name, &right.to_ascii_lowercase(), keys),
-        }
-    }
-}
-
-fn user(name: &str, right: &str, keys: Vec<String>) -> Result<(), Failure> {
-    let wanted = right.parse::<Right>().map_err(|()| Failure::Usage("user: --right is read, write or admin".into()))?;
-    let prefixes = keys.iter().map(|key| key.clone().into_bytes()).collect();
-    User::new(name, wanted, prefixes).map_err(|error| Failure::Usage(format!("user: {error}")))?;
-    if let Some(warning) = secrets::pattern_warning(name, &keys) {
-        terminal::report(warning);
-    }
-
-    let password = password()?;
-    let mut entry = toml::Table::new();
-    entry.insert("password".into(), hash(password.as_bytes(), rand::random()).into());
-    entry.insert("right".into(), right.into());
-    if !keys.is_empty() {
-        entry.insert("keys".into(), keys.into());
-    }
-    let file = toml::Table::from_iter([(name.to_owned(), toml::Value::Table(entry))]);
-    line(toml::to_string(&file).expect("a table of strings serializes").trim_end())
-}
-
-/// Reads a password from standard input without echo.
-fn password() -> Result<String, Failure> {
-    let input = io::stdin();
-    let hidden = input.is_terminal().then(|| {
-        let _ = write!(io::stderr(), "Password: ");
-        NoEcho::new()
-    });
-
-    let mut text = String::new();
-    let read = match hidden {
-        Some(_) => input.lock().read_line(&mut text),
-        None => read_piped_line(&mut text),
-    };
-    if hidden.is_some() {
-        let _ = writeln!(io::stderr());
-    }
-    drop(hidden);
-
-    read.map_err(|error| Failure::Usage(format!("standard input: {error}")))?;
-    let text = text.trim_end_matches(['\r', '\n']);
-    match text.len() {
-        1..=PASSWORD_BYTES_MAX => Ok(text.to_owned()),
-        _ => Err(Failure::Usage(format!(
-            "user: the password is a line of 1 to {PASSWORD_BYTES_MAX} bytes on standard input"
-        ))),
-    }
-}
-
-/// Decodes the first line without waiting for the writer to close the pipe.
-fn read_piped_line(line: &mut String) -> io::Result<usize> {
-    let mut input = io::stdin().lock();
-    let mut bytes = Vec::new();
-    input.read_until(b'\n', &mut bytes)?;
-    if std::str::from_utf8(&bytes).is_err() {
-        // In UTF-16 that byte is only half of a character.
-        input.read_to_end(&mut bytes)?;
-    }
-    Text::new(io::Cursor::new(bytes))?.into_reader().read_line(line)
-}
-
-/// Disables terminal echo until dropped.
-struct NoEcho(Option<nix::sys::termios::Termios>);
-
-impl NoEcho {
-    fn new() -> Self {
-        use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
-        let before = tcgetattr(io::stdin()).ok();
-        if let Some(mut quiet) = before.clone() {
-            quiet.local_flags.remove(LocalFlags::ECHO);
-            let _ = tcsetattr(io::stdin(), SetArg::TCSANOW, &quiet);
-        }
-        Self(before)
-    }
-}
-
-impl Drop for NoEcho {
-    fn drop(&mut self) {
-        if let Some(before) = &self.0 {
-            let _ = nix::sys::termios::tcsetattr(io::stdin(), nix::sys::termios::SetArg::TCSANOW, before);
+            Command::User { name, right, keys } => entry::print(&name, &right.to_ascii_lowercase(), keys),
         }
     }
 }

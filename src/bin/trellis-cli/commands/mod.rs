@@ -1,5 +1,6 @@
 //! The commands, with a folder for each group.
 
+mod api;
 pub(crate) mod backup;
 pub(crate) mod blobs;
 pub(crate) mod cluster;

@@ -7,13 +7,14 @@ use tokio::time::timeout;
 
 use trellis::base::id::ClusterName;
 use trellis::base::level::Level;
+use trellis::client::scheduler::Response;
 use trellis::client::{Applied, Client, Error, ErrorKind, Options, Request, TIMEOUT_MAX};
 use trellis::commands::access::NOAUTH;
 use trellis::protocol::native::OTHER_CLUSTER;
 
 use super::resp::{Endpoint, args, text};
-use crate::Failure;
 use crate::arguments::Arguments;
+use crate::failure::Failure;
 
 /// Follows the error for a missing login.
 pub(crate) const LOGIN_HINT: &str = " Try --password-file, and --user; or set TRELLIS_PASSWORD";
@@ -104,6 +105,11 @@ impl Cluster {
         self.client.admin(Some(node), path).await.map_err(|error| self.failure(&error))
     }
 
+    /// Sends a request of the HTTP API to the node given on the command line.
+    pub(crate) async fn request(&self, method: &str, target: &str, body: &str) -> Result<Response, Failure> {
+        self.client.json_request(Some(&self.server), method, target, body).await.map_err(|error| self.failure(&error))
+    }
+
     /// Classifies a client error as an error reply from the node or a failure to get a reply.
     pub(crate) fn failure(&self, error: &Error) -> Failure {
         let text = error.to_string();
@@ -157,4 +163,10 @@ fn not_connected(server: &str, error: &Error, password: Option<&str>) -> Failure
         },
         _ => Failure::Unreachable(format!("{server} cannot be reached: {reason}")),
     }
+}
+
+/// Defaults the consistency level to quorum.
+pub(crate) fn at_quorum(cluster: &Cluster) -> (Cluster, Level) {
+    let level = cluster.level.unwrap_or(Level::Quorum);
+    (Cluster { level: Some(level), ..cluster.clone() }, level)
 }

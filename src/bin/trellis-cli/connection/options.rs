@@ -12,7 +12,7 @@ use trellis::options::{secrets, text};
 use super::address::{Address, Credentials};
 use super::installed::Installed;
 use super::resp::Endpoint;
-use crate::Failure;
+use crate::failure::Failure;
 
 pub(crate) const URL_VARIABLE: &str = "TRELLIS_URL";
 const PASSWORD_VARIABLE: &str = "TRELLIS_PASSWORD";

@@ -16,7 +16,7 @@ use trellis::net::public_tls::HostTls;
 use trellis::net::{Connector, Stream};
 use trellis::protocol::resp::read::ReplyReader;
 
-use crate::Failure;
+use crate::failure::Failure;
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// The longest wait for a command that does not block.

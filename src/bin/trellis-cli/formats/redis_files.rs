@@ -12,7 +12,7 @@ use trellis::base::glob;
 use trellis::options::text::{self, BINARY, BOM, Text};
 use trellis::protocol::resp::inline;
 
-use crate::Failure;
+use crate::failure::Failure;
 
 /// The users of a cluster cannot take more.
 const FILE_BYTES_MAX: u64 = 16 << 20;

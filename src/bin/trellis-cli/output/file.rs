@@ -1,8 +1,9 @@
 //! Output files that only their owner can read and that appear under their name only when complete.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
@@ -77,4 +78,13 @@ fn resolve(path: &Path) -> io::Result<Option<PathBuf>> {
         path = dir.join(link);
     }
     Err(io::Error::other("too many levels of symbolic links"))
+}
+
+pub(crate) fn write_new(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
+    let mut file = stage(path)?;
+    file.write_all(content.as_ref())?;
+    file.as_file().set_permissions(Permissions::from_mode(mode))?;
+    file.as_file().sync_all()?;
+    file.persist_noclobber(path)?;
+    Ok(())
 }

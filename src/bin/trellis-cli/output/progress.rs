@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::{Value as Json, json};
 
 use super::terminal::{line, report};
-use crate::Failure;
+use crate::failure::Failure;
 
 /// Distinct reasons that the summary counts.
 const REASONS_MAX: usize = 100;

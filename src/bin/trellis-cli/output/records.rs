@@ -1,11 +1,15 @@
 //! Formats jobs, routes, hooks and keyspaces. Every value is escaped, so that it stays in its cell.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
 use super::show;
 use super::terminal::escape;
-use crate::commands::scheduler::input::Fields;
+
+/// A JSON object whose values keep their exact text.
+pub(crate) type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
 /// Formats a list of `jobs`, `all jobs`, `routes`, `hooks`, `keyspaces`, `groups` or `attempts`.
 pub(crate) fn table(kind: &str, rows: &[Box<RawValue>]) -> String {

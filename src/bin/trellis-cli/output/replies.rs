@@ -105,6 +105,23 @@ pub(crate) fn json(reply: &Value) -> Json {
     }
 }
 
+/// Formats a reply for scripts: each scalar on its own line, without quotes or types.
+pub(crate) fn raw(reply: &Value) -> Vec<u8> {
+    match reply {
+        Value::Null => Vec::new(),
+        Value::Simple(text) | Value::Verbatim(text) | Value::Bulk(text) | Value::Error(text) => text.to_vec(),
+        Value::Int(number) => number.to_string().into(),
+        Value::Double(number) => number.to_string().into(),
+        Value::Bool(truth) => u8::from(*truth).to_string().into(),
+        Value::Array(values) | Value::Set(values) | Value::Push(values) => {
+            values.iter().map(raw).collect::<Vec<_>>().join(&b'\n')
+        }
+        Value::Map(pairs) => {
+            pairs.iter().flat_map(|(key, value)| [raw(key), raw(value)]).collect::<Vec<_>>().join(&b'\n')
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

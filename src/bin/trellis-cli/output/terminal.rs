@@ -6,7 +6,7 @@ use std::path::Path;
 
 use trellis::config::redact;
 
-use crate::Failure;
+use crate::failure::Failure;
 
 /// Escapes all control characters and invalid UTF-8. Those that JSON allows in strings become `\uXXXX`, so that JSON
 /// output stays valid.

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 use trellis::client::Client;
 use trellis::commands::COMMANDS;
 
-use super::BUILT_IN;
+use super::help::BUILT_IN;
 use crate::arguments::Arguments;
 use crate::output::replies::quoted;
 

@@ -5,8 +5,13 @@ use clap::CommandFactory;
 
 use trellis::commands::lookup;
 
-use super::BUILT_IN;
 use crate::arguments::Arguments;
+
+/// Built-in commands available at the prompt. Others, such as `get` and `keys`, are sent as Redis commands.
+pub(super) const BUILT_IN: [&str; 17] = [
+    "put", "delete", "health", "status", "ring", "plan", "leave", "share", "forget", "import", "export", "job",
+    "route", "hook", "history", "keyspace", "blob",
+];
 
 /// Each line has the names of Redis commands, a colon, and their arguments.
 const SYNTAX: &str = include_str!("syntax.txt");

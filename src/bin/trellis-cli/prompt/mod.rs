@@ -21,20 +21,17 @@ use trellis::options::text::BOM;
 use trellis::protocol::resp::inline;
 
 use self::completion::Completion;
+use self::help::BUILT_IN;
 use self::session::Session;
 use crate::arguments::{Arguments, Command};
 use crate::commands::blobs::BlobCommand;
 use crate::commands::scheduler::arguments::JobCommand;
+use crate::failure::Failure;
+use crate::invocation;
 use crate::output::terminal::{self, line};
-use crate::{Failure, invocation};
 
 /// Lines of history kept.
 const HISTORY_LINES_MAX: usize = 1000;
-/// Built-in commands available at the prompt. Others, such as `get` and `keys`, are sent as Redis commands.
-const BUILT_IN: [&str; 17] = [
-    "put", "delete", "health", "status", "ring", "plan", "leave", "share", "forget", "import", "export", "job",
-    "route", "hook", "history", "keyspace", "blob",
-];
 
 /// Runs commands until the end of input. Command errors are printed and do not end the session.
 ///

@@ -8,11 +8,11 @@ use trellis::base::user::DEFAULT_USER;
 use trellis::client::{Client, Value};
 use trellis::config::redact;
 
-use crate::Failure;
 use crate::arguments::Arguments;
-use crate::commands::redis::STREAMING;
+use crate::commands::redis::command::STREAMING;
 use crate::connection::cluster::Cluster;
 use crate::connection::resp::{Args, Connection, Endpoint, args};
+use crate::failure::Failure;
 use crate::output::replies::{json, show};
 use crate::output::terminal::{line, report};
 

@@ -11,10 +11,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use trellis::base::database::{split, stored_key};
 use trellis::base::hlc::UnixMs;
 use trellis::base::limits::CLOCK_AHEAD_MAX;
-use trellis::client::{Error, ErrorKind, Item, Level, Value};
+use trellis::client::{Error, Item, Level, Value};
 use trellis::protocol::dump::CollectionPart;
 
 use crate::connection::cluster::Cluster;
+use crate::connection::retry::{ATTEMPTS_MAX, RETRY_DELAY, is_transient, with_retries};
 
 /// Maximum keys per page, and therefore per group.
 const PAGE_KEYS: usize = 1000;
@@ -26,27 +27,6 @@ pub(crate) const GROUP_BYTES: usize = 8 * 1024 * 1024;
 pub(crate) const GROUPS_AT_ONCE: usize = 4;
 /// Maximum bytes in flight.
 const BUDGET_BYTES: usize = GROUPS_AT_ONCE * GROUP_BYTES;
-
-/// Maximum attempts for a request that fails with a transient error.
-pub(crate) const ATTEMPTS_MAX: u32 = 8;
-/// Delay between attempts.
-pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// Returns true if the error is transient.
-pub(crate) fn is_transient(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::NoQuorum | ErrorKind::Busy | ErrorKind::Shutdown | ErrorKind::Timeout)
-}
-
-/// Repeats a request after a transient error.
-pub(crate) async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
-    for _ in 1..ATTEMPTS_MAX {
-        match attempt().await {
-            Err(error) if is_transient(&error) => tokio::time::sleep(RETRY_DELAY).await,
-            result => return result,
-        }
-    }
-    attempt().await
-}
 
 /// Limits the bytes in flight between a file and the cluster.
 #[derive(Clone)]

@@ -16,9 +16,9 @@ use trellis::protocol::dump::CollectionPart;
 use trellis::storage::ShardImage;
 
 use super::items::{self, Group};
-use crate::Failure;
-use crate::commands::backup::{reason, send};
+use crate::connection::admin::{reason, send};
 use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
 use crate::output::terminal;
 
 pub(crate) const NAME: &str = "@default";

@@ -15,7 +15,7 @@ use trellis::actors::runtime::clock::Clock;
 
 use super::http::{Call, Server};
 use super::settings::{Settings, variable};
-use crate::archive::path_error;
+use crate::archive::folder::path_error;
 
 const ASSUME_ROLE: &str = "AssumeRoleWithWebIdentity";
 const NOT_FOUND: &str = "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_ROLE_ARN and \

@@ -16,7 +16,7 @@ use trellis::config::{redact, split_s3_url};
 
 use self::bucket::{Bucket, Depth};
 use self::object::{Download, Upload};
-use super::{BLOBS, Content, ENTRIES, Folder, MANIFEST, NewFile, path_error};
+use super::folder::{BLOBS, Content, ENTRIES, Folder, MANIFEST, NewFile, path_error};
 use crate::output::terminal;
 
 /// An empty object that marks a backup of a cluster without keys.

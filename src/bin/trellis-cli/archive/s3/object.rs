@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::{Bytes, BytesMut};
 
 use super::bucket::Bucket;
-use crate::archive::NewFile;
+use crate::archive::folder::NewFile;
 
 /// The size of a download's ranges, and of an upload's first parts.
 const PART_BYTES: usize = 8 << 20;

@@ -6,7 +6,7 @@ use std::{env, fs, io};
 use url::Url;
 
 use super::http::Server;
-use crate::archive::path_error;
+use crate::archive::folder::path_error;
 
 const REGION_DEFAULT: &str = "us-east-1";
 

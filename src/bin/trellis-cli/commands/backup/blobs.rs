@@ -12,15 +12,16 @@ use trellis::client::blob::{Blob, BlobHash, TransferError, UNSUPPORTED};
 use trellis::client::{ErrorKind, Level};
 use trellis::protocol::backup::blob_record;
 
-use super::blocking;
-use super::records::Counts;
-use crate::Failure;
-use crate::archive::{Folder, Writer, blob_name, path_error};
-use crate::commands::blobs::{Checksum, file_error};
+use super::summary::Counts;
+use crate::archive::blocking;
+use crate::archive::folder::{Folder, blob_name, path_error};
+use crate::archive::writer::Writer;
+use crate::commands::blobs::transfer::Checksum;
 use crate::connection::cluster::Cluster;
+use crate::connection::retry::with_retries;
+use crate::failure::{Failure, file_error};
 use crate::output::progress::Progress;
 use crate::output::terminal;
-use crate::scan::items::with_retries;
 
 const READ_BYTES: usize = 64 << 10;
 

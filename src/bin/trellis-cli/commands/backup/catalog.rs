@@ -5,11 +5,13 @@ use serde_json::Value as Json;
 use trellis::client::Level;
 use trellis::protocol::backup::{CatalogRequest, Page};
 
-use super::blocking;
-use super::records::{Counts, reason, send_encoded};
-use crate::Failure;
-use crate::archive::{Reader, Writer};
+use super::summary::Counts;
+use crate::archive::blocking;
+use crate::archive::reader::Reader;
+use crate::archive::writer::Writer;
+use crate::connection::admin::{reason, send_encoded};
 use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
 use crate::output::terminal;
 
 pub(super) async fn save(cluster: &Cluster, to: Writer, counts: &mut Counts) -> Result<Writer, Failure> {

@@ -7,9 +7,9 @@ use clap::Subcommand;
 
 use trellis::actors::offline::{BackupPart, StoredData};
 
-use super::folder_at;
-use crate::Failure;
-use crate::archive::Writer;
+use crate::archive::folder_at;
+use crate::archive::writer::Writer;
+use crate::failure::Failure;
 use crate::output::terminal::{confirm, escape, line, report, shell_word};
 
 #[derive(Debug, Subcommand)]

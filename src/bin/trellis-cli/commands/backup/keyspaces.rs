@@ -9,14 +9,16 @@ use trellis::base::database::split;
 use trellis::protocol::backup::{Request, Section, Shard, ShardTask, keyspace_key};
 use trellis::storage::{ImageBlock, ShardImage};
 
-use super::blocking;
-use super::records::{Counts, reason, send};
-use crate::Failure;
-use crate::archive::{Reader, Writer};
+use super::summary::Counts;
+use crate::archive::blocking;
+use crate::archive::reader::Reader;
+use crate::archive::writer::Writer;
+use crate::connection::admin::{reason, send};
 use crate::connection::cluster::Cluster;
+use crate::connection::retry::ATTEMPTS_MAX;
+use crate::failure::Failure;
 use crate::output::progress::Progress;
 use crate::output::terminal;
-use crate::scan::items::ATTEMPTS_MAX;
 use crate::scan::main_shard::{MainShard, NAME, Piece, Stop};
 
 /// The fields of a definition that matter to a backup.

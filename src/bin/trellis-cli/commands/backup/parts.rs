@@ -4,11 +4,11 @@ use bytes::Bytes;
 
 use trellis::protocol::backup::ReadPart;
 
-use super::blocking;
-use super::records::{reason, send_encoded};
-use crate::Failure;
-use crate::archive::Writer;
+use crate::archive::blocking;
+use crate::archive::writer::Writer;
+use crate::connection::admin::{reason, send_encoded};
 use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
 use crate::output::replies::quoted;
 
 /// Returns false if the key must be read whole: it is not a large collection, the user is not an admin, or the node is

@@ -22,8 +22,10 @@ use std::time::Duration;
 use jiff::Timestamp;
 use nix::sys::statvfs::statvfs;
 
+use crate::archive::directory::Directory;
+use crate::archive::folder::{Folder, path_error};
 use crate::archive::s3::{Prefix, State};
-use crate::archive::{Directory, Folder, Writer, path_error};
+use crate::archive::writer::Writer;
 use crate::output::terminal;
 
 const NO_KEYS: &str = "-no-keys";

@@ -4,40 +4,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
-use serde::Deserialize;
 
 use trellis::base::database::split;
 use trellis::base::hlc::UnixMs;
-use trellis::client::keyspace::{Keyspace, Mode};
 use trellis::client::{Error, Item};
 use trellis::protocol::causal::{Reply, Request, Sibling};
 
-use super::{BlockResult, blocking};
-use crate::Failure;
-use crate::archive::{Entry, Writer};
+use super::summary::BlockResult;
+use crate::archive::blocking;
+use crate::archive::reader::Entry;
+use crate::archive::writer::Writer;
 use crate::connection::cluster::Cluster;
-use crate::scan::items::{GROUP_BYTES, with_retries};
+use crate::connection::retry::with_retries;
+use crate::failure::Failure;
+use crate::scan::items::GROUP_BYTES;
 
 const KEYS_AT_ONCE: usize = 8;
-
-/// The keys of a cluster's causal keyspaces.
-pub(crate) struct CausalKeys(Vec<Keyspace>);
-
-impl CausalKeys {
-    pub(crate) async fn load(cluster: &Cluster) -> Result<Self, Failure> {
-        let (_, page) = cluster.page(b"v1/keyspaces").await?;
-        let rules = Option::deserialize(&page["keyspaces"])
-            .map_err(|error| Failure::Request(format!("unreadable keyspace: {error}")))?;
-        Ok(Self(rules.unwrap_or_default()))
-    }
-
-    pub(crate) fn contains(&self, stored: &[u8]) -> bool {
-        let (database, key) = split(stored);
-        let matching =
-            self.0.iter().filter(|rule| rule.database == database && key.starts_with(rule.prefix.as_bytes()));
-        matching.max_by_key(|rule| rule.prefix.len()).is_some_and(|rule| rule.mode == Mode::Causal)
-    }
-}
 
 async fn send(cluster: &Cluster, stored: &[u8], request: Request) -> Result<Reply, Error> {
     let (database, key) = split(stored);

@@ -1,7 +1,9 @@
 //! The `blob` commands.
 
+pub(crate) mod transfer;
+
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -10,21 +12,20 @@ use std::pin::pin;
 use clap::Subcommand;
 use futures_util::TryStreamExt;
 use nix::libc::O_NOFOLLOW;
-use ring::digest::{Context, SHA256};
 use serde_json::json;
 
 use trellis::client::ErrorKind;
 use trellis::client::blob::{Blob, BlobHash, TransferError, Upload};
 
-use crate::Failure;
+use self::transfer::Checksum;
 use crate::connection::cluster::Cluster;
+use crate::failure::{Failure, file_error};
 use crate::output::file::{Output, is_stdout};
 use crate::output::progress::Progress;
 use crate::output::terminal::{self, line};
 
 /// From this size, the way to resume an upload is printed in advance, because the process may be killed.
 const LARGE_FILE_BYTES: u64 = 64 << 20;
-const HASH_BUFFER_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BlobCommand {
@@ -81,10 +82,6 @@ impl Cluster {
         line(&if self.json { json!(blob).to_string() } else { format!("{}  {}", blob.hash, blob.size) })
     }
 
-    pub(crate) async fn find_blob(&self, hash: BlobHash) -> Result<Option<Blob>, Failure> {
-        self.client.stat_blob(hash).await.map_err(|error| self.failure(&error))
-    }
-
     async fn put_blob(&self, path: &Path, resume: Option<Upload>) -> Result<(), Failure> {
         let is_stdin = path.as_os_str() == "-";
         let file = if is_stdin { io::stdin().as_fd().try_clone_to_owned().map(File::from) } else { File::open(path) };
@@ -113,13 +110,6 @@ impl Cluster {
             Err(Failure::Unreachable(reason)) => Err(Failure::Unreachable(format!("{reason}; {hint}"))),
             Err(failure) if lacks_quorum => Err(Failure::Request(format!("{failure}; {hint}"))),
             Err(failure) => Err(failure),
-        }
-    }
-
-    pub(crate) fn transfer_failure(&self, path: &Path, error: TransferError) -> Failure {
-        match error {
-            TransferError::Request(error) => self.failure(&error),
-            error => file_error(path, error),
         }
     }
 
@@ -176,44 +166,6 @@ impl Cluster {
     }
 }
 
-/// The SHA-256 and size of the content seen so far.
-pub(crate) struct Checksum {
-    digest: Context,
-    size: u64,
-}
-
-impl Checksum {
-    pub(crate) fn new() -> Self {
-        Self { digest: Context::new(&SHA256), size: 0 }
-    }
-
-    async fn of_file(path: &Path) -> Result<Self, Failure> {
-        let mut file = File::open(path).map_err(|error| file_error(path, error))?;
-        let hashed = tokio::task::spawn_blocking(move || {
-            let mut checksum = Self::new();
-            let mut buffer = vec![0; HASH_BUFFER_BYTES];
-            while let read @ 1.. = file.read(&mut buffer)? {
-                checksum.update(&buffer[..read]);
-            }
-            io::Result::Ok(checksum)
-        });
-        hashed.await.map_err(io::Error::other)?.map_err(|error| file_error(path, error))
-    }
-
-    pub(crate) fn update(&mut self, bytes: &[u8]) {
-        self.digest.update(bytes);
-        self.size += bytes.len() as u64;
-    }
-
-    pub(crate) fn matches(self, hash: BlobHash) -> bool {
-        self.digest.finish().as_ref() == hash.0
-    }
-}
-
 fn not_found() -> Failure {
     Failure::Request("no such blob".into())
-}
-
-pub(crate) fn file_error(path: &Path, reason: impl std::fmt::Display) -> Failure {
-    Failure::Usage(format!("{}: {reason}", path.display()))
 }

@@ -9,9 +9,10 @@ use serde_json::{Value as Json, json};
 
 use trellis::client::scheduler::{Response, target};
 
-use crate::Failure;
-use crate::commands::scheduler::{parse, word};
+use crate::commands::api::word;
+use crate::connection::admin::parse;
 use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
 use crate::output::terminal::{confirm, line, report};
 use crate::output::{records, show};
 

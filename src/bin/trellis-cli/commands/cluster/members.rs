@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use clap::Subcommand;
 use serde_json::{Value as Json, json};
 
-use trellis::base::id::NodeId;
+use trellis::base::id::{NodeId, Zone};
 
-use crate::Failure;
-use crate::arguments::{PlannedChange, Share};
+use super::tables;
 use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
 use crate::output::progress::Progress;
-use crate::output::show;
 use crate::output::terminal::line;
 
 /// Polling interval during a leave. Each poll queries all members, so it must not be too short.
@@ -20,6 +20,65 @@ const POLLS_UNKNOWN_MAX: u32 = 40;
 
 /// Polls before a blocked leave is reported. Most unavailable members return sooner.
 const POLLS_WAITING_MIN: u32 = 8;
+
+/// A membership change to preview.
+#[derive(Debug, Subcommand)]
+pub(crate) enum PlannedChange {
+    /// Preview adding a member
+    Join {
+        /// Id of the new member, if known
+        #[arg(long)]
+        id: Option<NodeId>,
+        #[command(flatten)]
+        share: Share,
+    },
+    /// Preview a member's graceful leave
+    Leave {
+        /// Id of the member
+        node: NodeId,
+    },
+    /// Preview removing a dead member
+    Forget {
+        /// Id of the member
+        node: NodeId,
+    },
+    /// Preview changing a member's weight or zone
+    Share {
+        /// Id of the member
+        node: NodeId,
+        #[command(flatten)]
+        share: Share,
+    },
+}
+
+/// A member's share of the ring.
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub(crate) struct Share {
+    /// Weight relative to other members; 0 stores no data
+    #[arg(long, value_name = "W")]
+    pub(crate) weight: Option<u16>,
+    /// Failure domain; replicas are spread across zones. `-` clears it
+    #[arg(long, value_name = "ZONE", allow_hyphen_values = true, value_parser = zone)]
+    pub(crate) zone: Option<String>,
+}
+
+impl Share {
+    /// Formats the share as a URL query string.
+    pub(crate) fn query(&self) -> String {
+        let weight = self.weight.map(|weight| format!("weight={weight}"));
+        let zone = self.zone.as_ref().map(|zone| format!("zone={zone}"));
+        weight.into_iter().chain(zone).collect::<Vec<_>>().join("&")
+    }
+}
+
+/// Parses a zone. `-` becomes the empty string, which means no zone.
+fn zone(text: &str) -> Result<String, String> {
+    match text {
+        "-" => Ok(String::new()),
+        text => text.parse::<Zone>().map(String::from).map_err(|error| error.to_string()),
+    }
+}
 
 /// Takes a dead member out of the ring.
 pub(crate) async fn forget(cluster: &Cluster, id: &NodeId) -> Result<(), Failure> {
@@ -46,7 +105,7 @@ pub(crate) async fn plan(cluster: &Cluster, change: Option<&PlannedChange>) -> R
         Some(PlannedChange::Share { node, share }) => format!("/share/{node}?{}", share.query()),
     };
     let page = cluster.admin_ok(format!("v1/plan{rest}").as_bytes()).await?;
-    line(&if cluster.json { page.to_string() } else { show::plan(&page) })
+    line(&if cluster.json { page.to_string() } else { tables::plan(&page) })
 }
 
 /// Starts a leave and waits until the member's data has moved and it has left.

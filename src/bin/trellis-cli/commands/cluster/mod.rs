@@ -4,3 +4,5 @@ pub(crate) mod keyspace;
 pub(crate) mod members;
 pub(crate) mod mode;
 pub(crate) mod settings;
+mod status;
+mod tables;

@@ -12,9 +12,9 @@ use tokio::time::sleep;
 
 use trellis::client::scheduler::target;
 
-use crate::Failure;
-use crate::commands::scheduler::parse;
+use crate::connection::admin::parse;
 use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
 use crate::output::progress::Progress;
 use crate::output::show;
 use crate::output::terminal::{confirm, line, report};

@@ -2,9 +2,9 @@
 
 use clap::Subcommand;
 
-use crate::Failure;
+use super::tables;
 use crate::connection::cluster::Cluster;
-use crate::output::show;
+use crate::failure::Failure;
 use crate::output::terminal::line;
 
 #[derive(Debug, Subcommand)]
@@ -22,6 +22,6 @@ impl Cluster {
         let request =
             reset.as_ref().map_or_else(|| "v1/settings".into(), |name| format!("POST v1/settings/{name}/reset"));
         let page = self.admin_ok(request.as_bytes()).await?;
-        line(&if self.json { page.to_string() } else { show::settings(&page, reset.as_deref()) })
+        line(&if self.json { page.to_string() } else { tables::settings(&page, reset.as_deref()) })
     }
 }

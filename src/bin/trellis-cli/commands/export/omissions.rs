@@ -12,13 +12,15 @@ use trellis::client::{Error, Value};
 use trellis::protocol::backup::{Page, Request, Section};
 use trellis::protocol::causal;
 
-use crate::Failure;
-use crate::commands::backup::{CausalKeys, reason, send_encoded};
+use crate::connection::admin::{reason, send_encoded};
 use crate::connection::cluster::Cluster;
 use crate::connection::resp::text;
+use crate::connection::retry::with_retries;
+use crate::failure::Failure;
 use crate::output::replies::quoted;
 use crate::output::terminal;
-use crate::scan::items::{Group, with_retries};
+use crate::scan::causal::CausalKeys;
+use crate::scan::items::Group;
 
 /// The names that are shown of each kind. Further items are only counted.
 const NAMES_MAX: usize = 10;

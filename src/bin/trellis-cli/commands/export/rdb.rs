@@ -16,14 +16,15 @@ use trellis::protocol::rdb::{Target, Writer, Written};
 use super::omissions::{Omissions, Tally, key_name};
 use super::read::{self, Content, Entry};
 use super::scan;
-use crate::Failure;
-use crate::commands::backup::{CausalKeys, at_quorum, blocking};
-use crate::connection::cluster::Cluster;
-use crate::formats::libraries;
+use crate::archive::blocking;
+use crate::connection::cluster::{Cluster, at_quorum};
+use crate::failure::Failure;
 use crate::output::file::Output;
 use crate::output::progress::Progress;
 use crate::output::terminal;
+use crate::scan::causal::CausalKeys;
 use crate::scan::items::{self, Group};
+use crate::scan::libraries::sources;
 use crate::scan::main_shard;
 
 const BUFFER_BYTES: usize = 256 * 1024;
@@ -175,7 +176,7 @@ async fn read_large(cluster: &Cluster, group: &mut Group) -> Result<Option<Entry
 
 /// Returns the source code of each function library.
 async fn libraries(cluster: &Cluster, omissions: &mut Omissions) -> Result<Vec<Bytes>, Error> {
-    match libraries::sources(cluster).await {
+    match sources(cluster).await {
         Err(error) if error.kind() == ErrorKind::Denied => {
             omissions.cannot_check("function libraries", &error);
             Ok(Vec::new())

@@ -7,10 +7,11 @@ use trellis::client::Error;
 use trellis::protocol::backup::ReadPart;
 
 use super::omissions::key_name;
-use crate::commands::backup::{reason, send_encoded};
+use crate::archive::reader;
+use crate::connection::admin::{reason, send_encoded};
 use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
 use crate::scan::items::Group;
-use crate::{Failure, archive};
 
 /// A key that is ready to be written.
 pub(super) struct Entry {
@@ -48,7 +49,7 @@ pub(super) async fn in_parts(cluster: &Cluster, key: &Bytes) -> Result<Option<En
 
     while let Some(request) = next {
         let (status, body) = send_encoded(cluster, &request.encode()).await?;
-        let part = request.advance(&body).and_then(|(encoded, rest)| Some((archive::entries(&encoded)?.pop()?, rest)));
+        let part = request.advance(&body).and_then(|(encoded, rest)| Some((reader::entries(&encoded)?.pop()?, rest)));
         let Some((part, rest)) = part else {
             if parts.is_empty() && matches!(status, 403 | 404 | 409) {
                 return Ok(None);

@@ -13,7 +13,7 @@ use trellis::base::database::stored_key;
 use trellis::client::{Error, Level, Value};
 
 use crate::connection::cluster::Cluster;
-use crate::scan::items::with_retries;
+use crate::connection::retry::with_retries;
 
 /// Streams the stored keys that match. A key that exists throughout the scan is returned exactly once.
 pub(super) fn distinct_keys(

@@ -13,11 +13,15 @@ use trellis::client::{Error, Value};
 use trellis::commands::lookup;
 use trellis::protocol::dump;
 
-use crate::Failure;
 use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
 use crate::output::progress::Progress;
 use crate::output::replies::quoted;
 
+/// Bytes of the file read at once.
+pub(super) const CHUNK_BYTES: usize = 256 * 1024;
+/// Chunks read ahead.
+pub(super) const CHUNKS_AHEAD: usize = 4;
 /// Keys are divided by slot into this many lanes, each with at most one batch in flight.
 const LANES: usize = 8;
 /// Maximum commands per batch.

@@ -10,55 +10,23 @@ use std::fs::File;
 use std::io::{self, BufRead, Cursor, Read};
 use std::path::Path;
 
-use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use trellis::base::database::{split, stored_key};
 use trellis::options::text::Text;
-use trellis::protocol::dump;
 use trellis::protocol::rdb::has_signature;
 
 use self::evictions::Evictions;
-use self::loader::{Loader, Origin};
+use self::loader::{CHUNK_BYTES, CHUNKS_AHEAD, Loader, Origin};
 use self::rdb::Verified;
 use self::session::Session;
-use self::source::Source;
-use crate::Failure;
-use crate::arguments::FileFormat;
+use self::source::{Parsed, Source};
 use crate::connection::cluster::Cluster;
-use crate::formats::lines;
+use crate::failure::Failure;
+use crate::formats::file_format::FileFormat;
 use crate::output::progress::Progress;
 
-/// Bytes of the file read at once.
-const CHUNK_BYTES: usize = 256 * 1024;
-/// Chunks read ahead.
-const CHUNKS_AHEAD: usize = 4;
 /// Bytes that suffice to recognise an RDB file.
 const SIGNATURE_BYTES: u64 = 9;
-
-/// A command or parse error, with its line or command number, counted from 1.
-#[derive(Debug, PartialEq, Eq)]
-struct Parsed {
-    number: u64,
-    command: Result<Vec<Bytes>, String>,
-}
-
-/// The command that stores an entry.
-fn command(lines::Entry { key, value, ttl, flags, is_collection }: lines::Entry) -> Vec<Bytes> {
-    let (database, name) = split(&key);
-    let key = key.slice_ref(name);
-    let ttl_ms = ttl.map(|ttl| Bytes::from(ttl.as_millis().to_string()));
-
-    if flags == 0 && !is_collection {
-        let set = [stored_key(database, b"SET"), key, value].into_iter();
-        return set.chain(ttl_ms.into_iter().flat_map(|ms| [Bytes::from_static(b"PX"), ms])).collect();
-    }
-
-    // Only `RESTORE` can carry flags. A TTL of 0 means no expiry.
-    let ttl_ms = ttl_ms.unwrap_or(Bytes::from_static(b"0"));
-    let payload = if is_collection { value } else { dump::pack(&value, flags) };
-    vec![stored_key(database, b"RESTORE"), key, ttl_ms, payload, Bytes::from_static(b"REPLACE")]
-}
 
 /// Imports a file, or standard input if that is `-`.
 pub(crate) async fn run(cluster: &Cluster, file: &Path, format: Option<FileFormat>) -> Result<(), Failure> {
@@ -175,9 +143,13 @@ fn read_ahead(mut source: Source<impl BufRead>, chunks: &mpsc::Sender<Chunk>) {
 #[cfg(test)]
 mod tests {
     use super::loader::lane;
+    use super::source::command;
     use super::*;
+    use crate::formats::lines;
+    use bytes::Bytes;
     use proptest::prelude::*;
     use trellis::client::Value;
+    use trellis::protocol::dump;
 
     /// Parses `file` in chunks of `chunk` bytes. Returns the commands and the final result.
     fn found(format: FileFormat, file: &[u8], chunk: usize) -> (Vec<Parsed>, Result<(), String>) {

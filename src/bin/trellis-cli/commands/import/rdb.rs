@@ -10,12 +10,11 @@ use tokio::task::spawn_blocking;
 use trellis::base::database::{DATABASES, stored_key};
 use trellis::protocol::rdb::{self, Key, Reader, Record, Value};
 
-use super::loader::{Loader, Origin};
-use super::{CHUNK_BYTES, CHUNKS_AHEAD};
-use crate::Failure;
+use super::loader::{CHUNK_BYTES, CHUNKS_AHEAD, Loader, Origin};
 use crate::connection::resp::{Args, args};
+use crate::connection::retry::with_retries;
+use crate::failure::Failure;
 use crate::formats::libraries;
-use crate::scan::items::with_retries;
 
 /// A chunk also ends after this many records, because compressed values expand.
 const CHUNK_RECORDS: usize = 256;

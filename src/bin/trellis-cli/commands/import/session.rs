@@ -9,7 +9,7 @@ use trellis::base::database::{DATABASES, stored_key};
 use trellis::base::limits::TRANSACTION_BYTES_MAX;
 use trellis::commands::lookup;
 
-use super::Parsed;
+use super::source::Parsed;
 
 /// The connection state that the file has built up.
 #[derive(Default)]

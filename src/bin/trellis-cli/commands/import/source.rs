@@ -7,13 +7,14 @@ use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
 
+use trellis::base::database::{split, stored_key};
 use trellis::base::limits::{ARGS_MAX, COMMAND_BYTES_MAX, VALUE_BYTES_MAX};
 use trellis::options::text::{self, BINARY, BOM};
+use trellis::protocol::dump;
 use trellis::protocol::rdb::has_signature;
 use trellis::protocol::resp::inline;
 
-use super::{Parsed, command};
-use crate::arguments::FileFormat;
+use crate::formats::file_format::FileFormat;
 use crate::formats::{libraries, lines};
 
 /// Longest line: the largest key and value in base64.
@@ -173,4 +174,28 @@ fn inline_command(line: &[u8]) -> Result<Vec<Bytes>, String> {
         }
         None => Ok(args),
     }
+}
+
+/// A command or parse error, with its line or command number, counted from 1.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Parsed {
+    pub(super) number: u64,
+    pub(super) command: Result<Vec<Bytes>, String>,
+}
+
+/// The command that stores an entry.
+pub(super) fn command(lines::Entry { key, value, ttl, flags, is_collection }: lines::Entry) -> Vec<Bytes> {
+    let (database, name) = split(&key);
+    let key = key.slice_ref(name);
+    let ttl_ms = ttl.map(|ttl| Bytes::from(ttl.as_millis().to_string()));
+
+    if flags == 0 && !is_collection {
+        let set = [stored_key(database, b"SET"), key, value].into_iter();
+        return set.chain(ttl_ms.into_iter().flat_map(|ms| [Bytes::from_static(b"PX"), ms])).collect();
+    }
+
+    // Only `RESTORE` can carry flags. A TTL of 0 means no expiry.
+    let ttl_ms = ttl_ms.unwrap_or(Bytes::from_static(b"0"));
+    let payload = if is_collection { value } else { dump::pack(&value, flags) };
+    vec![stored_key(database, b"RESTORE"), key, ttl_ms, payload, Bytes::from_static(b"REPLACE")]
 }

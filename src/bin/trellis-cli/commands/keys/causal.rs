@@ -7,8 +7,8 @@ use serde_json::{Value as Json, json};
 use trellis::client::causal::{Reply, Sibling};
 use trellis::protocol::base64;
 
-use crate::Failure;
 use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
 use crate::output::terminal::{escape, line};
 
 impl Cluster {

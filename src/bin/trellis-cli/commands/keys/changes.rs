@@ -4,8 +4,8 @@ use serde_json::{Value as Json, json};
 
 use trellis::client::scheduler::target;
 
-use crate::Failure;
 use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
 use crate::output::show;
 use crate::output::terminal::{escape, line, report};
 

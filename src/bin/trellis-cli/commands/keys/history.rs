@@ -15,8 +15,8 @@ use trellis::options::text::{self, Text};
 use trellis::protocol::history::{Chain, Data, Hash, PAGE_ENTRIES_MAX, Position, PublicKey, Request, Write};
 
 use super::signing::SigningKey;
-use crate::Failure;
 use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
 use crate::output::file::{self, Output};
 use crate::output::show;
 use crate::output::terminal::{self, line};

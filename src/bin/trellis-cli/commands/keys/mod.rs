@@ -1,5 +1,6 @@
 //! Commands that read, write and watch keys.
 
+mod basic;
 mod causal;
 pub(crate) mod changes;
 pub(crate) mod history;

@@ -11,7 +11,7 @@ use trellis::options::text;
 use trellis::protocol::base64;
 use trellis::protocol::history::{Hex, PublicKey};
 
-use crate::Failure;
+use crate::failure::Failure;
 use crate::output::file;
 
 /// The DER that precedes the seed (RFC 8410). `ring` generates a later version, which some libraries cannot read.

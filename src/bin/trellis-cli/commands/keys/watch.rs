@@ -11,9 +11,9 @@ use tokio::time::timeout;
 use trellis::base::notify::{Classes, KEYSPACE};
 use trellis::protocol::resp::value::Value;
 
-use crate::Failure;
 use crate::connection::cluster::Cluster;
 use crate::connection::resp::Connection;
+use crate::failure::Failure;
 use crate::formats::lines::json_of;
 use crate::output::replies::quoted;
 use crate::output::terminal::line;

@@ -13,19 +13,19 @@ use trellis::base::limits::{REQUEST_TIMEOUT, VALUE_BYTES_DEFAULT};
 use trellis::client::Value;
 use trellis::protocol::rdb::Key;
 
-use super::Scope;
 use super::classify::{Kind, Write, classify};
+use super::scope::Scope;
 use super::source::{COPY_KEYS_MAX, KeyCopy, KeyId, Source};
 use super::spool::Spool;
 use super::stale::{Filters, StaleKeys};
 use super::stream::Stream;
-use crate::Failure;
 use crate::commands::import::loader::Origin;
 use crate::commands::import::rdb::{self, NO_DATABASE};
 use crate::connection::cluster::Cluster;
 use crate::connection::resp::{Args, Connection, args, strings};
+use crate::connection::retry::is_transient;
+use crate::failure::Failure;
 use crate::output::progress::Progress;
-use crate::scan::items::is_transient;
 
 const BATCH_COMMANDS: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;

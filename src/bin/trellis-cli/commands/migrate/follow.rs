@@ -7,8 +7,8 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::apply::Applier;
 use super::source::COPY_KEYS_MAX;
-use crate::Failure;
 use crate::connection::resp::REPLY_MAX;
+use crate::failure::Failure;
 
 const TICK: Duration = Duration::from_secs(1);
 /// Limits the load that copying large keys puts on the source.

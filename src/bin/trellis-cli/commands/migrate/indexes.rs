@@ -7,9 +7,9 @@ use bytes::Bytes;
 use trellis::client::Value;
 
 use super::source::Source;
-use crate::Failure;
 use crate::connection::cluster::Cluster;
 use crate::connection::resp::{Args, args, text};
+use crate::failure::Failure;
 use crate::output::replies::quoted;
 use crate::output::terminal::report;
 

@@ -4,7 +4,9 @@ mod apply;
 mod classify;
 mod follow;
 mod indexes;
+mod job;
 mod replica;
+mod scope;
 mod settings;
 mod source;
 mod spool;
@@ -13,34 +15,28 @@ mod stream;
 mod topology;
 mod verify;
 
-use std::fs::File;
 use std::path::PathBuf;
 
 use futures_util::future::try_join_all;
 use tokio::sync::Barrier;
 
-use trellis::base::database::DATABASES;
 use trellis::net::Net;
 use trellis::net::public_tls::HostTls;
 
-use self::apply::Applier;
 use self::indexes::Indexes;
-use self::replica::Replica;
+use self::job::Job;
+use self::scope::Scope;
 use self::source::Source;
-use self::spool::Spool;
-use self::stale::{Filters, NameFilter};
-use self::stream::Stream;
 use self::topology::Shards;
 use self::verify::verify;
-use crate::Failure;
 use crate::commands::import::evictions::Evictions;
-use crate::commands::import::loader::Loader;
-use crate::commands::import::rdb::Verified;
-use crate::commands::users::{self, Refused};
+use crate::commands::users;
 use crate::connection::address::{Address, Credentials};
 use crate::connection::cluster::Cluster;
 use crate::connection::options::{client_certificate, read, read_password};
-use crate::connection::resp::{Endpoint, args, scan_page, scan_request, text};
+use crate::connection::resp::{Endpoint, args};
+use crate::failure::Failure;
+use crate::formats::acl::Refused;
 use crate::output::progress::Progress;
 use crate::output::terminal::report;
 use crate::scan::items;
@@ -80,36 +76,6 @@ pub(crate) struct Migrate {
     #[arg(long, value_name = "FILE", requires = "source_tls_cert")]
     source_tls_key: Option<PathBuf>,
 }
-
-/// Which of the source's data is copied.
-#[derive(Clone, Copy)]
-struct Scope {
-    /// The only database to copy.
-    database: Option<u64>,
-    /// The cluster may hold keys from elsewhere.
-    is_merge: bool,
-    /// The source is a Redis Cluster, and whether only the addressed shard is copied.
-    is_cluster: bool,
-    is_one_shard: bool,
-}
-
-impl Scope {
-    fn includes(self, database: u64) -> bool {
-        self.database.is_none_or(|only| only == database)
-    }
-}
-
-/// What the copies of all shards share.
-struct Job<'a> {
-    cluster: &'a Cluster,
-    scope: Scope,
-    follow: bool,
-    /// No shard is followed before all are copied, so that one Ctrl-C cuts all of them over.
-    copied: Barrier,
-}
-
-/// A copy that has stopped. It has no progress if nothing was written.
-type Stopped = (Option<Progress>, Failure);
 
 impl Migrate {
     /// How to reach `server`, which is the source or a server that the source names.
@@ -227,109 +193,6 @@ impl Migrate {
 
 fn no_shards() -> Failure {
     Failure::Request("the source is a Redis Cluster in which no primary has a slot".into())
-}
-
-impl Job<'_> {
-    /// Copies one server.
-    async fn copy(&self, mut source: Source) -> Result<Progress, Stopped> {
-        let before_writing = |failure| (None, failure);
-        let mut databases = source.databases().await.map_err(before_writing)?;
-        for (database, keys) in databases.iter_mut().flat_map(|all| all.extract_if(.., |n, _| !self.scope.includes(*n)))
-        {
-            report(format_args!("skipping database {database} with {keys} keys: the URL selects another"));
-        }
-
-        if self.follow {
-            source.offset().await.map_err(before_writing)?;
-        }
-
-        report(format_args!("requesting a snapshot from {}", source.endpoint.server));
-        let (progress, result) = match Replica::start(source.endpoint.clone(), self.follow).await {
-            Ok((replica, file)) if self.follow => {
-                let spool = Spool::new(replica.offset);
-                // The stream is received from the start, because the source disconnects a replica that does not read.
-                tokio::select! {
-                    outcome = self.load(file, Some((source, &spool))) => outcome.map_err(before_writing)?,
-                    never = replica.receive_into(&spool) => match never {},
-                }
-            }
-            Ok((replica, file)) => {
-                drop(replica);
-                self.load(file, None).await.map_err(before_writing)?
-            }
-            Err(Failure::Request(reason)) if self.follow => {
-                return Err((
-                    None,
-                    Failure::Request(format!("{reason}; --follow needs the commands PSYNC and REPLCONF")),
-                ));
-            }
-            Err(Failure::Request(reason)) => {
-                let refused = || (None, Failure::Request(format!("{reason}; copying key by key needs INFO or DBSIZE")));
-                let databases = databases.ok_or_else(refused)?;
-                report(format_args!("{reason}; copying key by key instead, which is not a point-in-time copy"));
-                let mut loader =
-                    Loader::new(self.cluster, Progress::of("migrated", Some(databases.values().sum()), false));
-                let result = source.scan(databases.into_keys(), &mut loader).await;
-                (loader.progress, result)
-            }
-            Err(failure) => return Err((None, failure)),
-        };
-
-        match result {
-            Ok(()) => Ok(progress),
-            Err(failure) => Err((Some(progress), failure)),
-        }
-    }
-
-    /// Loads the snapshot, and then follows the stream if one is given. The outer error means that nothing was written.
-    async fn load(
-        &self,
-        file: File,
-        stream: Option<(Source, &Spool)>,
-    ) -> Result<(Progress, Result<(), Failure>), Failure> {
-        let Self { cluster, scope, .. } = *self;
-        let snapshot = Verified::check(file, "the source's snapshot").await?;
-        let mut filters = Filters::default();
-        if scope.is_merge && stream.is_some() {
-            filters.existing = existing_keys(cluster).await?;
-        }
-
-        let mut loader = Loader::new(cluster, Progress::of("migrated", Some(snapshot.size), true));
-        let database = snapshot.stream_database;
-        let loading = snapshot.load(&mut loader, |key| {
-            if key.expires_at.is_some() {
-                filters.expiring.insert(&key.name);
-            }
-            scope.includes(key.database)
-        });
-        let mut result = loading.await;
-        let mut progress = loader.progress;
-
-        if let (Ok(()), Some((source, spool))) = (&result, stream) {
-            self.copied.wait().await;
-            let applier =
-                Applier::connect(cluster, source, Stream::new(spool, database), scope, filters, &mut progress);
-            result = async { applier.await?.run().await }.await;
-        }
-        Ok((progress, result))
-    }
-}
-
-async fn existing_keys(cluster: &Cluster) -> Result<NameFilter, Failure> {
-    let mut node = cluster.endpoint.connect().await?;
-    let mut filter = NameFilter::default();
-    for database in 0..DATABASES {
-        let mut next = Some("0".to_owned());
-        while let Some(cursor) = next {
-            let replies = node.pipeline(scan_request(database.into(), &cursor)).await?;
-            let (cursor, names) = scan_page(&replies).map_err(|reply| Failure::Request(text(reply)))?;
-            for name in names.iter() {
-                filter.insert(name);
-            }
-            next = cursor;
-        }
-    }
-    Ok(filter)
 }
 
 /// A second attempt on top of the first would keep the keys that the source has deleted in between.

@@ -9,8 +9,8 @@ use bytes::Buf;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::spool::Spool;
-use crate::Failure;
 use crate::connection::resp::{Connection, Endpoint, REPLY_MAX, args};
+use crate::failure::Failure;
 use crate::output::progress::Progress;
 use crate::output::terminal::report;
 

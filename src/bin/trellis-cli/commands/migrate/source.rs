@@ -9,10 +9,10 @@ use trellis::client::Value;
 use trellis::commands::lookup;
 use trellis::protocol::rdb::{self, Key};
 
-use crate::Failure;
 use crate::commands::import::loader::Loader;
 use crate::connection::resp::{Args, Connection, Endpoint, args, info_fields, scan_page, scan_request, strings, text};
-use crate::formats::libraries;
+use crate::failure::Failure;
+use crate::scan::libraries::sources_in;
 
 /// Limits of one request for copies. A single key may be larger.
 pub(super) const COPY_KEYS_MAX: usize = 500;
@@ -240,7 +240,7 @@ impl Source {
     ) -> Result<(), Failure> {
         let now = loader.cluster_time().await?;
         match self.ask(args!["FUNCTION", "LIST", "WITHCODE"]).await? {
-            reply @ Value::Array(_) => loader.take_libraries(libraries::sources_in(reply)).await?,
+            reply @ Value::Array(_) => loader.take_libraries(sources_in(reply)).await?,
             refusal if text(&refusal).starts_with("ERR unknown") => {}
             refusal => loader.progress.print(&format!("warning: cannot copy function libraries: {}", text(&refusal))),
         }

@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use bytes::BytesMut;
 use tokio::sync::Notify;
 
-use crate::Failure;
+use crate::failure::Failure;
 
 /// A file is closed, and so deleted, once it has this size and has been read.
 const SEGMENT_BYTES: u64 = 64 << 20;

@@ -6,8 +6,8 @@ use trellis::base::limits::COMMAND_BYTES_MAX;
 use trellis::protocol::resp::read::ReplyReader;
 
 use super::spool::Spool;
-use crate::Failure;
 use crate::connection::resp::{Args, strings};
+use crate::failure::Failure;
 
 pub(super) struct Stream<'a> {
     pub(super) spool: &'a Spool,

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use trellis::client::Value;
 
 use super::source::Source;
-use crate::Failure;
 use crate::connection::resp::{args, strings, text};
+use crate::failure::Failure;
 
 /// A replica that has heard nothing for this long has lost its primary, which sends a ping every 10 s by default.
 const SILENCE_SECONDS_MAX: u64 = 15;

@@ -5,11 +5,11 @@ use bytes::Bytes;
 use trellis::base::database::{DATABASES, stored_key};
 use trellis::client::Value;
 
-use super::Scope;
+use super::scope::Scope;
 use super::source::Source;
-use crate::Failure;
 use crate::commands::import::loader::Origin;
 use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
 use crate::output::terminal::report;
 use crate::scan::items;
 

@@ -15,10 +15,10 @@ use tokio::time::sleep;
 use trellis::client::Value;
 use trellis::options::text::BOM;
 
-use crate::Failure;
+use super::command;
 use crate::arguments::Arguments;
-use crate::commands::redis;
 use crate::connection::resp::{self, args};
+use crate::failure::Failure;
 use crate::output::terminal::{line, report};
 
 /// Bytes of standard input that are read at once.
@@ -62,7 +62,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 async fn scan(arguments: &Arguments) -> Result<(), Failure> {
-    let mut connection = redis::connect(arguments).await?;
+    let mut connection = command::connect(arguments).await?;
     let options = &arguments.bulk;
     let mut cursor = "0".to_owned();
 
@@ -71,12 +71,12 @@ async fn scan(arguments: &Arguments) -> Result<(), Failure> {
         let reply = connection.pipeline(vec![request]).await?.remove(0);
         let page = if let Value::Array(page) = &reply { &page[..] } else { &[] };
         let [next, Value::Array(keys)] = page else {
-            redis::check(&reply)?;
+            command::check(&reply)?;
             return Err(connection.lost("invalid reply to SCAN"));
         };
 
         for key in keys.iter() {
-            redis::print(arguments, key)?;
+            command::print(arguments, key)?;
         }
 
         cursor = resp::text(next);
@@ -89,7 +89,7 @@ async fn scan(arguments: &Arguments) -> Result<(), Failure> {
 /// The reply to an `ECHO` after the input shows that all other replies have arrived.
 async fn pipe(arguments: &Arguments) -> Result<(), Failure> {
     let say = |text: &str| if arguments.json { Ok(()) } else { line(text) };
-    let mut connection = redis::connect(arguments).await?;
+    let mut connection = command::connect(arguments).await?;
     let seconds_max = arguments.bulk.pipe_timeout;
     let (mut incoming, outgoing) = connection.split();
     let token = Bytes::from(hex::encode(rand::random::<[u8; 10]>()));
@@ -105,7 +105,7 @@ async fn pipe(arguments: &Arguments) -> Result<(), Failure> {
                 Ok(Value::Bulk(echoed)) if echoed == token => break Ok(()),
                 Ok(reply) => {
                     replies += 1;
-                    if let Err(error) = redis::check(&reply) {
+                    if let Err(error) = command::check(&reply) {
                         errors += 1;
                         report(&error);
                     }

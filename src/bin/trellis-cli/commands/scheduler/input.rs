@@ -1,6 +1,6 @@
 //! Builds request bodies from flags and files.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
@@ -11,14 +11,12 @@ use serde_json::{Deserializer, Value as Json, json};
 use trellis::options::text::{self, BINARY, BOM, Text};
 
 use super::arguments::{HookFields, PutJob, RouteFields};
-use crate::Failure;
 use crate::connection::options::read;
+use crate::failure::Failure;
+use crate::output::records::Fields;
 
 /// Largest file of jobs. The whole file is parsed before any job is sent.
 const FILE_BYTES_MAX: u64 = 256 << 20;
-
-/// A JSON object whose values keep their exact text.
-pub(crate) type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
 pub(super) fn job(job: &PutJob) -> String {
     let PutJob { route, at, delay, cron, timezone, missed, .. } = job;

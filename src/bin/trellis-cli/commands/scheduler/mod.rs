@@ -1,17 +1,18 @@
 //! The `job`, `route` and `hook` commands. With `--json` they print the bodies of the HTTP API.
 
 pub(crate) mod arguments;
-pub(crate) mod input;
+mod input;
 
-use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
-use trellis::client::scheduler::{Cancelled, Page, Response, StoredJob, target};
+use trellis::client::scheduler::{Cancelled, Page, StoredJob, target};
 
 use self::arguments::{HookFields, JobCommand, JobName, Manage, Paging, RouteFields};
-use crate::Failure;
+use crate::commands::api::word;
+use crate::connection::admin::parse;
 use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
 use crate::output::terminal::{escape, line, report};
 use crate::output::{records, show};
 
@@ -133,49 +134,6 @@ impl Cluster {
         }
         Ok(())
     }
-
-    pub(crate) async fn print_record(&self, path: &[&str]) -> Result<(), Failure> {
-        self.print_reply("GET", path, "", |record: Box<RawValue>| records::record(&record)).await
-    }
-
-    /// Sends a request and prints its reply, as JSON or through `text`.
-    pub(crate) async fn print_reply<T: DeserializeOwned>(
-        &self,
-        method: &str,
-        path: &[&str],
-        body: &str,
-        text: impl FnOnce(T) -> String,
-    ) -> Result<(), Failure> {
-        self.print_response(method, &self.request(method, &target(path, &Json::Null), body).await?, text)
-    }
-
-    pub(crate) fn print_response<T: DeserializeOwned>(
-        &self,
-        method: &str,
-        response: &Response,
-        text: impl FnOnce(T) -> String,
-    ) -> Result<(), Failure> {
-        let reply = parse(response)?;
-        if let ("PUT", Ok(Json::String(warning))) =
-            (method, parse::<Json>(response).map(|mut body| body["warning"].take()))
-        {
-            report(format_args!("warning: {warning}"));
-        }
-        line(&if self.json { records::json(&response.body) } else { text(reply) })
-    }
-
-    pub(crate) async fn request(&self, method: &str, target: &str, body: &str) -> Result<Response, Failure> {
-        self.client.json_request(Some(&self.server), method, target, body).await.map_err(|error| self.failure(&error))
-    }
-}
-
-pub(crate) fn parse<T: DeserializeOwned>(response: &Response) -> Result<T, Failure> {
-    response.parse().map_err(|error| Failure::Request(error.to_string()))
-}
-
-/// Formats any reply as `text`.
-pub(crate) fn word(text: &'static str) -> impl FnOnce(Box<RawValue>) -> String {
-    move |_| text.into()
 }
 
 /// Returns the ID to print, and warns if the replaced job was running.

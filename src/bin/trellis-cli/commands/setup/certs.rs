@@ -1,10 +1,7 @@
 //! The `certs` command: creates a private CA and issues node and client certificates, for development and for clusters
 //! without an existing CA.
 
-use std::fs::Permissions;
-use std::io::{self, Write};
 use std::net::IpAddr;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,8 +17,8 @@ use trellis::base::id::NodeId;
 use trellis::net::tls::{MEMBER, USER, name_of};
 use trellis::options::text;
 
-use crate::Failure;
-use crate::output::file;
+use crate::failure::Failure;
+use crate::output::file::write_new;
 use crate::output::terminal::line;
 
 /// Prefix of the CA's name. Part of its public key is appended, because certificates identify their issuer by name.
@@ -111,7 +108,7 @@ pub(crate) fn is_dns_name(text: &str) -> bool {
     })
 }
 
-fn name(text: &str) -> Result<SanType, Failure> {
+pub(crate) fn name(text: &str) -> Result<SanType, Failure> {
     let name = Ia5String::try_from(text).ok().filter(|_| is_dns_name(text));
     name.map(SanType::DnsName)
         .ok_or_else(|| Failure::Usage(format!("certs: `{text}` is not a valid DNS name for a certificate")))
@@ -189,13 +186,4 @@ impl Pair {
         }
         Ok(format!("{}\n{}", key_path.display(), cert_path.display()))
     }
-}
-
-pub(crate) fn write_new(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
-    let mut file = file::stage(path)?;
-    file.write_all(content.as_ref())?;
-    file.as_file().set_permissions(Permissions::from_mode(mode))?;
-    file.as_file().sync_all()?;
-    file.persist_noclobber(path)?;
-    Ok(())
 }

@@ -9,8 +9,8 @@ use clap_complete::Shell;
 use trellis::options;
 use trellis::options::dev::DevCommand;
 
-use crate::Failure;
 use crate::arguments::Arguments;
+use crate::failure::Failure;
 use crate::offline::Offline;
 
 /// The online and offline commands together.

@@ -13,8 +13,8 @@ use super::ImportConfig;
 use super::directives::Directives;
 use super::plan::Severity::{Notice, Serious};
 use super::plan::{Plan, USERS_FILE};
-use crate::Failure;
-use crate::commands::users::{Refused, Users};
+use crate::failure::Failure;
+use crate::formats::acl::{Refused, Users};
 use crate::formats::redis_files::{Directive, acl_line, read_acl};
 
 const RANDOM: &str = "The file `password` has a random password";

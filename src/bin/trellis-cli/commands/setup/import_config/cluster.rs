@@ -9,7 +9,7 @@ use super::directives::Directives;
 use super::plan::Plan;
 use super::plan::Severity::Notice;
 use super::{USERS_FILE, leftovers, settings};
-use crate::Failure;
+use crate::failure::Failure;
 
 /// What a cluster takes over from Redis.
 #[derive(Default)]

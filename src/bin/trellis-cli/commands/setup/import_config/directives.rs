@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use trellis::config::quantity::parse_size;
 
-use crate::Failure;
+use crate::failure::Failure;
 use crate::formats::redis_files::{Directive, RedisConfig};
 
 pub(super) struct Directives {

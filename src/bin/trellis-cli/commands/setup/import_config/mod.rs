@@ -20,7 +20,7 @@ use trellis::options;
 
 use self::directives::Directives;
 use self::plan::{CONFIG_FILE, Plan, Severity};
-use crate::Failure;
+use crate::failure::Failure;
 use crate::output::terminal::{escape, line, shell_word};
 
 pub(crate) use self::cluster::{Imported, SourceLogin};

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::path::{self, Path, PathBuf};
 
-use crate::Failure;
+use crate::failure::Failure;
 use crate::formats::redis_files::Directive;
 
 pub(super) const CONFIG_FILE: &str = "trellis.toml";

@@ -9,7 +9,7 @@ use trellis::base::notify::Classes;
 use super::directives::Directives;
 use super::plan::Plan;
 use super::plan::Severity::{Notice, Serious};
-use crate::Failure;
+use crate::failure::Failure;
 
 const POLICIES: [&str; 10] = [
     "noeviction",

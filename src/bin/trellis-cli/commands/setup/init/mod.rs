@@ -7,12 +7,13 @@
 //! HOST/                                       what deploy/install.sh installs on that host
 //! ```
 
+mod files;
 mod host;
 mod next_steps;
+mod settings;
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
@@ -20,14 +21,14 @@ use toml::{Table, Value};
 use trellis::config::quantity::parse_size;
 use trellis::config::split_s3_url;
 
+use self::files::{create_dir, replace, sync_dir, write_missing};
 use self::host::Host;
 use self::next_steps::Changes;
+use self::settings::{BACKUP_DIR, PORT, SENTINEL_PORT, VOTERS, is_bucket, is_strong};
 use super::certs;
 use super::import_config::{self, Imported, USERS_FILE};
-use crate::Failure;
-use crate::commands::blobs::file_error;
 use crate::connection::options::read;
-use crate::output::file::Output;
+use crate::failure::{Failure, file_error};
 use crate::output::terminal::{escape, line, shell_word};
 
 const UNIT: &str = include_str!("../../../../../../deploy/trellis.service");
@@ -36,12 +37,6 @@ const SHARED_SETTINGS: &str = "cluster.toml";
 const HOST_SETTINGS: &str = "trellis.toml";
 /// Each host gets a copy of these. A cluster that needs no login has no password.
 const SHARED_FILES: [&str; 3] = ["ca.pem", "password", "cluster.key"];
-const PORT: i64 = 5000;
-const SENTINEL_PORT: i64 = 26_379;
-/// A new strong cluster of at least so many hosts gets so many voters, and then tolerates two failures.
-const VOTERS: u8 = 5;
-/// The unit creates this directory.
-const BACKUP_DIR: &str = "/var/lib/trellis-backups";
 
 /// Write the files of a cluster with TLS, a password and nightly backups: a folder for each host
 ///
@@ -313,46 +308,4 @@ fn scripts(settings: &Table) -> [(&'static str, String); 2] {
         ("trellis.service", UNIT.replace("ProtectHome=", &format!("{writable}ProtectHome="))),
         ("install.sh", INSTALL.into()),
     ]
-}
-
-fn is_bucket(backup_dir: &str) -> bool {
-    backup_dir.starts_with("s3://")
-}
-
-fn is_strong(settings: &Table) -> bool {
-    settings.get("mode").and_then(Value::as_str) == Some("strong")
-}
-
-/// Creates the directory and its missing parents, and syncs their entries.
-fn create_dir(path: &Path) -> Result<(), Failure> {
-    let absolute = std::path::absolute(path).map_err(|error| file_error(path, error))?;
-    let missing = absolute.ancestors().take_while(|dir| !dir.exists()).count();
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|error| file_error(path, error))?;
-    // The entry of an existing directory may be just as new.
-    for ancestor in absolute.ancestors().skip(1).take(missing.max(1)) {
-        sync_dir(ancestor)?;
-    }
-    Ok(())
-}
-
-/// Makes the directory's entries durable. Each file's content is synced when it is written.
-fn sync_dir(path: &Path) -> Result<(), Failure> {
-    match File::open(path) {
-        // A directory may be writable without being readable.
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
-        opened => opened.and_then(|dir| dir.sync_all()).map_err(|error| file_error(path, error)),
-    }
-}
-
-/// Returns false if the file exists.
-fn write_missing(path: &Path, content: &[u8]) -> Result<bool, Failure> {
-    if path.exists() {
-        return Ok(false);
-    }
-    certs::write_new(path, content, 0o600).map(|()| true).map_err(|error| file_error(path, error))
-}
-
-fn replace(path: &Path, text: &str) -> Result<(), Failure> {
-    let write = |output: Output| output.file().write_all(text.as_bytes()).and_then(|()| output.commit());
-    Output::open(path).and_then(write).map_err(|error| file_error(path, error))
 }

@@ -2,8 +2,9 @@
 
 use toml::{Table, Value};
 
+use super::Init;
 use super::host::Host;
-use super::{BACKUP_DIR, Init, PORT, is_bucket, is_strong};
+use super::settings::{BACKUP_DIR, PORT, is_bucket, is_strong};
 use crate::commands::setup::import_config::{Imported, SourceLogin, USERS_FILE};
 use crate::output::terminal::shell_word;
 

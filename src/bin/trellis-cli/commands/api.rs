@@ -1,0 +1,50 @@
+//! Sends a request of the HTTP API and prints its reply, for jobs, routes, hooks and keyspaces.
+
+use serde::de::DeserializeOwned;
+use serde_json::Value as Json;
+use serde_json::value::RawValue;
+
+use trellis::client::scheduler::{Response, target};
+
+use crate::connection::admin::parse;
+use crate::connection::cluster::Cluster;
+use crate::failure::Failure;
+use crate::output::records;
+use crate::output::terminal::{line, report};
+
+/// Formats any reply as `text`.
+pub(crate) fn word(text: &'static str) -> impl FnOnce(Box<RawValue>) -> String {
+    move |_| text.into()
+}
+
+impl Cluster {
+    pub(crate) async fn print_record(&self, path: &[&str]) -> Result<(), Failure> {
+        self.print_reply("GET", path, "", |record: Box<RawValue>| records::record(&record)).await
+    }
+
+    /// Sends a request and prints its reply, as JSON or through `text`.
+    pub(crate) async fn print_reply<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        path: &[&str],
+        body: &str,
+        text: impl FnOnce(T) -> String,
+    ) -> Result<(), Failure> {
+        self.print_response(method, &self.request(method, &target(path, &Json::Null), body).await?, text)
+    }
+
+    pub(crate) fn print_response<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        response: &Response,
+        text: impl FnOnce(T) -> String,
+    ) -> Result<(), Failure> {
+        let reply = parse(response)?;
+        if let ("PUT", Ok(Json::String(warning))) =
+            (method, parse::<Json>(response).map(|mut body| body["warning"].take()))
+        {
+            report(format_args!("warning: {warning}"));
+        }
+        line(&if self.json { records::json(&response.body) } else { text(reply) })
+    }
+}
