@@ -19,12 +19,17 @@ fn re_exports(parent: &[&str], sources: &[Source]) -> BTreeMap<String, String> {
     public.filter_map(ends).collect()
 }
 
-/// Returns the item of `parent` that `path` names when written in `scope`. All are module paths below the crate root.
+/// The number of leading modules in `scope` that `crate` stands for. Each program in `src/bin` is a crate of its own.
+fn crate_root_len(scope: &[&str]) -> usize {
+    if scope.starts_with(&["bin"]) { 2 } else { 0 }
+}
+
+/// Returns the item of `parent` that `path` names when written in `scope`. Both are module paths below `src`.
 fn resolve<'a>(parent: &[&'a str], scope: &[&'a str], path: &'a str) -> Option<&'a str> {
     let mut resolved = scope.to_vec();
     for segment in path.split("::") {
         match segment {
-            "crate" => resolved.clear(),
+            "crate" => resolved.truncate(crate_root_len(scope)),
             "super" => _ = resolved.pop(),
             "self" => {}
             name => resolved.push(name),
@@ -34,7 +39,12 @@ fn resolve<'a>(parent: &[&'a str], scope: &[&'a str], path: &'a str) -> Option<&
 }
 
 fn modules(path: &str) -> Vec<&str> {
-    path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').skip(1).collect()
+    let mut modules: Vec<_> = path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').skip(1).collect();
+    // A program's `main.rs` is the parent of the files beside it.
+    if matches!(modules[..], ["bin", _, "main"]) {
+        modules.pop();
+    }
+    modules
 }
 
 /// Collects imports and qualified paths between the children of `folder`, except those of tests and deprecated aliases.
@@ -94,7 +104,9 @@ fn no_import_cycle_is_new() {
     assert!(new.is_empty(), "imports in a cycle:\n{}", new.join("\n"));
     let gone: Vec<_> = known.iter().filter(|import| !found.contains_key(import)).collect();
     assert!(gone.is_empty(), "remove these from known_cycles.txt: {gone:?}");
-    for folder in ["src/storage/", "src/commands/", "src/actors/strong/", "src/actors/router/", "src/admin/"] {
+    for folder in
+        ["src/storage/", "src/commands/", "src/actors/strong/", "src/actors/router/", "src/admin/", "src/bin/"]
+    {
         assert!(!known.iter().any(|(from, _)| from.starts_with(folder)), "{folder} may have no cycle");
     }
 }
@@ -135,5 +147,25 @@ fn import_cycles_are_detected() {
             Source::new("src/actors/c/inner.rs", text),
         ];
         assert_eq!(violations("src/actors", &sources).len(), expected, "{text}");
+    }
+}
+
+#[test]
+fn a_program_is_a_crate_root() {
+    for (text, expected) in [
+        ("use crate::a::A;", 2),
+        ("fn f() { crate::a::f() }", 2),
+        ("use super::super::a::A;", 2),
+        ("use crate::A;", 2),
+        ("use trellis::a::A;", 0),
+    ] {
+        let sources = [
+            Source::new("src/bin/tool/main.rs", "pub(crate) use self::a::A;"),
+            Source::new("src/bin/tool/a.rs", "use crate::b::B;"),
+            Source::new("src/bin/tool/b/inner.rs", text),
+            Source::new("src/a.rs", "use crate::bin::B;"),
+        ];
+        assert_eq!(violations("src/bin/tool", &sources).len(), expected, "{text}");
+        assert!(violations("src", &sources).is_empty(), "{text}");
     }
 }

@@ -1,6 +1,7 @@
 //! Command-line arguments of `trellis-cli`.
 
 use std::ffi::OsString;
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -23,8 +24,9 @@ use crate::commands::migrate::Migrate;
 use crate::commands::redis::bulk::BulkOptions;
 use crate::commands::scheduler::arguments::{HookFields, JobCommand, Manage, RouteFields};
 use crate::commands::users::UsersCommand;
-use crate::connection::options::ConnectOptions;
+use crate::connection::options::{ConnectOptions, GlobalOptions};
 use crate::formats::file_format::FileFormat;
+use crate::output::replies::Style;
 
 /// Command-line client for Trellis. Any node serves any key.
 #[derive(Debug, Parser)]
@@ -54,6 +56,28 @@ pub(crate) struct Arguments {
     pub(crate) connect: ConnectOptions,
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
+}
+
+impl Arguments {
+    pub(crate) fn global(&self) -> GlobalOptions<'_> {
+        GlobalOptions {
+            connect: &self.connect,
+            cluster_name: self.cluster_name.as_ref(),
+            consistency: self.consistency,
+            json: self.json,
+        }
+    }
+
+    /// How to print the reply of a Redis command.
+    pub(crate) fn style(&self) -> Style {
+        if self.json {
+            Style::Json
+        } else if self.no_raw || io::stdout().is_terminal() && !self.raw {
+            Style::Typed
+        } else {
+            Style::Raw
+        }
+    }
 }
 
 const AFTER_HELP: &str = "COMMAND can also be any Redis command, such as `set greeting hello`; its options come before it.\n\

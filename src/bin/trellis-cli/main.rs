@@ -1,5 +1,19 @@
 //! The command-line client.
 //!
+//! Imports go down this table, or to the right within a row.
+//!
+//! | Modules | Job |
+//! | --- | --- |
+//! | `prompt`, `offline`, `dispatch` | Choose the command to run: at the prompt, without a node, or with one |
+//! | `invocation`, `arguments` | Parse the command line |
+//! | `commands` | A folder for each group of commands |
+//! | `scan` | Reads all keys of a cluster, for backup and export |
+//! | `archive` | The files of a backup, in a directory or in S3 |
+//! | `output`, `input` | The terminal, tables, progress bars and output files |
+//! | `formats` | JSON lines, and the configuration and ACL files of Redis |
+//! | `connection` | Addresses, logins, requests and typed errors |
+//! | `failure` | The error that every command returns |
+//!
 //! Exit codes: 0 success, 1 request failed or key not found, 2 usage error, 3 node unreachable.
 
 mod archive;
@@ -47,7 +61,10 @@ fn main() -> ExitCode {
 fn run_online(arguments: arguments::Arguments) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match arguments.command {
-        _ if arguments.bulk.is_used() => runtime.block_on(bulk::run(&arguments)),
+        Some(_) if arguments.bulk.is_used() => Err(Failure::Usage("--scan and --pipe take no command".into())),
+        None if arguments.bulk.is_used() => {
+            runtime.block_on(bulk::run(arguments.global(), arguments.style(), &arguments.bulk))
+        }
         Some(_) => runtime.block_on(dispatch::run(arguments)),
         None => prompt::run(runtime, &arguments),
     }

@@ -1,12 +1,14 @@
-//! Commands that need no node.
+//! Parses and dispatches the commands that need no node.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
-use trellis::options::parse_redacted;
+use trellis::options::dev::DevCommand;
+use trellis::options::{self, parse_redacted};
 
+use crate::arguments::Arguments;
 use crate::commands::backup::disk::Disk;
 use crate::commands::keys::history::{self, Trust};
 use crate::commands::keys::signing::SigningKey;
@@ -102,10 +104,12 @@ impl Offline {
         match self.command {
             Command::Init(init) => init.run(),
             Command::Certs(certs) => certs.run(),
-            Command::Completions { shell, server } => manuals::completions(shell, server),
+            Command::Completions { shell, server } => {
+                manuals::completions(shell, if server { server_definition() } else { client_definition() })
+            }
             Command::Disk(command) => command.run(),
             Command::ImportConfig(command) => command.run(),
-            Command::Man { dir } => manuals::man_pages(&dir),
+            Command::Man { dir } => manuals::man_pages(&dir, [server_definition(), client_definition()]),
             Command::Keygen { file, show } => {
                 let key = if show { SigningKey::read(&file) } else { SigningKey::create(&file) };
                 line(&key?.public_key().to_string())
@@ -114,4 +118,17 @@ impl Offline {
             Command::User { name, right, keys } => entry::print(&name, &right.to_ascii_lowercase(), keys),
         }
     }
+}
+
+/// The online and offline commands together.
+fn client_definition() -> clap::Command {
+    let online = Arguments::command();
+    let offline = Offline::command();
+    let others = offline.get_subcommands().filter(|command| online.find_subcommand(command.get_name()).is_none());
+    online.clone().subcommands(others.cloned())
+}
+
+fn server_definition() -> clap::Command {
+    let init = Offline::command().find_subcommand("init").cloned();
+    options::command().subcommand(DevCommand::command().name("dev")).subcommands(init)
 }

@@ -17,34 +17,31 @@ pub(crate) fn word(text: &'static str) -> impl FnOnce(Box<RawValue>) -> String {
     move |_| text.into()
 }
 
-impl Cluster {
-    pub(crate) async fn print_record(&self, path: &[&str]) -> Result<(), Failure> {
-        self.print_reply("GET", path, "", |record: Box<RawValue>| records::record(&record)).await
-    }
+pub(crate) async fn print_record(cluster: &Cluster, path: &[&str]) -> Result<(), Failure> {
+    print_reply(cluster, "GET", path, "", |record: Box<RawValue>| records::record(&record)).await
+}
 
-    /// Sends a request and prints its reply, as JSON or through `text`.
-    pub(crate) async fn print_reply<T: DeserializeOwned>(
-        &self,
-        method: &str,
-        path: &[&str],
-        body: &str,
-        text: impl FnOnce(T) -> String,
-    ) -> Result<(), Failure> {
-        self.print_response(method, &self.request(method, &target(path, &Json::Null), body).await?, text)
-    }
+/// Sends a request and prints its reply, as JSON or through `text`.
+pub(crate) async fn print_reply<T: DeserializeOwned>(
+    cluster: &Cluster,
+    method: &str,
+    path: &[&str],
+    body: &str,
+    text: impl FnOnce(T) -> String,
+) -> Result<(), Failure> {
+    print_response(cluster, method, &cluster.request(method, &target(path, &Json::Null), body).await?, text)
+}
 
-    pub(crate) fn print_response<T: DeserializeOwned>(
-        &self,
-        method: &str,
-        response: &Response,
-        text: impl FnOnce(T) -> String,
-    ) -> Result<(), Failure> {
-        let reply = parse(response)?;
-        if let ("PUT", Ok(Json::String(warning))) =
-            (method, parse::<Json>(response).map(|mut body| body["warning"].take()))
-        {
-            report(format_args!("warning: {warning}"));
-        }
-        line(&if self.json { records::json(&response.body) } else { text(reply) })
+pub(crate) fn print_response<T: DeserializeOwned>(
+    cluster: &Cluster,
+    method: &str,
+    response: &Response,
+    text: impl FnOnce(T) -> String,
+) -> Result<(), Failure> {
+    let reply = parse(response)?;
+    if let ("PUT", Ok(Json::String(warning))) = (method, parse::<Json>(response).map(|mut body| body["warning"].take()))
+    {
+        report(format_args!("warning: {warning}"));
     }
+    line(&if cluster.json { records::json(&response.body) } else { text(reply) })
 }

@@ -12,8 +12,8 @@ use trellis::client::{Applied, Client, Error, ErrorKind, Options, Request, TIMEO
 use trellis::commands::access::NOAUTH;
 use trellis::protocol::native::OTHER_CLUSTER;
 
+use super::options::GlobalOptions;
 use super::resp::{Endpoint, args, text};
-use crate::arguments::Arguments;
 use crate::failure::Failure;
 
 /// Follows the error for a missing login.
@@ -35,18 +35,22 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) async fn connect(arguments: &Arguments) -> Result<Self, Failure> {
-        let (endpoint, database) = arguments.connect.resolve()?;
-        Self::connect_to(arguments, endpoint, database).await
+    pub(crate) async fn connect(global: GlobalOptions<'_>) -> Result<Self, Failure> {
+        let (endpoint, database) = global.connect.resolve()?;
+        Self::connect_to(global, endpoint, database).await
     }
 
-    pub(crate) async fn connect_to(arguments: &Arguments, endpoint: Endpoint, database: u8) -> Result<Self, Failure> {
+    pub(crate) async fn connect_to(
+        global: GlobalOptions<'_>,
+        endpoint: Endpoint,
+        database: u8,
+    ) -> Result<Self, Failure> {
         let server = endpoint.server.clone();
         let mut options = Options::default().timeout(TIMEOUT_MAX);
-        if let Some(name) = &arguments.cluster_name {
+        if let Some(name) = global.cluster_name {
             options = options.cluster_name(name.clone());
         }
-        if let Some(level) = arguments.consistency {
+        if let Some(level) = global.consistency {
             options = options.consistency(level);
         }
         if let Some((user, password)) = &endpoint.login {
@@ -58,7 +62,7 @@ impl Cluster {
 
         let password = endpoint.login.as_ref().map(|(_, password)| password.as_str());
         let mut connected = options.clone().connect([&server]).await;
-        if let (None, Some(name)) = (&arguments.cluster_name, connected.as_ref().err().and_then(actual_name)) {
+        if let (None, Some(name)) = (global.cluster_name, connected.as_ref().err().and_then(actual_name)) {
             connected = options.cluster_name(name).connect([&server]).await;
         }
 
@@ -67,7 +71,7 @@ impl Cluster {
             return Err(Failure::Unreachable(format!("{server} is a Sentinel port: {advice}")));
         }
         let client = connected.map_err(|error| not_connected(&server, &error, password))?;
-        Ok(Self { client, server, level: arguments.consistency, json: arguments.json, database, endpoint })
+        Ok(Self { client, server, level: global.consistency, json: global.json, database, endpoint })
     }
 
     /// Applies the selected consistency level, which can differ for each line at the prompt.

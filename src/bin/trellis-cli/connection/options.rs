@@ -4,6 +4,8 @@ use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
 use trellis::base::database::DATABASES;
+use trellis::base::id::ClusterName;
+use trellis::base::level::Level;
 use trellis::config::secrets::TlsTexts;
 use trellis::net::tls::TlsClientConfig;
 use trellis::net::{Connector, Net};
@@ -66,6 +68,15 @@ pub(crate) struct ConnectOptions {
     /// Cluster mode of redis-cli, which Trellis does not need
     #[arg(short = 'c', hide = true)]
     cluster_mode: bool,
+}
+
+/// The options that apply to every command that connects.
+#[derive(Clone, Copy)]
+pub(crate) struct GlobalOptions<'a> {
+    pub(crate) connect: &'a ConnectOptions,
+    pub(crate) cluster_name: Option<&'a ClusterName>,
+    pub(crate) consistency: Option<Level>,
+    pub(crate) json: bool,
 }
 
 /// Returns an environment variable, unless it is unset or empty.

@@ -8,6 +8,15 @@ use trellis::client::Value;
 
 use crate::formats::lines::json_of;
 
+#[derive(Clone, Copy)]
+pub(crate) enum Style {
+    Json,
+    /// With quotes and types, as on a terminal.
+    Typed,
+    /// For scripts.
+    Raw,
+}
+
 /// Formats a reply as text, without a final newline.
 pub(crate) fn show(reply: &Value) -> String {
     let mut out = String::new();

@@ -27,8 +27,8 @@ use crate::arguments::{Arguments, Command};
 use crate::commands::blobs::BlobCommand;
 use crate::commands::scheduler::arguments::JobCommand;
 use crate::failure::Failure;
-use crate::invocation;
 use crate::output::terminal::{self, line};
+use crate::{dispatch, invocation};
 
 /// Lines of history kept.
 const HISTORY_LINES_MAX: usize = 1000;
@@ -38,7 +38,7 @@ const HISTORY_LINES_MAX: usize = 1000;
 /// # Errors
 /// The initial connection or terminal I/O fails, or the connection breaks while the input is not a terminal.
 pub(crate) fn run(runtime: Runtime, arguments: &Arguments) -> Result<(), Failure> {
-    let session = runtime.block_on(Session::open(arguments))?;
+    let session = runtime.block_on(Session::open(arguments.global()))?;
     let handle = runtime.handle().clone();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let driver = std::thread::spawn(move || runtime.block_on(async { stopped.await.is_ok() }));
@@ -185,7 +185,7 @@ async fn built_in(session: &mut Session<'_>, args: Vec<Bytes>) -> Result<(), Fai
         return Err(Failure::Usage("cannot read a blob from standard input at the prompt".into()));
     }
 
-    Box::pin(cluster.execute(command, None)).await
+    Box::pin(dispatch::execute(&cluster, command, None)).await
 }
 
 #[cfg(test)]

@@ -8,9 +8,9 @@ use trellis::base::user::DEFAULT_USER;
 use trellis::client::{Client, Value};
 use trellis::config::redact;
 
-use crate::arguments::Arguments;
 use crate::commands::redis::command::STREAMING;
 use crate::connection::cluster::Cluster;
+use crate::connection::options::GlobalOptions;
 use crate::connection::resp::{Args, Connection, Endpoint, args};
 use crate::failure::Failure;
 use crate::output::replies::{json, show};
@@ -19,7 +19,7 @@ use crate::output::terminal::{line, report};
 const LOST: &str = "EXECABORT the transaction was lost with its connection; EXEC or DISCARD ends it";
 
 pub(super) struct Session<'a> {
-    arguments: &'a Arguments,
+    global: GlobalOptions<'a>,
     /// Has the current login.
     endpoint: Endpoint,
     database: u8,
@@ -49,19 +49,12 @@ fn login_of(name: &str, args: &[Bytes]) -> Option<(String, String)> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) async fn open(arguments: &'a Arguments) -> Result<Self, Failure> {
-        let (endpoint, database) = arguments.connect.resolve()?;
-        let mut session = Self {
-            arguments,
-            endpoint,
-            database,
-            connection: None,
-            transaction: None,
-            is_watching: false,
-            cluster: None,
-        };
+    pub(super) async fn open(global: GlobalOptions<'a>) -> Result<Self, Failure> {
+        let (endpoint, database) = global.connect.resolve()?;
+        let mut session =
+            Self { global, endpoint, database, connection: None, transaction: None, is_watching: false, cluster: None };
 
-        if arguments.cluster_name.is_some() {
+        if global.cluster_name.is_some() {
             // Only the native protocol checks the name.
             session.cluster().await?;
         }
@@ -84,7 +77,7 @@ impl<'a> Session<'a> {
         if self.database != 0 {
             connection.call(args!["SELECT", self.database.to_string()]).await?;
         }
-        if let Some(level) = self.arguments.consistency {
+        if let Some(level) = self.global.consistency {
             connection.call(args!["TRELLIS", "CONSISTENCY", level.to_string()]).await?;
         }
         Ok(connection)
@@ -93,7 +86,7 @@ impl<'a> Session<'a> {
     pub(super) async fn cluster(&mut self) -> Result<Cluster, Failure> {
         let cluster = match self.cluster.take() {
             Some(cluster) => cluster,
-            None => Cluster::connect_to(self.arguments, self.endpoint.clone(), 0).await?,
+            None => Cluster::connect_to(self.global, self.endpoint.clone(), 0).await?,
         };
         Ok(Cluster { database: self.database, ..self.cluster.insert(cluster).clone() })
     }
@@ -197,6 +190,6 @@ impl<'a> Session<'a> {
             }
             reply => reply,
         };
-        line(&if self.arguments.json { json(reply).to_string() } else { show(reply) })
+        line(&if self.global.json { json(reply).to_string() } else { show(reply) })
     }
 }

@@ -16,7 +16,7 @@ use super::summary::Counts;
 use crate::archive::blocking;
 use crate::archive::folder::{Folder, blob_name, path_error};
 use crate::archive::writer::Writer;
-use crate::commands::blobs::transfer::Checksum;
+use crate::commands::blobs::transfer::{self, Checksum};
 use crate::connection::cluster::Cluster;
 use crate::connection::retry::with_retries;
 use crate::failure::{Failure, file_error};
@@ -41,7 +41,7 @@ pub(super) async fn save(cluster: &Cluster, mut to: Writer, counts: &mut Counts)
         let folder = to.folder();
         match copy(cluster, blob, to.folder()).await {
             // The blob was deleted after it was listed.
-            Err(_) if cluster.find_blob(blob.hash).await?.is_none() => {
+            Err(_) if transfer::find_blob(cluster, blob.hash).await?.is_none() => {
                 blocking(move || folder.remove(&blob_name(blob.hash))).await?;
                 continue;
             }
@@ -95,7 +95,7 @@ pub(super) async fn restore(cluster: &Cluster, from: Arc<dyn Folder>, hashes: &[
         let content = StreamReader::new(Box::pin(parts.fuse()));
         let sent = cluster.client.send_upload(&upload, content, |bytes| progress.step(bytes)).await;
         progress.finish();
-        sent.map_err(|error| cluster.transfer_failure(&path, error))?;
+        sent.map_err(|error| transfer::transfer_failure(cluster, &path, error))?;
     }
     Ok(())
 }

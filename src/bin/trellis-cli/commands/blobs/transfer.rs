@@ -47,15 +47,13 @@ impl Checksum {
     }
 }
 
-impl Cluster {
-    pub(crate) async fn find_blob(&self, hash: BlobHash) -> Result<Option<Blob>, Failure> {
-        self.client.stat_blob(hash).await.map_err(|error| self.failure(&error))
-    }
+pub(crate) async fn find_blob(cluster: &Cluster, hash: BlobHash) -> Result<Option<Blob>, Failure> {
+    cluster.client.stat_blob(hash).await.map_err(|error| cluster.failure(&error))
+}
 
-    pub(crate) fn transfer_failure(&self, path: &Path, error: TransferError) -> Failure {
-        match error {
-            TransferError::Request(error) => self.failure(&error),
-            error => file_error(path, error),
-        }
+pub(crate) fn transfer_failure(cluster: &Cluster, path: &Path, error: TransferError) -> Failure {
+    match error {
+        TransferError::Request(error) => cluster.failure(&error),
+        error => file_error(path, error),
     }
 }

@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 
 use trellis::client::scheduler::{Response, target};
 
-use crate::commands::api::word;
+use crate::commands::api::{self, word};
 use crate::connection::admin::parse;
 use crate::connection::cluster::Cluster;
 use crate::failure::Failure;
@@ -95,60 +95,58 @@ struct List {
     keyspaces: Vec<Box<RawValue>>,
 }
 
-impl Cluster {
-    pub(crate) async fn keyspace(&self, command: KeyspaceCommand) -> Result<(), Failure> {
-        match command {
-            KeyspaceCommand::Create(rule) => {
-                let mut body = json!({
-                    "db": rule.db,
-                    "prefix": rule.prefix,
-                    "mode": rule.mode,
-                    "consistency": self.level.map(|level| level.to_string()),
-                    "evict": rule.evict,
-                    "immutable": rule.immutable,
-                    "shards": rule.shards,
-                    "history": rule.history_keep.map(|keep| json!(keep)).or(rule.history.then_some(Json::Bool(true))),
-                    "signers": rule.signer,
-                });
-                if rule.convert {
-                    // Older nodes do not know this field.
-                    body["convert"] = true.into();
-                    let response = self.convert(&rule.name, &body, || report("still converting")).await?;
-                    return self.print_response("PUT", &response, word("OK"));
-                }
-                self.print_reply("PUT", &["keyspaces", &rule.name], &body.to_string(), word("OK")).await
+pub(crate) async fn run(cluster: &Cluster, command: KeyspaceCommand) -> Result<(), Failure> {
+    match command {
+        KeyspaceCommand::Create(rule) => {
+            let mut body = json!({
+                "db": rule.db,
+                "prefix": rule.prefix,
+                "mode": rule.mode,
+                "consistency": cluster.level.map(|level| level.to_string()),
+                "evict": rule.evict,
+                "immutable": rule.immutable,
+                "shards": rule.shards,
+                "history": rule.history_keep.map(|keep| json!(keep)).or(rule.history.then_some(Json::Bool(true))),
+                "signers": rule.signer,
+            });
+            if rule.convert {
+                // Older nodes do not know this field.
+                body["convert"] = true.into();
+                let response = convert(cluster, &rule.name, &body, || report("still converting")).await?;
+                return api::print_response(cluster, "PUT", &response, word("OK"));
             }
-            KeyspaceCommand::List => {
-                let table = |list: List| records::table("keyspaces", &list.keyspaces);
-                self.print_reply("GET", &["keyspaces"], "", table).await
+            api::print_reply(cluster, "PUT", &["keyspaces", &rule.name], &body.to_string(), word("OK")).await
+        }
+        KeyspaceCommand::List => {
+            let table = |list: List| records::table("keyspaces", &list.keyspaces);
+            api::print_reply(cluster, "GET", &["keyspaces"], "", table).await
+        }
+        KeyspaceCommand::Get { name } => api::print_record(cluster, &["keyspaces", &name]).await,
+        KeyspaceCommand::Recover { name, empty, yes } => {
+            if !yes {
+                confirm(RECOVERY_QUESTION, &name)?;
             }
-            KeyspaceCommand::Get { name } => self.print_record(&["keyspaces", &name]).await,
-            KeyspaceCommand::Recover { name, empty, yes } => {
-                if !yes {
-                    confirm(RECOVERY_QUESTION, &name)?;
-                }
 
-                let target = target(&["keyspaces", &name, "recover"], &json!({ "empty": empty }));
-                let reply: Json = parse(&self.request("POST", &target, "").await?)?;
-                line(&if self.json { reply.to_string() } else { recovered(&reply) })
-            }
-            KeyspaceCommand::Drop { name, force } => {
-                let target = target(&["keyspaces", &name], &json!({ "force": force }));
-                let reply: Box<RawValue> = parse(&self.request("DELETE", &target, "").await?)?;
-                line(if self.json { reply.get() } else { "dropped" })
-            }
+            let target = target(&["keyspaces", &name, "recover"], &json!({ "empty": empty }));
+            let reply: Json = parse(&cluster.request("POST", &target, "").await?)?;
+            line(&if cluster.json { reply.to_string() } else { recovered(&reply) })
+        }
+        KeyspaceCommand::Drop { name, force } => {
+            let target = target(&["keyspaces", &name], &json!({ "force": force }));
+            let reply: Box<RawValue> = parse(&cluster.request("DELETE", &target, "").await?)?;
+            line(if cluster.json { reply.get() } else { "dropped" })
         }
     }
+}
 
-    /// Starts a conversion, and repeats the request while it times out. A repeated request waits for the first.
-    pub(crate) async fn convert(&self, name: &str, body: &Json, on_timeout: fn()) -> Result<Response, Failure> {
-        let target = target(&["keyspaces", name], &Json::Null);
-        let body = body.to_string();
-        loop {
-            match self.client.json_request(Some(&self.server), "PUT", &target, &body).await {
-                Err(error) if error.is_client_timeout() => on_timeout(),
-                result => return result.map_err(|error| self.failure(&error)),
-            }
+/// Starts a conversion, and repeats the request while it times out. A repeated request waits for the first.
+pub(crate) async fn convert(cluster: &Cluster, name: &str, body: &Json, on_timeout: fn()) -> Result<Response, Failure> {
+    let target = target(&["keyspaces", name], &Json::Null);
+    let body = body.to_string();
+    loop {
+        match cluster.client.json_request(Some(&cluster.server), "PUT", &target, &body).await {
+            Err(error) if error.is_client_timeout() => on_timeout(),
+            result => return result.map_err(|error| cluster.failure(&error)),
         }
     }
 }

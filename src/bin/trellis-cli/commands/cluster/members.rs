@@ -1,4 +1,4 @@
-//! Membership commands: `forget`, `leave`, `share` and `plan`.
+//! Membership commands: `form`, `forget`, `leave`, `share` and `plan`.
 
 use std::time::Duration;
 
@@ -78,6 +78,12 @@ fn zone(text: &str) -> Result<String, String> {
         "-" => Ok(String::new()),
         text => text.parse::<Zone>().map(String::from).map_err(|error| error.to_string()),
     }
+}
+
+/// Forms a cluster without the seeds that have not answered.
+pub(crate) async fn form(cluster: &Cluster) -> Result<(), Failure> {
+    let page = cluster.admin_ok(b"POST v1/cluster/form").await?;
+    line(&if cluster.json { page.to_string() } else { "formed".into() })
 }
 
 /// Takes a dead member out of the ring.

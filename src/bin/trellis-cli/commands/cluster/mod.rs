@@ -4,5 +4,5 @@ pub(crate) mod keyspace;
 pub(crate) mod members;
 pub(crate) mod mode;
 pub(crate) mod settings;
-mod status;
+pub(crate) mod status;
 mod tables;

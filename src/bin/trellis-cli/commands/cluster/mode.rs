@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use trellis::client::scheduler::target;
 
+use super::keyspace;
 use crate::connection::admin::parse;
 use crate::connection::cluster::Cluster;
 use crate::failure::Failure;
@@ -35,68 +36,64 @@ pub(crate) struct ModeCommand {
     yes: bool,
 }
 
-impl Cluster {
-    pub(crate) async fn mode(&self, command: ModeCommand) -> Result<(), Failure> {
-        // Older releases have only one mode.
-        let mut mode = self.admin_ok(b"v1/status").await?["mode"].as_str().unwrap_or("lww").to_owned();
-        if let Some(new) = command.mode.filter(|new| *new != mode) {
-            self.convert_to_strong(command.yes).await?;
-            mode = new;
-        }
-        line(&if self.json { json!({ "mode": mode }).to_string() } else { mode })
+pub(crate) async fn run(cluster: &Cluster, command: ModeCommand) -> Result<(), Failure> {
+    // Older releases have only one mode.
+    let mut mode = cluster.admin_ok(b"v1/status").await?["mode"].as_str().unwrap_or("lww").to_owned();
+    if let Some(new) = command.mode.filter(|new| *new != mode) {
+        convert_to_strong(cluster, command.yes).await?;
+        mode = new;
+    }
+    line(&if cluster.json { json!({ "mode": mode }).to_string() } else { mode })
+}
+
+async fn convert_to_strong(cluster: &Cluster, is_confirmed: bool) -> Result<(), Failure> {
+    let rule = target(&["keyspaces", NAME], &Json::Null);
+    let dry_run = json!({ "mode": "strong", "convert": true, "dry_run": true }).to_string();
+    let plan: Json = parse(&cluster.request("PUT", &rule, &dry_run).await?)?;
+    for change in changes(&plan).iter() {
+        report(change);
+    }
+    if !is_confirmed {
+        confirm("type `strong` to continue", "strong")?;
     }
 
-    async fn convert_to_strong(&self, is_confirmed: bool) -> Result<(), Failure> {
-        let rule = target(&["keyspaces", NAME], &Json::Null);
-        let dry_run = json!({ "mode": "strong", "convert": true, "dry_run": true }).to_string();
-        let plan: Json = parse(&self.request("PUT", &rule, &dry_run).await?)?;
-        for change in changes(&plan).iter() {
-            report(change);
-        }
-        if !is_confirmed {
-            confirm("type `strong` to continue", "strong")?;
-        }
-
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        let mut terminate = signal(SignalKind::terminate())?;
-        let progress = Progress::of("copied", None, false);
-        let body = json!({ "mode": "strong", "convert": true });
-        let is_cancelled = Cell::new(false);
-        let cancel = async {
-            select(pin!(interrupt.recv()), pin!(terminate.recv())).await;
-            is_cancelled.set(true);
-            progress.print("cancelling; unless it is too late, the cluster stays in lww mode with all its keys");
-            // The rule may not exist yet. The conversion's own reply tells the outcome.
-            loop {
-                let _ = self.request("DELETE", &rule, "").await;
-                sleep(PROGRESS_EVERY / 10).await;
-            }
-        };
-
-        let response = tokio::select! {
-            biased;
-            response = self.convert(NAME, &body, || ()) => response,
-            never = self.show_progress(&rule, &plan["keys"], &progress) => never,
-            never = cancel => never,
-        };
-        progress.finish();
-
-        match response {
-            Err(Failure::Request(_)) if is_cancelled.get() => {
-                Err(Failure::Request("the conversion was cancelled".into()))
-            }
-            response => parse::<Json>(&response?).map(drop),
-        }
-    }
-
-    async fn show_progress(&self, rule: &str, total: &Json, progress: &Progress) -> ! {
-        progress.status(format!("copying about {total} keys"));
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let progress = Progress::of("copied", None, false);
+    let body = json!({ "mode": "strong", "convert": true });
+    let is_cancelled = Cell::new(false);
+    let cancel = async {
+        select(pin!(interrupt.recv()), pin!(terminate.recv())).await;
+        is_cancelled.set(true);
+        progress.print("cancelling; unless it is too late, the cluster stays in lww mode with all its keys");
+        // The rule may not exist yet. The conversion's own reply tells the outcome.
         loop {
-            sleep(PROGRESS_EVERY).await;
-            let page = self.request("GET", rule, "").await.and_then(|body| parse::<Json>(&body));
-            if let Some(copied) = page.ok().and_then(|page| page["copied_keys"].as_u64()) {
-                progress.status(format!("copied {copied} of about {total} keys"));
-            }
+            let _ = cluster.request("DELETE", &rule, "").await;
+            sleep(PROGRESS_EVERY / 10).await;
+        }
+    };
+
+    let response = tokio::select! {
+        biased;
+        response = keyspace::convert(cluster, NAME, &body, || ()) => response,
+        never = show_progress(cluster, &rule, &plan["keys"], &progress) => never,
+        never = cancel => never,
+    };
+    progress.finish();
+
+    match response {
+        Err(Failure::Request(_)) if is_cancelled.get() => Err(Failure::Request("the conversion was cancelled".into())),
+        response => parse::<Json>(&response?).map(drop),
+    }
+}
+
+async fn show_progress(cluster: &Cluster, rule: &str, total: &Json, progress: &Progress) -> ! {
+    progress.status(format!("copying about {total} keys"));
+    loop {
+        sleep(PROGRESS_EVERY).await;
+        let page = cluster.request("GET", rule, "").await.and_then(|body| parse::<Json>(&body));
+        if let Some(copied) = page.ok().and_then(|page| page["copied_keys"].as_u64()) {
+            progress.status(format!("copied {copied} of about {total} keys"));
         }
     }
 }

@@ -16,12 +16,9 @@ pub(crate) enum SettingsCommand {
     },
 }
 
-impl Cluster {
-    pub(crate) async fn settings(&self, command: Option<SettingsCommand>) -> Result<(), Failure> {
-        let reset = command.map(|SettingsCommand::Reset { name }| name.to_ascii_lowercase());
-        let request =
-            reset.as_ref().map_or_else(|| "v1/settings".into(), |name| format!("POST v1/settings/{name}/reset"));
-        let page = self.admin_ok(request.as_bytes()).await?;
-        line(&if self.json { page.to_string() } else { tables::settings(&page, reset.as_deref()) })
-    }
+pub(crate) async fn run(cluster: &Cluster, command: Option<SettingsCommand>) -> Result<(), Failure> {
+    let reset = command.map(|SettingsCommand::Reset { name }| name.to_ascii_lowercase());
+    let request = reset.as_ref().map_or_else(|| "v1/settings".into(), |name| format!("POST v1/settings/{name}/reset"));
+    let page = cluster.admin_ok(request.as_bytes()).await?;
+    line(&if cluster.json { page.to_string() } else { tables::settings(&page, reset.as_deref()) })
 }

@@ -16,77 +16,76 @@ use crate::failure::Failure;
 use crate::formats::lines;
 use crate::output::terminal::{self, line};
 
-impl Cluster {
-    pub(crate) async fn put(
-        &self,
-        key: &[u8],
-        value: Vec<u8>,
-        ttl: Option<Duration>,
-        if_absent: bool,
-    ) -> Result<(), Failure> {
-        let mut set = self.client.set(stored_key(self.database, key), value);
-        if let Some(level) = self.level {
-            set = set.consistency(level);
-        }
-        if let Some(ttl) = ttl {
-            set = set.ttl(ttl);
-        }
-        if if_absent {
-            set = set.if_absent();
-        }
-
-        match set.await.map_err(|error| self.failure(&error))? {
-            stored if self.json => self.answer(&json!({ "stored": stored }), stored),
-            true => line("OK"),
-            false => Err(Failure::Request("key exists, nothing was stored".into())),
-        }
+pub(crate) async fn put(
+    cluster: &Cluster,
+    key: &[u8],
+    value: Vec<u8>,
+    ttl: Option<Duration>,
+    if_absent: bool,
+) -> Result<(), Failure> {
+    let mut set = cluster.client.set(stored_key(cluster.database, key), value);
+    if let Some(level) = cluster.level {
+        set = set.consistency(level);
+    }
+    if let Some(ttl) = ttl {
+        set = set.ttl(ttl);
+    }
+    if if_absent {
+        set = set.if_absent();
     }
 
-    pub(crate) async fn get(&self, key: &[u8], newline: bool) -> Result<(), Failure> {
-        if self.json {
-            let item = self.send(self.client.get_item(stored_key(self.database, key))).await?.ok_or_else(not_found)?;
-            return line(&lines::of_item(key, &item));
-        }
-        let value = self.send(self.client.get(stored_key(self.database, key))).await?.ok_or_else(not_found)?;
-        Ok(terminal::print(&value, newline)?)
+    match set.await.map_err(|error| cluster.failure(&error))? {
+        stored if cluster.json => answer(&json!({ "stored": stored }), stored),
+        true => line("OK"),
+        false => Err(Failure::Request("key exists, nothing was stored".into())),
+    }
+}
+
+pub(crate) async fn get(cluster: &Cluster, key: &[u8], newline: bool) -> Result<(), Failure> {
+    if cluster.json {
+        let item =
+            cluster.send(cluster.client.get_item(stored_key(cluster.database, key))).await?.ok_or_else(not_found)?;
+        return line(&lines::of_item(key, &item));
+    }
+    let value = cluster.send(cluster.client.get(stored_key(cluster.database, key))).await?.ok_or_else(not_found)?;
+    Ok(terminal::print(&value, newline)?)
+}
+
+pub(crate) async fn delete(cluster: &Cluster, key: &[u8]) -> Result<(), Failure> {
+    match cluster.send(cluster.client.delete(stored_key(cluster.database, key))).await? {
+        deleted if cluster.json => answer(&json!({ "deleted": deleted }), deleted),
+        true => line("deleted"),
+        false => Err(not_found()),
+    }
+}
+
+pub(crate) async fn keys(cluster: &Cluster, pattern: &[u8]) -> Result<(), Failure> {
+    let keys: Result<Vec<Bytes>, Error> = match cluster.database {
+        0 => cluster.client.scan(pattern).try_collect().await,
+        database => cluster.client.command([&stored_key(database, b"KEYS"), pattern]).await.map(resp::strings),
+    };
+    let mut keys = keys.map_err(|error| cluster.failure(&error))?;
+    keys.sort_unstable();
+    keys.dedup();
+
+    if cluster.json {
+        return line(&Json::from_iter(keys.iter().map(|key| lines::json_of(key))).to_string());
     }
 
-    pub(crate) async fn delete(&self, key: &[u8]) -> Result<(), Failure> {
-        match self.send(self.client.delete(stored_key(self.database, key))).await? {
-            deleted if self.json => self.answer(&json!({ "deleted": deleted }), deleted),
-            true => line("deleted"),
-            false => Err(not_found()),
-        }
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    let is_terminal = io::stdout().is_terminal();
+    for key in keys {
+        let key = if is_terminal { terminal::escape(&key).into() } else { key };
+        out.write_all(&key)?;
+        out.write_all(b"\n")?;
     }
+    Ok(out.flush()?)
+}
 
-    pub(crate) async fn keys(&self, pattern: &[u8]) -> Result<(), Failure> {
-        let keys: Result<Vec<Bytes>, Error> = match self.database {
-            0 => self.client.scan(pattern).try_collect().await,
-            database => self.client.command([&stored_key(database, b"KEYS"), pattern]).await.map(resp::strings),
-        };
-        let mut keys = keys.map_err(|error| self.failure(&error))?;
-        keys.sort_unstable();
-        keys.dedup();
-
-        if self.json {
-            return line(&Json::from_iter(keys.iter().map(|key| lines::json_of(key))).to_string());
-        }
-
-        let mut out = io::BufWriter::new(io::stdout().lock());
-        let is_terminal = io::stdout().is_terminal();
-        for key in keys {
-            let key = if is_terminal { terminal::escape(&key).into() } else { key };
-            out.write_all(&key)?;
-            out.write_all(b"\n")?;
-        }
-        Ok(out.flush()?)
-    }
-
-    /// Prints a JSON result. A negative result also sets the exit code.
-    fn answer(&self, answer: &Json, succeeded: bool) -> Result<(), Failure> {
-        line(&answer.to_string())?;
-        if succeeded { Ok(()) } else { Err(Failure::Reported) }
-    }
+/// Prints a JSON result. A negative result also sets the exit code.
+fn answer(answer: &Json, succeeded: bool) -> Result<(), Failure> {
+    line(&answer.to_string())?;
+    if succeeded { Ok(()) } else { Err(Failure::Reported) }
 }
 
 fn not_found() -> Failure {

@@ -11,40 +11,38 @@ use crate::connection::cluster::Cluster;
 use crate::failure::Failure;
 use crate::output::terminal::{escape, line};
 
-impl Cluster {
-    /// Prints the context, even of a missing key, and then the siblings.
-    pub(crate) async fn get_siblings(&self, key: &[u8], context: Option<&str>) -> Result<(), Failure> {
-        let reply = self.send(self.client.get_causal(key, context.filter(|text| !text.is_empty()))).await?;
-        if self.json {
-            let siblings: Json = reply.siblings.iter().map(describe).collect();
-            line(&json!({ "context": reply.context, "siblings": siblings }).to_string())?;
-        } else {
-            line(&reply.context)?;
-            for sibling in reply.siblings.iter() {
-                line(&escape(&sibling.value))?;
-            }
+/// Prints the context, even of a missing key, and then the siblings.
+pub(crate) async fn get_siblings(cluster: &Cluster, key: &[u8], context: Option<&str>) -> Result<(), Failure> {
+    let reply = cluster.send(cluster.client.get_causal(key, context.filter(|text| !text.is_empty()))).await?;
+    if cluster.json {
+        let siblings: Json = reply.siblings.iter().map(describe).collect();
+        line(&json!({ "context": reply.context, "siblings": siblings }).to_string())?;
+    } else {
+        line(&reply.context)?;
+        for sibling in reply.siblings.iter() {
+            line(&escape(&sibling.value))?;
         }
-
-        if reply.siblings.is_empty() { Err(Failure::Request("key not found".into())) } else { Ok(()) }
     }
 
-    /// Stores `value`, or deletes if there is none, and prints the new context.
-    pub(crate) async fn write_causal(
-        &self,
-        key: &[u8],
-        value: Option<Vec<u8>>,
-        context: &str,
-        ttl: Option<Duration>,
-    ) -> Result<(), Failure> {
-        let request = match value {
-            Some(value) => self.client.put_causal(key, value, (!context.is_empty()).then_some(context), ttl),
-            None => self.client.delete_causal(key, context),
-        };
+    if reply.siblings.is_empty() { Err(Failure::Request("key not found".into())) } else { Ok(()) }
+}
 
-        let Reply { context, count, replaced, .. } = self.send(request).await?;
-        let json = json!({ "context": context, "count": count, "replaced": replaced });
-        line(&if self.json { json.to_string() } else { context })
-    }
+/// Stores `value`, or deletes if there is none, and prints the new context.
+pub(crate) async fn write_causal(
+    cluster: &Cluster,
+    key: &[u8],
+    value: Option<Vec<u8>>,
+    context: &str,
+    ttl: Option<Duration>,
+) -> Result<(), Failure> {
+    let request = match value {
+        Some(value) => cluster.client.put_causal(key, value, (!context.is_empty()).then_some(context), ttl),
+        None => cluster.client.delete_causal(key, context),
+    };
+
+    let Reply { context, count, replaced, .. } = cluster.send(request).await?;
+    let json = json!({ "context": context, "count": count, "replaced": replaced });
+    line(&if cluster.json { json.to_string() } else { context })
 }
 
 fn describe(sibling: &Sibling) -> Json {

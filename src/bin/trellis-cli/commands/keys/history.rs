@@ -76,100 +76,98 @@ pub(crate) fn database() -> clap::builder::RangedI64ValueParser<u8> {
     clap::value_parser!(u8).range(..i64::from(DATABASES))
 }
 
-impl Cluster {
-    pub(crate) async fn history(&self, History { key, db, verify, trust, export }: History) -> Result<(), Failure> {
-        let chain = self.chain(db, key.as_bytes(), verify || export.is_some()).await?;
-        if chain.head.height == 0 {
-            return Err(Failure::Request("the key has no transactions".into()));
+pub(crate) async fn run(cluster: &Cluster, History { key, db, verify, trust, export }: History) -> Result<(), Failure> {
+    let chain = read_chain(cluster, db, key.as_bytes(), verify || export.is_some()).await?;
+    if chain.head.height == 0 {
+        return Err(Failure::Request("the key has no transactions".into()));
+    }
+
+    if let Some(path) = &export {
+        save(&chain, path).map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
+    }
+
+    match export {
+        Some(path) if verify && file::is_stdout(&path) => {
+            chain.verify(trust.head, &trust.signer).map_err(|fault| Failure::Request(fault.to_string()))
+        }
+        _ if verify => trust.verify(&chain, cluster.json),
+        Some(_) => Ok(()),
+        None if cluster.json => line(&serde_json::to_string(&chain).map_err(io::Error::from)?),
+        None => line(&table(&chain)),
+    }
+}
+
+/// Reads the pages up to the head that the first one names.
+async fn read_chain(cluster: &Cluster, db: u8, key: &[u8], values: bool) -> Result<Chain, Failure> {
+    let list = |after| Request::List { after, limit: PAGE_ENTRIES_MAX, values };
+    'restart: for _ in 0..RESTARTS_MAX {
+        let mut chain: Chain = ask_history(cluster, db, key, list(0)).await?;
+        if (chain.db, &chain.key.0[..]) != (db, key) {
+            return Err(Failure::Request("the node returned the history of another key".into()));
         }
 
-        if let Some(path) = &export {
-            save(&chain, path).map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
-        }
-
-        match export {
-            Some(path) if verify && file::is_stdout(&path) => {
-                chain.verify(trust.head, &trust.signer).map_err(|fault| Failure::Request(fault.to_string()))
+        while let Some(after) = chain.cursor.take().and_then(|text| text.parse::<u64>().ok())
+            && after < chain.head.height
+        {
+            let page: Chain = ask_history(cluster, db, key, list(after)).await?;
+            if page.checkpoint.height > after {
+                continue 'restart;
             }
-            _ if verify => trust.verify(&chain, self.json),
-            Some(_) => Ok(()),
-            None if self.json => line(&serde_json::to_string(&chain).map_err(io::Error::from)?),
-            None => line(&table(&chain)),
+            chain.entries.extend(page.entries.into_iter().filter(|entry| entry.height <= chain.head.height));
+            chain.cursor = page.cursor;
         }
+        return Ok(chain);
+    }
+    Err(Failure::Request("retention removes the transactions faster than they can be read".into()))
+}
+
+pub(crate) async fn get_at(cluster: &Cluster, db: u8, key: &[u8], height: u64, newline: bool) -> Result<(), Failure> {
+    let value: Data = ask_history(cluster, db, key, Request::Read(height)).await?;
+    if cluster.json {
+        return line(&json!({ "key": Data(key.to_vec().into()), "height": height, "value": value }).to_string());
+    }
+    Ok(terminal::print(&value.0, newline)?)
+}
+
+/// Stores `value`, or deletes the key if there is none.
+pub(crate) async fn write_at_head(
+    cluster: &Cluster,
+    key: &[u8],
+    value: Option<Vec<u8>>,
+    ttl: Option<Duration>,
+    options: WriteOptions,
+) -> Result<(), Failure> {
+    let (field, text) = if value.is_some() { ("stored", "OK") } else { ("deleted", "deleted") };
+    let mut write = Write {
+        head: options.if_head.unwrap_or_default(),
+        value: value.map(|value| Data(value.into())),
+        ttl_ms: ttl.map_or(0, |ttl| ttl.as_millis() as u64),
+        signed: None,
+    };
+
+    if let Some(path) = &options.sign {
+        let signer = SigningKey::read(path)?;
+        let mut chain: Chain =
+            ask_history(cluster, options.db, key, Request::List { after: 0, limit: 0, values: false }).await?;
+        write.head = options.if_head.unwrap_or(chain.head.hash);
+        // Sign what the user named, whatever the node has answered.
+        chain.db = options.db;
+        chain.key = Data(key.to_vec().into());
+        chain.head.hash = write.head;
+        write.signed = Some((signer.public_key(), signer.sign(&chain.statement(&write.draft(&chain)))));
     }
 
-    /// Reads the pages up to the head that the first one names.
-    async fn chain(&self, db: u8, key: &[u8], values: bool) -> Result<Chain, Failure> {
-        let list = |after| Request::List { after, limit: PAGE_ENTRIES_MAX, values };
-        'restart: for _ in 0..RESTARTS_MAX {
-            let mut chain: Chain = self.ask_history(db, key, list(0)).await?;
-            if (chain.db, &chain.key.0[..]) != (db, key) {
-                return Err(Failure::Request("the node returned the history of another key".into()));
-            }
+    let Position { height, hash } = ask_history(cluster, options.db, key, Request::Write(Box::new(write))).await?;
+    if cluster.json { line(&json!({ field: true, "height": height, "hash": hash }).to_string()) } else { line(text) }
+}
 
-            while let Some(after) = chain.cursor.take().and_then(|text| text.parse::<u64>().ok())
-                && after < chain.head.height
-            {
-                let page: Chain = self.ask_history(db, key, list(after)).await?;
-                if page.checkpoint.height > after {
-                    continue 'restart;
-                }
-                chain.entries.extend(page.entries.into_iter().filter(|entry| entry.height <= chain.head.height));
-                chain.cursor = page.cursor;
-            }
-            return Ok(chain);
-        }
-        Err(Failure::Request("retention removes the transactions faster than they can be read".into()))
-    }
-
-    pub(crate) async fn get_at(&self, db: u8, key: &[u8], height: u64, newline: bool) -> Result<(), Failure> {
-        let value: Data = self.ask_history(db, key, Request::Read(height)).await?;
-        if self.json {
-            return line(&json!({ "key": Data(key.to_vec().into()), "height": height, "value": value }).to_string());
-        }
-        Ok(terminal::print(&value.0, newline)?)
-    }
-
-    /// Stores `value`, or deletes the key if there is none.
-    pub(crate) async fn write_at_head(
-        &self,
-        key: &[u8],
-        value: Option<Vec<u8>>,
-        ttl: Option<Duration>,
-        options: WriteOptions,
-    ) -> Result<(), Failure> {
-        let (field, text) = if value.is_some() { ("stored", "OK") } else { ("deleted", "deleted") };
-        let mut write = Write {
-            head: options.if_head.unwrap_or_default(),
-            value: value.map(|value| Data(value.into())),
-            ttl_ms: ttl.map_or(0, |ttl| ttl.as_millis() as u64),
-            signed: None,
-        };
-
-        if let Some(path) = &options.sign {
-            let signer = SigningKey::read(path)?;
-            let mut chain: Chain =
-                self.ask_history(options.db, key, Request::List { after: 0, limit: 0, values: false }).await?;
-            write.head = options.if_head.unwrap_or(chain.head.hash);
-            // Sign what the user named, whatever the node has answered.
-            chain.db = options.db;
-            chain.key = Data(key.to_vec().into());
-            chain.head.hash = write.head;
-            write.signed = Some((signer.public_key(), signer.sign(&chain.statement(&write.draft(&chain)))));
-        }
-
-        let Position { height, hash } = self.ask_history(options.db, key, Request::Write(Box::new(write))).await?;
-        if self.json { line(&json!({ field: true, "height": height, "hash": hash }).to_string()) } else { line(text) }
-    }
-
-    async fn ask_history<T: DeserializeOwned + Send + 'static>(
-        &self,
-        db: u8,
-        key: &[u8],
-        request: Request,
-    ) -> Result<T, Failure> {
-        self.client.history(db, key, &request).await.map_err(|error| self.failure(&error))
-    }
+async fn ask_history<T: DeserializeOwned + Send + 'static>(
+    cluster: &Cluster,
+    db: u8,
+    key: &[u8],
+    request: Request,
+) -> Result<T, Failure> {
+    cluster.client.history(db, key, &request).await.map_err(|error| cluster.failure(&error))
 }
 
 impl Trust {

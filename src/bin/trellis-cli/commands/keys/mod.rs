@@ -1,7 +1,7 @@
 //! Commands that read, write and watch keys.
 
-mod basic;
-mod causal;
+pub(crate) mod basic;
+pub(crate) mod causal;
 pub(crate) mod changes;
 pub(crate) mod history;
 pub(crate) mod signing;

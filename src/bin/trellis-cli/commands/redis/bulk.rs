@@ -16,9 +16,10 @@ use trellis::client::Value;
 use trellis::options::text::BOM;
 
 use super::command;
-use crate::arguments::Arguments;
+use crate::connection::options::GlobalOptions;
 use crate::connection::resp::{self, args};
 use crate::failure::Failure;
+use crate::output::replies::Style;
 use crate::output::terminal::{line, report};
 
 /// Bytes of standard input that are read at once.
@@ -53,17 +54,12 @@ impl BulkOptions {
     }
 }
 
-pub(crate) async fn run(arguments: &Arguments) -> Result<(), Failure> {
-    match arguments.command {
-        Some(_) => Err(Failure::Usage("--scan and --pipe take no command".into())),
-        None if arguments.bulk.scan => scan(arguments).await,
-        None => pipe(arguments).await,
-    }
+pub(crate) async fn run(global: GlobalOptions<'_>, style: Style, options: &BulkOptions) -> Result<(), Failure> {
+    if options.scan { scan(global, style, options).await } else { pipe(global, options.pipe_timeout).await }
 }
 
-async fn scan(arguments: &Arguments) -> Result<(), Failure> {
-    let mut connection = command::connect(arguments).await?;
-    let options = &arguments.bulk;
+async fn scan(global: GlobalOptions<'_>, style: Style, options: &BulkOptions) -> Result<(), Failure> {
+    let mut connection = command::connect(global).await?;
     let mut cursor = "0".to_owned();
 
     loop {
@@ -76,7 +72,7 @@ async fn scan(arguments: &Arguments) -> Result<(), Failure> {
         };
 
         for key in keys.iter() {
-            command::print(arguments, key)?;
+            command::print(style, key)?;
         }
 
         cursor = resp::text(next);
@@ -87,10 +83,9 @@ async fn scan(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// The reply to an `ECHO` after the input shows that all other replies have arrived.
-async fn pipe(arguments: &Arguments) -> Result<(), Failure> {
-    let say = |text: &str| if arguments.json { Ok(()) } else { line(text) };
-    let mut connection = command::connect(arguments).await?;
-    let seconds_max = arguments.bulk.pipe_timeout;
+async fn pipe(global: GlobalOptions<'_>, seconds_max: u32) -> Result<(), Failure> {
+    let say = |text: &str| if global.json { Ok(()) } else { line(text) };
+    let mut connection = command::connect(global).await?;
     let (mut incoming, outgoing) = connection.split();
     let token = Bytes::from(hex::encode(rand::random::<[u8; 10]>()));
     let mut sending = pin!(send_input(outgoing, &token));
@@ -129,7 +124,7 @@ async fn pipe(arguments: &Arguments) -> Result<(), Failure> {
     if result.is_ok() {
         say("Last reply received from server.")?;
     }
-    line(&match arguments.json {
+    line(&match global.json {
         true => json!({ "errors": errors, "replies": replies }).to_string(),
         false => format!("errors: {errors}, replies: {replies}"),
     })?;

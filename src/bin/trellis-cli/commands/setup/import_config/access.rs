@@ -9,7 +9,6 @@ use trellis::base::limits::PASSWORD_BYTES_MAX;
 use trellis::base::user::DEFAULT_USER;
 use trellis::options::text::BOM;
 
-use super::ImportConfig;
 use super::directives::Directives;
 use super::plan::Severity::{Notice, Serious};
 use super::plan::{Plan, USERS_FILE};
@@ -163,7 +162,8 @@ pub(super) fn addresses(server: &mut Directives) -> Result<Vec<IpAddr>, Failure>
 
 /// Sets the port, TLS and the address. Returns true if other machines reach Redis.
 pub(super) fn listener(
-    command: &ImportConfig,
+    advertise: Option<&str>,
+    is_insecure: bool,
     redis: &mut Directives,
     login: &Login,
     plan: &mut Plan,
@@ -180,20 +180,20 @@ pub(super) fn listener(
     let is_protected = redis.choice("protected-mode", &["yes", "no"])? == "yes" && !login.needs_password();
     let public = addresses.first().copied().filter(|address| has_tcp && !address.is_loopback());
     let announced = redis.take_nonempty(&["replica-announce-ip", "slave-announce-ip", "cluster-announce-ip"])?;
-    let advertise = command.advertise.as_deref().or(announced.as_ref().map(Directive::text).transpose()?);
+    let advertise = advertise.or(announced.as_ref().map(Directive::text).transpose()?);
     match public {
         Some(_) if is_protected => {
             plan.report(Notice, "bind", "protected mode admits only local clients, so the node listens on loopback");
             plan.set("host", "127.0.0.1".into());
         }
-        Some(host) => expose(host, &addresses, advertise, tls_port != 0 || command.insecure, plan),
+        Some(host) => expose(host, &addresses, advertise, tls_port != 0 || is_insecure, plan),
         None => {
             plan.set("host", addresses.first().filter(|_| has_tcp).map_or("127.0.0.1".into(), IpAddr::to_string).into())
         }
     }
 
     let is_exposed = public.is_some() && !is_protected;
-    if command.insecure && is_exposed && port != 0 {
+    if is_insecure && is_exposed && port != 0 {
         plan.set("insecure", true.into());
     }
     if tls_port != 0 {

@@ -6,9 +6,9 @@ use toml::Table;
 
 use super::access::{self, Login};
 use super::directives::Directives;
-use super::plan::Plan;
 use super::plan::Severity::Notice;
-use super::{USERS_FILE, leftovers, settings};
+use super::plan::{Plan, USERS_FILE};
+use super::{leftovers, settings};
 use crate::failure::Failure;
 
 /// What a cluster takes over from Redis.

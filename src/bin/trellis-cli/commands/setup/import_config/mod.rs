@@ -85,7 +85,7 @@ impl ImportConfig {
         let mut plan = Plan::new(path::absolute(&self.out)?);
 
         let login = access::login(&mut redis, &mut plan)?;
-        let is_exposed = access::listener(self, &mut redis, &login, &mut plan)?;
+        let is_exposed = access::listener(self.advertise.as_deref(), self.insecure, &mut redis, &login, &mut plan)?;
         let is_strong = settings::mode(&mut redis, sentinel.is_some(), &mut plan)?;
         if let Some(sentinel) = &mut sentinel {
             access::sentinel(sentinel, &login, is_exposed, plan.setting("tls-cert").is_some(), &mut plan)?;

@@ -23,7 +23,7 @@ use trellis::config::split_s3_url;
 
 use self::files::{create_dir, replace, sync_dir, write_missing};
 use self::host::Host;
-use self::next_steps::Changes;
+use self::next_steps::{Changes, Outcome};
 use self::settings::{BACKUP_DIR, PORT, SENTINEL_PORT, VOTERS, is_bucket, is_strong};
 use super::certs;
 use super::import_config::{self, Imported, USERS_FILE};
@@ -136,7 +136,15 @@ impl Init {
         for text in imported.report.iter().chain(&gap) {
             line(&escape(text.as_bytes()))?;
         }
-        line(&self.next_steps(&changes, &settings, &imported))?;
+        let outcome = Outcome {
+            dir: &self.dir,
+            first_host: &self.hosts[0],
+            is_update: self.update,
+            changes: &changes,
+            settings: &settings,
+            imported: (!self.from.is_empty()).then_some(&imported),
+        };
+        line(&outcome.next_steps())?;
 
         let is_stale = !self.update && changes.added.is_empty() && changes.renewed.is_empty();
         if imported.is_serious || is_stale { Err(Failure::Reported) } else { Ok(()) }

@@ -1,8 +1,9 @@
 //! Tells the operator what to do with the files that `trellis init` has written.
 
+use std::path::Path;
+
 use toml::{Table, Value};
 
-use super::Init;
 use super::host::Host;
 use super::settings::{BACKUP_DIR, PORT, is_bucket, is_strong};
 use crate::commands::setup::import_config::{Imported, SourceLogin, USERS_FILE};
@@ -23,10 +24,21 @@ impl Changes {
     }
 }
 
-impl Init {
-    pub(super) fn next_steps(&self, changes: &Changes, settings: &Table, imported: &Imported) -> String {
-        let Changes { added, renewed, outdated } = changes;
-        let dir = shell_word(&self.dir);
+/// What one run of `trellis init` has done.
+pub(super) struct Outcome<'a> {
+    pub(super) dir: &'a Path,
+    pub(super) first_host: &'a Host,
+    pub(super) is_update: bool,
+    pub(super) changes: &'a Changes,
+    pub(super) settings: &'a Table,
+    /// `None` without `--from`.
+    pub(super) imported: Option<&'a Imported>,
+}
+
+impl Outcome<'_> {
+    pub(super) fn next_steps(&self) -> String {
+        let Self { changes: Changes { added, renewed, outdated }, settings, .. } = *self;
+        let dir = shell_word(self.dir);
         let program = std::env::current_exe().unwrap_or_default();
         let mut text = format!("Keep {dir} private: it has the CA's key, and is needed to add hosts.\n");
         if settings.get("insecure") == Some(&true.into()) {
@@ -45,7 +57,7 @@ impl Init {
             None => {}
         }
 
-        if !outdated.is_empty() && !self.update {
+        if !outdated.is_empty() && !self.is_update {
             let names = Vec::from_iter(outdated.iter().map(|host| &*host.name)).join(", ");
             text += &format!("\nThe settings of {names} differ from cluster.toml. Add --update to rewrite them.\n");
         } else if !outdated.is_empty() {
@@ -85,10 +97,11 @@ impl Init {
         } else {
             String::new()
         };
-        let cli = format!("{} {}:{port} --tls-ca {dir}/ca.pem{login}", shell_word(&program), self.hosts[0].bracketed());
+        let cli =
+            format!("{} {}:{port} --tls-ca {dir}/ca.pem{login}", shell_word(&program), self.first_host.bracketed());
         text += &format!("\nCheck the cluster:\n\n  {cli} status");
 
-        if !self.from.is_empty() {
+        if let Some(imported) = self.imported {
             let scheme = if imported.needs_tls { "rediss" } else { "redis" };
             let source = match imported.login {
                 Some(SourceLogin::SamePassword) => format!("HOST:PORT --source-password-file {dir}/password"),
@@ -97,7 +110,7 @@ impl Init {
             };
             text += &format!("\n\nCopy the keys and users of Redis:\n\n  {cli} migrate {scheme}://{source} --follow");
         }
-        if !self.from.is_empty() && self.dir.join(USERS_FILE).exists() {
+        if self.imported.is_some() && self.dir.join(USERS_FILE).exists() {
             text +=
                 &format!("\n\nOr, to start without keys, only the users:\n\n  {cli} users import {dir}/{USERS_FILE}");
         }
