@@ -5,15 +5,13 @@ use std::time::Duration;
 use serde_json::Value as Json;
 use tokio::time::timeout;
 
-use trellis::base::id::ClusterName;
 use trellis::base::level::Level;
 use trellis::client::scheduler::Response;
 use trellis::client::{Applied, Client, Error, ErrorKind, Options, Request, TIMEOUT_MAX};
-use trellis::commands::access::NOAUTH;
-use trellis::protocol::native::OTHER_CLUSTER;
 
+use super::errors::{ConnectCause, ConnectError, Reason, has_reason, note_unknown_outcome};
 use super::options::GlobalOptions;
-use super::resp::{Endpoint, args, text};
+use super::resp::{Endpoint, args};
 use crate::failure::Failure;
 
 /// Follows the error for a missing login.
@@ -60,17 +58,21 @@ impl Cluster {
             options = options.tls(tls.clone());
         }
 
-        let password = endpoint.login.as_ref().map(|(_, password)| password.as_str());
-        let mut connected = options.clone().connect([&server]).await;
-        if let (None, Some(name)) = (global.cluster_name, connected.as_ref().err().and_then(actual_name)) {
-            connected = options.cluster_name(name).connect([&server]).await;
+        let parse_error = |error| ConnectError::parse(&server, &error);
+        let mut connected = options.clone().connect([&server]).await.map_err(parse_error);
+        if global.cluster_name.is_none()
+            && let Err(ConnectError { actual_cluster: Some(name), .. }) = &connected
+        {
+            connected = options.cluster_name(name.clone()).connect([&server]).await.map_err(parse_error);
         }
 
         if connected.is_err() && timeout(PROBE_MAX, is_sentinel(&endpoint)).await == Ok(true) {
             let advice = "this command needs a node's main port, which `sentinel masters` shows";
             return Err(Failure::Unreachable(format!("{server} is a Sentinel port: {advice}")));
         }
-        let client = connected.map_err(|error| not_connected(&server, &error, password))?;
+
+        let password = endpoint.login.as_ref().map(|(_, password)| password.as_str());
+        let client = connected.map_err(|error| not_connected(&server, error, password))?;
         Ok(Self { client, server, level: global.consistency, json: global.json, database, endpoint })
     }
 
@@ -92,9 +94,11 @@ impl Cluster {
             (200..300, page) => Ok(page),
             (status, page) => {
                 let error = &page["error"];
-                let reason = error["message"].as_str().map_or_else(|| format!("status {status}"), str::to_owned);
-                let applied_note = error["applied"] == "unknown" && !reason.contains("applied:");
-                Err(Failure::Request(if applied_note { format!("{reason}, applied: unknown") } else { reason }))
+                let mut reason = error["message"].as_str().map_or_else(|| format!("status {status}"), str::to_owned);
+                if error["applied"] == "unknown" {
+                    note_unknown_outcome(&mut reason);
+                }
+                Err(Failure::Request(reason))
             }
         }
     }
@@ -125,12 +129,11 @@ impl Cluster {
     }
 
     fn connection_lost(&self, error: &Error) -> Failure {
-        let applied_note = if error.applied() == Applied::Unknown && !error.to_string().contains("applied:") {
-            ", applied: unknown"
-        } else {
-            ""
-        };
-        Failure::Unreachable(format!("{}: {error}{applied_note}", self.server))
+        let mut message = error.to_string();
+        if error.applied() == Applied::Unknown {
+            note_unknown_outcome(&mut message);
+        }
+        Failure::Unreachable(format!("{}: {message}", self.server))
     }
 }
 
@@ -139,38 +142,31 @@ async fn is_sentinel(endpoint: &Endpoint) -> bool {
     let Ok(mut connection) = Endpoint { login: None, ..endpoint.clone() }.connect().await else { return false };
     // Unknown commands are refused before the login is checked.
     let replies = connection.pipeline(vec![args!["GET"], args!["SENTINEL"]]).await.unwrap_or_default();
-    replies.iter().map(|reply| text(reply).contains("unknown command")).eq([true, false])
-}
-
-/// Returns the name of the node's cluster, with which a refusal of another name ends.
-fn actual_name(error: &Error) -> Option<ClusterName> {
-    error.to_string().split_once(OTHER_CLUSTER)?.1.rsplit('`').nth(1)?.parse().ok()
-}
-
-fn not_connected(server: &str, error: &Error, password: Option<&str>) -> Failure {
-    let text = error.to_string();
-    let reason = text.strip_prefix(server).map_or(text.as_str(), |rest| rest.trim_start_matches([':', ' ']));
-    match error.kind() {
-        ErrorKind::Refused => match reason.strip_prefix("refused: ") {
-            Some(reason) => {
-                let hint = match reason {
-                    NOAUTH => LOGIN_HINT,
-                    _ if password == Some("") => " The password file is empty.",
-                    _ if password.is_some_and(|text| text.trim() != text) => {
-                        " The password has leading or trailing whitespace."
-                    }
-                    _ => "",
-                };
-                Failure::Request(format!("{server} refused: {reason}{hint}"))
-            }
-            None => Failure::Unreachable(format!("{server} does not answer as a Trellis node: {reason}")),
-        },
-        _ => Failure::Unreachable(format!("{server} cannot be reached: {reason}")),
-    }
+    replies.iter().map(|reply| has_reason(reply, Reason::UnknownCommand)).eq([true, false])
 }
 
 /// Defaults the consistency level to quorum.
 pub(crate) fn at_quorum(cluster: &Cluster) -> (Cluster, Level) {
     let level = cluster.level.unwrap_or(Level::Quorum);
     (Cluster { level: Some(level), ..cluster.clone() }, level)
+}
+
+fn not_connected(server: &str, error: ConnectError, password: Option<&str>) -> Failure {
+    let ConnectError { cause, message, .. } = error;
+    match cause {
+        ConnectCause::Unreachable => Failure::Unreachable(format!("{server} cannot be reached: {message}")),
+        ConnectCause::NotTrellis => {
+            Failure::Unreachable(format!("{server} does not answer as a Trellis node: {message}"))
+        }
+        ConnectCause::LoginRequired => Failure::Request(format!("{server} refused: {message}{LOGIN_HINT}")),
+        ConnectCause::Refused => Failure::Request(format!("{server} refused: {message}{}", password_hint(password))),
+    }
+}
+
+fn password_hint(password: Option<&str>) -> &'static str {
+    match password {
+        Some("") => " The password file is empty.",
+        Some(text) if text.trim() != text => " The password has leading or trailing whitespace.",
+        _ => "",
+    }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod admin;
 pub(crate) mod cluster;
+pub(crate) mod errors;
 mod installed;
 pub(crate) mod options;
 pub(crate) mod resp;

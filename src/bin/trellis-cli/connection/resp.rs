@@ -16,6 +16,7 @@ use trellis::net::public_tls::HostTls;
 use trellis::net::{Connector, Stream};
 use trellis::protocol::resp::read::ReplyReader;
 
+use super::errors::{Reason, has_reason};
 use crate::failure::Failure;
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
@@ -91,14 +92,7 @@ impl Endpoint {
         let mut connection = Connection { server: self.server.clone(), stream, buf: BytesMut::new(), replies };
 
         if let Some((user, password)) = &self.login {
-            // A server without a password accepts any for the user `default`, but only in this form.
-            match connection.call(args!["AUTH", user, password]).await {
-                // Redis 5 has no users.
-                Err(Failure::Request(error)) if user == DEFAULT_USER && error.contains("wrong number of arguments") => {
-                    connection.call(args!["AUTH", password]).await?
-                }
-                result => result?,
-            };
+            connection.log_in(user, password).await?;
         }
         Ok(connection)
     }
@@ -140,6 +134,16 @@ impl<S: AsyncRead + Unpin> Connection<S> {
 }
 
 impl Connection {
+    async fn log_in(&mut self, user: &str, password: &str) -> Result<(), Failure> {
+        // A server without a password accepts any for the user `default`, but only in this form.
+        let mut reply = self.ask(args!["AUTH", user, password]).await?;
+        if user == DEFAULT_USER && has_reason(&reply, Reason::WrongArity) {
+            // Redis 5 has no users.
+            reply = self.ask(args!["AUTH", password]).await?;
+        }
+        self.check(reply).map(drop)
+    }
+
     pub(crate) async fn send(&mut self, commands: impl IntoIterator<Item = Args>) -> Result<(), Failure> {
         let mut bytes = Vec::new();
         for command in commands {
@@ -173,7 +177,17 @@ impl Connection {
 
     /// Runs one command. An error reply is a [`Failure::Request`].
     pub(crate) async fn call(&mut self, command: Args) -> Result<Value, Failure> {
-        match self.pipeline(vec![command]).await?.remove(0) {
+        let reply = self.ask(command).await?;
+        self.check(reply)
+    }
+
+    /// Runs one command and returns its reply, which may be an error.
+    async fn ask(&mut self, command: Args) -> Result<Value, Failure> {
+        Ok(self.pipeline(vec![command]).await?.remove(0))
+    }
+
+    fn check(&self, reply: Value) -> Result<Value, Failure> {
+        match reply {
             Value::Error(text) => {
                 Err(Failure::Request(format!("{} refused: {}", self.server, String::from_utf8_lossy(&text))))
             }

@@ -5,12 +5,13 @@ use bytes::Bytes;
 use trellis::client::{Error, Value};
 
 use crate::connection::cluster::Cluster;
+use crate::connection::errors::{Reason, ServerError};
 use crate::connection::retry::with_retries;
 
 /// Returns the source of each library. A cluster of release 0.2.0 has none.
 pub(crate) async fn sources(cluster: &Cluster) -> Result<Vec<Bytes>, Error> {
     match with_retries(async || cluster.client.command(["FUNCTION", "LIST", "WITHCODE"]).await).await {
-        Err(error) if error.to_string().starts_with("ERR unknown command") => Ok(Vec::new()),
+        Err(error) if ServerError::of(&error).reason == Reason::UnknownCommand => Ok(Vec::new()),
         reply => reply.map(sources_in),
     }
 }

@@ -9,7 +9,7 @@ use roxmltree::Node;
 use rusty_s3::{Method, UrlStyle};
 
 use super::credentials::{Credentials, now};
-use super::http::{Call, Error, Reply, Server, field};
+use super::http::{Call, Cause, Error, Reply, Server, field};
 use super::settings::Settings;
 
 /// The most names that S3 lists at once.
@@ -120,7 +120,7 @@ impl Bucket {
     /// Succeeds if the object does not exist.
     pub(super) fn delete(&self, key: &str) -> io::Result<()> {
         match self.send(Operation::new("DeleteObject", Method::Delete, key, &[])) {
-            Err(error) if !error.has_code("NoSuchKey") => Err(error.into()),
+            Err(error) if !error.has_cause(Cause::NoSuchKey) => Err(error.into()),
             _ => Ok(()),
         }
     }
@@ -208,7 +208,7 @@ impl Bucket {
         let operation = Operation::new("CompleteMultipartUpload", Method::Post, key, &[("uploadId", id)]);
         match self.send(Operation { body, ..operation }) {
             // An attempt whose reply was lost may have succeeded. The object is verified later in any case.
-            Err(error) if error.has_code("NoSuchUpload") && self.exists(key)? => Ok(()),
+            Err(error) if error.has_cause(Cause::NoSuchUpload) && self.exists(key)? => Ok(()),
             result => Ok(result.map(drop)?),
         }
     }
@@ -216,7 +216,7 @@ impl Bucket {
     /// Succeeds if the upload does not exist.
     pub(super) fn abort_upload(&self, key: &str, id: &str) -> io::Result<()> {
         match self.send(Operation::new("AbortMultipartUpload", Method::Delete, key, &[("uploadId", id)])) {
-            Err(error) if !error.has_code("NoSuchUpload") => Err(error.into()),
+            Err(error) if !error.has_cause(Cause::NoSuchUpload) => Err(error.into()),
             _ => Ok(()),
         }
     }

@@ -34,9 +34,6 @@ const BYTES_PER_SECOND_MIN: u64 = 128 << 10;
 const POST_MAX: Duration = Duration::from_secs(300);
 const REPLY_BYTES_MAX: usize = 16 << 20;
 const CODE_BYTES_MAX: usize = 64;
-/// Errors that are transient even if their status is 400 or 409.
-const TRANSIENT_CODES: [&str; 6] =
-    ["RequestTimeout", "SlowDown", "IncompleteBody", "OperationAborted", "Throttling", "IDPCommunicationError"];
 
 struct Connection {
     sender: SendRequest<Full<Bytes>>,
@@ -86,7 +83,7 @@ impl Reply {
         let region = self.header(&HeaderName::from_static("x-amz-bucket-region")).filter(is_word);
         let region = region.filter(|_| matches!(self.status.as_u16(), 301 | 307 | 400));
         let advice = region.map(|region| format!("; the bucket needs AWS_REGION={region}")).unwrap_or_default();
-        Error::Refused { operation, status: self.status, code, advice }
+        Error::Refused { operation, status: self.status, cause: Cause::of(&code), code, advice }
     }
 }
 
@@ -95,11 +92,37 @@ pub(super) fn field<'a>(parent: Node<'a, '_>, name: &str) -> Option<&'a str> {
     parent.children().find(|child| child.tag_name().name() == name)?.text()
 }
 
+/// What the `Code` of an error reply means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    NoSuchKey,
+    NoSuchUpload,
+    /// Transient even if the status is 400 or 409.
+    Transient,
+    Other,
+}
+
+impl Cause {
+    fn of(code: &str) -> Self {
+        match code {
+            "NoSuchKey" => Self::NoSuchKey,
+            "NoSuchUpload" => Self::NoSuchUpload,
+            "RequestTimeout"
+            | "SlowDown"
+            | "IncompleteBody"
+            | "OperationAborted"
+            | "Throttling"
+            | "IDPCommunicationError" => Self::Transient,
+            _ => Self::Other,
+        }
+    }
+}
+
 /// A failed request. Only after `Refused` with a permanent error is it certain that it had no effect.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
     #[error("{operation} failed: HTTP {} {code}{advice}", status.as_u16())]
-    Refused { operation: &'static str, status: StatusCode, code: String, advice: String },
+    Refused { operation: &'static str, status: StatusCode, cause: Cause, code: String, advice: String },
     #[error("{operation} got no reply from {address}: {reason}")]
     NoReply { operation: &'static str, address: String, reason: io::Error },
     #[error(transparent)]
@@ -107,14 +130,14 @@ pub(super) enum Error {
 }
 
 impl Error {
-    pub(super) fn has_code(&self, expected: &str) -> bool {
-        matches!(self, Self::Refused { code, .. } if code == expected)
+    pub(super) fn has_cause(&self, expected: Cause) -> bool {
+        matches!(self, Self::Refused { cause, .. } if *cause == expected)
     }
 
     fn is_transient(&self) -> bool {
         match self {
-            Self::Refused { status, code, .. } => {
-                matches!(status.as_u16(), 200 | 408 | 429 | 500 | 502..) || TRANSIENT_CODES.contains(&code.as_str())
+            Self::Refused { status, cause, .. } => {
+                matches!(status.as_u16(), 200 | 408 | 429 | 500 | 502..) || *cause == Cause::Transient
             }
             // This kind stands for a rejected certificate, or a reply that is too large.
             Self::NoReply { reason, .. } => reason.kind() != io::ErrorKind::InvalidData,
@@ -125,7 +148,7 @@ impl Error {
 
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
-        Self::new(if error.has_code("NoSuchKey") { io::ErrorKind::NotFound } else { io::ErrorKind::Other }, error)
+        Self::new(if error.has_cause(Cause::NoSuchKey) { io::ErrorKind::NotFound } else { io::ErrorKind::Other }, error)
     }
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio_util::io::StreamReader;
 
-use trellis::client::blob::{Blob, BlobHash, TransferError, UNSUPPORTED};
+use trellis::client::blob::{Blob, BlobHash, TransferError};
 use trellis::client::{ErrorKind, Level};
 use trellis::protocol::backup::blob_record;
 
@@ -18,6 +18,7 @@ use crate::archive::folder::{Folder, blob_name, path_error};
 use crate::archive::writer::Writer;
 use crate::commands::blobs::transfer::{self, Checksum};
 use crate::connection::cluster::Cluster;
+use crate::connection::errors::{Reason, ServerError};
 use crate::connection::retry::with_retries;
 use crate::failure::{Failure, file_error};
 use crate::output::progress::Progress;
@@ -28,7 +29,7 @@ const READ_BYTES: usize = 64 << 10;
 pub(super) async fn save(cluster: &Cluster, mut to: Writer, counts: &mut Counts) -> Result<Writer, Failure> {
     let blobs = match with_retries(|| cluster.client.list_blobs().try_collect::<Vec<_>>()).await {
         Ok(blobs) => blobs,
-        Err(error) if error.to_string() == UNSUPPORTED => return Ok(to),
+        Err(error) if ServerError::of(&error).reason == Reason::NoBlobs => return Ok(to),
         Err(error) if error.kind() == ErrorKind::Denied || cluster.level == Some(Level::One) => {
             terminal::report(format!("warning: this backup omits blobs: {error}"));
             counts.omitted = true;

@@ -12,11 +12,9 @@ use super::siblings;
 use super::summary::BlockResult;
 use crate::archive::reader::{Entry, is_last_part};
 use crate::connection::cluster::Cluster;
+use crate::connection::errors::{Code, ServerError};
 use crate::connection::retry::{ATTEMPTS_MAX, RETRY_DELAY, is_transient};
 use crate::scan::causal::CausalKeys;
-
-/// Error prefix of `RESTORE` for an existing key.
-const KEY_EXISTS: &str = "BUSYKEY";
 
 /// Temporary TTL of a stale item between storing it and marking it stale. Limits how long it appears fresh if marking
 /// fails.
@@ -61,8 +59,13 @@ pub(super) async fn store(
         for ((entry, is_in_doubt), result) in std::mem::take(&mut left).into_iter().zip(results) {
             match result {
                 Ok(_) => stored.push(entry),
-                Err(error) if error.to_string().starts_with(KEY_EXISTS) && is_in_doubt => stored.push(entry),
-                Err(error) if error.to_string().starts_with(KEY_EXISTS) => summary.existing += 1,
+                Err(error) if ServerError::of(&error).code == Code::KeyExists => {
+                    if is_in_doubt {
+                        stored.push(entry);
+                    } else {
+                        summary.existing += 1;
+                    }
+                }
                 Err(error) if attempt < ATTEMPTS_MAX && is_transient(&error) => {
                     left.push((entry, is_in_doubt || error.applied() != Applied::No));
                 }

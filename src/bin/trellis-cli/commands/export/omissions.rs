@@ -7,13 +7,13 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::Value as Json;
 
 use trellis::base::database::split;
-use trellis::client::blob::UNSUPPORTED;
 use trellis::client::{Error, Value};
 use trellis::protocol::backup::{Page, Request, Section};
 use trellis::protocol::causal;
 
 use crate::connection::admin::{reason, send_encoded};
 use crate::connection::cluster::Cluster;
+use crate::connection::errors::{Reason, ServerError};
 use crate::connection::resp::text;
 use crate::connection::retry::with_retries;
 use crate::failure::Failure;
@@ -100,7 +100,7 @@ impl Omissions {
 
         match cluster.client.list_blobs().try_fold(0, async |count, _| Ok(count + 1)).await {
             Ok(count) => found.blobs.count = count,
-            Err(error) if error.to_string() == UNSUPPORTED => {}
+            Err(error) if ServerError::of(&error).reason == Reason::NoBlobs => {}
             Err(error) => found.cannot_check("blobs", &error),
         }
 
@@ -123,7 +123,7 @@ impl Omissions {
                     found.indexes.add(text(name).as_bytes());
                 }
             }
-            Err(error) if error.to_string().contains("unknown command") => {}
+            Err(error) if ServerError::of(&error).reason == Reason::UnknownCommand => {}
             Ok(reply) => found.cannot_check("search indexes", &Error::unexpected(reply)),
             Err(error) => found.cannot_check("search indexes", &error),
         }

@@ -22,7 +22,8 @@ use super::stream::Stream;
 use crate::commands::import::loader::Origin;
 use crate::commands::import::rdb::{self, NO_DATABASE};
 use crate::connection::cluster::Cluster;
-use crate::connection::resp::{Args, Connection, args, strings};
+use crate::connection::errors::{Code, Reason, ServerError};
+use crate::connection::resp::{Args, Connection, args, strings, text};
 use crate::connection::retry::is_transient;
 use crate::failure::Failure;
 use crate::output::progress::Progress;
@@ -33,8 +34,6 @@ const BATCH_BYTES: usize = 1 << 20;
 const DELETES: [&str; 3] = ["del", "unlink", "hdel"];
 /// Beyond this many stale keys, a TTL that is too long by the lag is not corrected.
 const STALE_FOR_TTL_MAX: usize = 500_000;
-/// Errors after which a copy is tried again.
-const TRANSIENT: [&str; 3] = ["BUSY ", "NOQUORUM ", "TIMEOUT "];
 
 /// What to do with the replies of a batch, in the order of the stream.
 enum Step {
@@ -105,8 +104,15 @@ pub(super) struct Applier<'a> {
     refused: BTreeMap<String, (u64, String)>,
 }
 
-fn error_in(reply: Option<Value>) -> Option<String> {
-    if let Some(Value::Error(text)) = reply { Some(String::from_utf8_lossy(&text).into_owned()) } else { None }
+/// An error reply of the cluster.
+struct Refusal {
+    error: ServerError,
+    message: String,
+}
+
+fn refusal_in(reply: Option<Value>) -> Option<Refusal> {
+    let reply = reply?;
+    Some(Refusal { error: ServerError::in_reply(&reply)?, message: text(&reply) })
 }
 
 impl<'a> Applier<'a> {
@@ -280,36 +286,17 @@ impl<'a> Applier<'a> {
 
     async fn complete(&mut self, step: Step, replies: &mut impl Iterator<Item = Value>) -> Result<(), Failure> {
         match step {
-            Step::Control => error_in(replies.next()).map_or(Ok(()), |error| Err(Failure::Request(error)))?,
-            Step::Write { name, keys, probes } => {
-                // The key must not expire before the write, which follows within the node's request timeout.
-                let outlives_write =
-                    |ttl: &Value| matches!(*ttl, Value::Int(ms) if ms == -1 || ms > REQUEST_TIMEOUT.as_millis() as i64);
-                let may_have_expired = replies.by_ref().take(probes).filter(|ttl| !outlives_write(ttl)).count() > 0;
-                let error = error_in(replies.next());
-                if may_have_expired
-                    || error.is_some()
-                    || keys.len() > 1 && keys.iter().any(|id| self.stale.contains(id))
-                {
-                    self.mark_stale(&keys);
-                }
-
-                match error {
-                    None => self.writes += 1,
-                    // Every shard of a Redis Cluster sends the deletion.
-                    Some(error) if error == "ERR Library not found" => {}
-                    Some(error) if keys.is_empty() => self.progress.lose(&name.to_uppercase(), &error),
-                    Some(error) if error.starts_with("ERR unknown") || error.starts_with("CROSSSLOT") => {
-                        self.refused.entry(name).or_insert((0, error)).0 += 1;
-                    }
-                    // Other errors may come from a key that was already different.
-                    Some(_) => {}
+            Step::Control => {
+                if let Some(refusal) = refusal_in(replies.next()) {
+                    return Err(Failure::Request(refusal.message));
                 }
             }
-            Step::Copy(id) => match error_in(replies.next()) {
+            Step::Write { name, keys, probes } => self.complete_write(name, &keys, probes, replies),
+            Step::Copy(id) => match refusal_in(replies.next()) {
                 None => self.stale.remove(&id),
-                Some(error) if TRANSIENT.iter().any(|word| error.starts_with(word)) => {}
-                Some(error) => self.lose(&id, &error),
+                // The key stays stale, so it is copied again.
+                Some(refusal) if refusal.error.is_transient() => {}
+                Some(refusal) => self.lose(&id, &refusal.message),
             },
             Step::LargeCopy(id, mut command) => {
                 command[0] = stored_key(id.0 as u8, &command[0]);
@@ -324,6 +311,41 @@ impl<'a> Applier<'a> {
             Step::Lose(id, reason) => self.lose(&id, &reason),
         }
         Ok(())
+    }
+
+    /// Reads the replies to a write's `PTTL` probes, and then its own.
+    fn complete_write(
+        &mut self,
+        name: String,
+        keys: &[KeyId],
+        probes: usize,
+        replies: &mut impl Iterator<Item = Value>,
+    ) {
+        let mut may_have_expired = false;
+        for ttl in replies.by_ref().take(probes) {
+            // The key must not expire before the write, which follows within the node's request timeout.
+            let outlives_write = matches!(ttl, Value::Int(ms) if ms == -1 || ms > REQUEST_TIMEOUT.as_millis() as i64);
+            may_have_expired |= !outlives_write;
+        }
+
+        let refusal = refusal_in(replies.next());
+        let uses_stale_key = keys.len() > 1 && keys.iter().any(|id| self.stale.contains(id));
+        if may_have_expired || refusal.is_some() || uses_stale_key {
+            self.mark_stale(keys);
+        }
+
+        match refusal {
+            None => self.writes += 1,
+            // Every shard of a Redis Cluster sends the deletion.
+            Some(refusal) if refusal.error.reason == Reason::LibraryNotFound => {}
+            Some(refusal) if keys.is_empty() => self.progress.lose(&name.to_uppercase(), &refusal.message),
+            Some(Refusal { error, message }) if error.is_unsupported() || error.code == Code::CrossSlot => {
+                let (count, _) = self.refused.entry(name).or_insert((0, message));
+                *count += 1;
+            }
+            // Other errors may come from a key that was already different.
+            Some(_) => {}
+        }
     }
 
     fn mark_stale(&mut self, keys: &[KeyId]) {

@@ -8,6 +8,7 @@ use trellis::client::Value;
 
 use super::source::Source;
 use crate::connection::cluster::Cluster;
+use crate::connection::errors::is_unsupported;
 use crate::connection::resp::{Args, args, text};
 use crate::failure::Failure;
 use crate::output::replies::quoted;
@@ -33,7 +34,7 @@ impl Indexes {
     pub(super) async fn copy(&mut self, cluster: &Cluster, source: &mut Source) -> Result<Vec<[String; 2]>, Failure> {
         let names = match source.ask(args!["FT._LIST"]).await? {
             Value::Array(names) => BTreeSet::from_iter(names.iter().map(word)),
-            refusal if text(&refusal).starts_with("ERR unknown") => return Ok(Vec::new()),
+            refusal if is_unsupported(&refusal) => return Ok(Vec::new()),
             refusal => {
                 report(format_args!("warning: cannot list the source's search indexes: {}", text(&refusal)));
                 return Ok(Vec::new());

@@ -9,6 +9,7 @@ use bytes::Buf;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::spool::Spool;
+use crate::connection::errors::{Code, ServerError};
 use crate::connection::resp::{Connection, Endpoint, REPLY_MAX, args};
 use crate::failure::Failure;
 use crate::output::progress::Progress;
@@ -108,7 +109,7 @@ impl Replica {
             let reason = reply.trim_start_matches('-');
             let message = format!("{} refused to send a snapshot: {reason}", endpoint.server);
             // Any other error means that the source has no complete data at the moment.
-            let is_disabled = reason.starts_with("ERR ") || reason.starts_with("NOPERM ");
+            let is_disabled = matches!(ServerError::parse(reason).code, Code::Generic | Code::NoPermission);
             return Err(if is_disabled { Failure::Request(message) } else { Failure::Unreachable(message) });
         };
 

@@ -10,6 +10,7 @@ use trellis::commands::lookup;
 use trellis::protocol::rdb::{self, Key};
 
 use crate::commands::import::loader::Loader;
+use crate::connection::errors::{Code, has_code, is_unsupported};
 use crate::connection::resp::{Args, Connection, Endpoint, args, info_fields, scan_page, scan_request, strings, text};
 use crate::failure::Failure;
 use crate::scan::libraries::sources_in;
@@ -59,10 +60,10 @@ impl Source {
         let source = Self {
             endpoint,
             connection: Some(connection),
-            has_expire_time: !text(&replies[0]).starts_with("ERR unknown"),
+            has_expire_time: !is_unsupported(&replies[0]),
             has_info: !matches!(replies[1], Value::Error(_)),
         };
-        if text(&replies[1]).starts_with("NOAUTH") { Err(source.refusal(&replies[1])) } else { Ok(source) }
+        if has_code(&replies[1], Code::NoAuth) { Err(source.refusal(&replies[1])) } else { Ok(source) }
     }
 
     /// Returns the reply to a command that does not write. It may be an error.
@@ -86,7 +87,7 @@ impl Source {
     }
 
     pub(super) fn refusal(&self, reply: &Value) -> Failure {
-        let hint = if text(reply).starts_with("NOAUTH") { " Give --source-password-file" } else { "" };
+        let hint = if has_code(reply, Code::NoAuth) { " Give --source-password-file" } else { "" };
         Failure::Request(format!("{} refused: {}{hint}", self.endpoint.server, text(reply)))
     }
 
@@ -132,7 +133,7 @@ impl Source {
                         counts.insert(database, keys.unsigned_abs());
                     }
                 }
-                [refusal, Value::Int(_)] if text(refusal).starts_with("ERR") && database > 0 => break,
+                [refusal, Value::Int(_)] if has_code(refusal, Code::Generic) && database > 0 => break,
                 _ => return Ok(None),
             }
         }
@@ -241,7 +242,7 @@ impl Source {
         let now = loader.cluster_time().await?;
         match self.ask(args!["FUNCTION", "LIST", "WITHCODE"]).await? {
             reply @ Value::Array(_) => loader.take_libraries(sources_in(reply)).await?,
-            refusal if text(&refusal).starts_with("ERR unknown") => {}
+            refusal if is_unsupported(&refusal) => {}
             refusal => loader.progress.print(&format!("warning: cannot copy function libraries: {}", text(&refusal))),
         }
 

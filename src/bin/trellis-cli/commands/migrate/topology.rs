@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use trellis::client::Value;
 
 use super::source::Source;
+use crate::connection::errors::{Reason, has_reason};
 use crate::connection::resp::{args, strings, text};
 use crate::failure::Failure;
 
@@ -67,7 +68,7 @@ impl Source {
     /// Returns `None` unless this server is part of a Redis Cluster. Fails if one of its slots is moving.
     pub(super) async fn shards(&mut self) -> Result<Option<Shards>, Failure> {
         // Only a Redis Cluster refuses this with that reason. Trellis also answers `CLUSTER NODES`.
-        let is_cluster = text(&self.ask(args!["SELECT", "1"]).await?).contains("cluster mode")
+        let is_cluster = has_reason(&self.ask(args!["SELECT", "1"]).await?, Reason::ClusterMode)
             || self.field("cluster", "cluster_enabled").await?.as_deref() == Some("1")
                 && self.field("server", "trellis_version").await?.is_none();
         if !is_cluster {

@@ -10,6 +10,7 @@ use trellis::commands::access::NOAUTH;
 use trellis::commands::{lookup, unsupported};
 
 use crate::connection::cluster;
+use crate::connection::errors::{Reason, has_reason};
 use crate::connection::options::GlobalOptions;
 use crate::connection::resp::{Args, Connection, args};
 use crate::failure::Failure;
@@ -77,7 +78,9 @@ pub(crate) async fn connect(global: GlobalOptions<'_>) -> Result<Connection, Fai
 /// Turns an error reply into a failure.
 pub(crate) fn check(reply: &Value) -> Result<(), Failure> {
     match reply {
-        Value::Error(text) if text == NOAUTH => Err(Failure::Request(format!("{NOAUTH}{}", cluster::LOGIN_HINT))),
+        _ if has_reason(reply, Reason::LoginRequired) => {
+            Err(Failure::Request(format!("{NOAUTH}{}", cluster::LOGIN_HINT)))
+        }
         Value::Error(text) => Err(Failure::Request(String::from_utf8_lossy(text).into_owned())),
         _ => Ok(()),
     }
