@@ -21,10 +21,12 @@ pub(crate) fn standard_input() -> Result<Vec<u8>, Failure> {
 /// Reads a password from standard input without echo.
 pub(crate) fn password() -> Result<String, Failure> {
     let input = io::stdin();
-    let hidden = input.is_terminal().then(|| {
+    let hidden = if input.is_terminal() {
         let _ = write!(io::stderr(), "Password: ");
-        NoEcho::new()
-    });
+        Some(NoEcho::new())
+    } else {
+        None
+    };
 
     let mut text = String::new();
     let read = match hidden {

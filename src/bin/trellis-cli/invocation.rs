@@ -51,50 +51,51 @@ fn option<'a>(root: &'a clap::Command, word: &str) -> Option<&'a Arg> {
     })
 }
 
+/// Skips the options and the address to find the command, and puts `redis --` before a Redis command.
 fn rewrite(mut args: Vec<OsString>) -> Result<Vec<OsString>, clap::Error> {
     let root = Arguments::command();
-    let mut at = 1;
+    let mut index = 1;
     let mut has_address = false;
     let mut is_literal = false;
 
     let name = loop {
-        let Some(word) = args.get(at).map(|word| word.to_string_lossy().into_owned()) else { return Ok(args) };
-        let has_value = args.get(at + 1).is_some_and(|next| !next.to_string_lossy().starts_with('-'));
+        let Some(word) = args.get(index).map(|word| word.to_string_lossy().into_owned()) else { return Ok(args) };
+        let has_value = args.get(index + 1).is_some_and(|next| !next.to_string_lossy().starts_with('-'));
         match word.as_str() {
             "--" => {
-                args.remove(at);
+                args.remove(index);
                 is_literal = true;
             }
-            "-h" if has_value && !has_address => args[at] = "--host".into(),
+            "-h" if has_value && !has_address => args[index] = "--host".into(),
             _ if word.starts_with('-') => {
-                at += 1 + usize::from(option(&root, &word).is_some_and(|arg| arg.get_action().takes_values()));
+                index += 1 + usize::from(option(&root, &word).is_some_and(|arg| arg.get_action().takes_values()));
             }
             _ if !has_address && word.contains([':', '/']) => {
                 has_address = true;
-                at += 1;
+                index += 1;
             }
             _ => break word.to_ascii_lowercase(),
         }
     };
 
     // The built-in `restore` takes a directory, and Redis's a key and a TTL.
-    let has_ttl = args.get(at + 2).is_some_and(|ttl| ttl.to_string_lossy().parse::<i64>().is_ok());
+    let has_ttl = args.get(index + 2).is_some_and(|ttl| ttl.to_string_lossy().parse::<i64>().is_ok());
     if Command::has_subcommand(&name) && !(name == "restore" && has_ttl) {
         if is_literal && root.find_subcommand(&name).is_some_and(|command| !command.has_subcommands()) {
-            args.insert(at + 1, "--".into());
+            args.insert(index + 1, "--".into());
         }
-        args[at] = name.into();
+        args[index] = name.into();
     } else if lookup(name.as_bytes()).is_some() || unsupported::alternative(name.as_bytes()).is_some() {
-        if !is_literal && args[at..].contains(&"--help".into()) {
+        if !is_literal && args[index..].contains(&"--help".into()) {
             return Err(usage(format!("`{name}` is a Redis command; `trellis-cli command docs {name}` describes it")));
         }
-        let mut words = args[at..].iter().filter_map(|word| word.to_str()).filter(|word| word.starts_with("--"));
+        let mut words = args[index..].iter().filter_map(|word| word.to_str()).filter(|word| word.starts_with("--"));
         let applies = |arg: &Arg| arg.get_help_heading() != Some(bulk::HEADING);
         let is_option = |word: &&str| option(&root, word.split('=').next().unwrap_or(word)).is_some_and(applies);
         if let Some(word) = words.find(is_option).filter(|_| !is_literal).and_then(|word| word.split('=').next()) {
             return Err(usage(format!("put {word} before `{name}`; to send it as data, put `--` before `{name}`")));
         }
-        args.splice(at..at, ["redis".into(), "--".into()]);
+        args.splice(index..index, ["redis".into(), "--".into()]);
     } else if !has_address && name != "help" {
         let name = redact::address(&name);
         return Err(usage(format!("`{}` is neither a command nor an address with a port", name.escape_debug())));

@@ -37,7 +37,7 @@ pub(crate) struct Reader {
     folder: Arc<dyn Folder>,
     entries: Box<dyn Content>,
     summary: FileHead,
-    at: u64,
+    offset: u64,
     keys: u64,
     /// The offsets of the blocks that hold records.
     record_blocks: Vec<(Section, u64)>,
@@ -57,20 +57,22 @@ impl Reader {
     pub(super) fn verify(folder: Arc<dyn Folder>, summary: FileHead) -> io::Result<Self> {
         let mut reader = Self::open_entries(folder, summary)?;
 
-        let mut found = 0;
+        let mut entry_count = 0;
         while let Some(block) = reader.next_block()? {
-            let at = reader.at;
+            let offset = reader.offset;
             let entries = reader.read(&block)?;
-            found += entries.len() as u64;
+            entry_count += entries.len() as u64;
             match entries.first().and_then(|entry| Section::of(&entry.key)) {
-                Some(section) => reader.record_blocks.push((section, at)),
-                None if entries.first().is_some_and(|entry| is_catalog(&entry.key)) => reader.catalog_block = Some(at),
+                Some(section) => reader.record_blocks.push((section, offset)),
+                None if entries.first().is_some_and(|entry| is_catalog(&entry.key)) => {
+                    reader.catalog_block = Some(offset)
+                }
                 None if is_last_part(&entries) == Some(false) => {}
                 None => reader.keys += entries.len() as u64,
             }
         }
 
-        if found == summary.follows {
+        if entry_count == summary.follows {
             reader.seek(FILE_HEAD_BYTES as u64).map(|()| reader)
         } else {
             Err(reader.damaged())
@@ -106,7 +108,7 @@ impl Reader {
     }
 
     fn seek(&mut self, offset: u64) -> io::Result<()> {
-        self.at = self.entries.seek(SeekFrom::Start(offset)).map_err(|error| self.folder.error(ENTRIES, &error))?;
+        self.offset = self.entries.seek(SeekFrom::Start(offset)).map_err(|error| self.folder.error(ENTRIES, &error))?;
         Ok(())
     }
 
@@ -144,7 +146,7 @@ impl Reader {
             folder,
             entries,
             summary,
-            at: FILE_HEAD_BYTES as u64,
+            offset: FILE_HEAD_BYTES as u64,
             keys: 0,
             record_blocks: Vec::new(),
             catalog_block: None,
@@ -157,19 +159,19 @@ impl Reader {
     }
 
     fn damaged(&self) -> io::Error {
-        self.folder.error(ENTRIES, &format!("is damaged at byte {}", self.at))
+        self.folder.error(ENTRIES, &format!("is damaged at byte {}", self.offset))
     }
 
     fn fill(&mut self, buffer: &mut [u8]) -> io::Result<()> {
         self.entries.read_exact(buffer).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => self.damaged(),
-            _ => self.folder.error(ENTRIES, &format!("cannot be read at byte {}: {error}", self.at)),
+            _ => self.folder.error(ENTRIES, &format!("cannot be read at byte {}: {error}", self.offset)),
         })
     }
 
     /// Returns the next block header, to be passed to [`read`](Self::read), or `None` at the end.
     pub(crate) fn next_block(&mut self) -> io::Result<Option<BlockHead>> {
-        let left = self.summary.before - self.at;
+        let left = self.summary.before - self.offset;
         if left == 0 {
             return Ok(None);
         }
@@ -188,11 +190,12 @@ impl Reader {
         let mut content = vec![0; usize::try_from(block.length).map_err(|_| self.damaged())?];
         self.fill(&mut content)?;
 
-        let entries =
-            Some(content).filter(|content| block.is_valid(content)).and_then(|content| entries(&content.into()));
-        let entries = entries.ok_or_else(|| self.damaged())?;
+        if !block.is_valid(&content) {
+            return Err(self.damaged());
+        }
+        let entries = entries(&content.into()).ok_or_else(|| self.damaged())?;
 
-        self.at += BLOCK_HEAD_BYTES as u64 + block.length;
+        self.offset += BLOCK_HEAD_BYTES as u64 + block.length;
         Ok(entries)
     }
 }

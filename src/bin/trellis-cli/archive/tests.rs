@@ -1,8 +1,8 @@
 //! Tests that write backups, damage them and read them.
 
 use std::fs;
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use trellis::client::{Item, Version};
 
 use super::directory::Directory;
 use super::folder::{ENTRIES, Folder, MANIFEST};
-use super::reader::{Entry, Reader, entries};
+use super::reader::{Entry, Reader};
 use super::writer::Writer;
 
 type TestEntry = (Vec<u8>, Vec<u8>, Option<u32>, (u32, bool, bool));

@@ -142,8 +142,8 @@ impl Writer {
     pub(crate) fn add_blob(self, hash: BlobHash, chunks: &[PathBuf]) -> io::Result<Self> {
         let name = blob_name(hash);
         let copied = self.folder.create(&name).and_then(|mut file| {
-            for chunk in chunks.iter() {
-                io::copy(&mut File::open(chunk)?, &mut file).map(drop)?;
+            for chunk in chunks {
+                io::copy(&mut File::open(chunk)?, &mut file)?;
             }
             file.finish()
         });

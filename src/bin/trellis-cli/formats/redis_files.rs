@@ -218,7 +218,7 @@ fn expand(dir: &Path, path: &Path, is_pattern: bool) -> io::Result<Vec<PathBuf>>
     let mut found = vec![dir.to_owned()];
     for part in path {
         if !is_pattern || !has_wildcard(part.as_bytes()) {
-            for path in found.iter_mut() {
+            for path in &mut found {
                 path.push(part);
             }
             continue;

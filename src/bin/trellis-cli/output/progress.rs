@@ -110,9 +110,9 @@ impl Progress {
     /// Adds the counts of another part of the same operation.
     pub(crate) fn merged(mut self, other: Self) -> Self {
         other.bar.finish_and_clear();
-        self.done = self.done + other.done;
-        self.failed = self.failed + other.failed;
-        self.expired = self.expired + other.expired;
+        self.done += other.done;
+        self.failed += other.failed;
+        self.expired += other.expired;
         self.took = self.took.max(other.took);
         for (reason, count) in other.reasons {
             *self.reasons.entry(reason).or_default() += count;
@@ -128,11 +128,12 @@ impl Progress {
         let (summary, mut json) = self.finish();
 
         if as_json {
-            (json["expired"], json["reasons"]) = (expired.into(), json!(reasons));
+            json["expired"] = expired.into();
+            json["reasons"] = json!(reasons);
             line(&json.to_string())?;
         } else {
             report(if expired > 0 { format!("{summary}, {expired} expired keys skipped") } else { summary });
-            for (reason, count) in reasons.iter() {
+            for (reason, count) in &reasons {
                 report(format_args!("  {count} failed: {reason}"));
             }
         }

@@ -47,7 +47,9 @@ pub(crate) fn record(record: &RawValue) -> String {
     let ordered = fields.remove_entry("id").or_else(|| fields.remove_entry("name")).into_iter().chain(fields);
     let mut lines: Vec<_> =
         ordered.map(|(name, value)| format!("{:<14}{}", label(&name), cell(&name, value))).collect();
-    lines.extend(rows.filter(|rows| !rows.is_empty()).map(|rows| format!("\n{}", table(kind, &rows))));
+    if let Some(rows) = rows.filter(|rows| !rows.is_empty()) {
+        lines.push(format!("\n{}", table(kind, &rows)));
+    }
     lines.join("\n")
 }
 

@@ -37,7 +37,9 @@ pub(super) fn about(name: Option<&Bytes>) -> String {
     let Some(command) = lookup(name) else { return format!("there is no command `{text}`") };
     let name = command.name.to_uppercase();
     let mut lines = vec![format!("{name}: {}", command.summary)];
-    lines.extend(syntax(command.name).map(|syntax| format!("  {name} {syntax}")));
+    if let Some(syntax) = syntax(command.name) {
+        lines.push(format!("  {name} {syntax}"));
+    }
     let subcommands = command.subcommands.iter();
     lines.extend(subcommands.map(|it| format!("  {}: {}", it.name.replace('|', " ").to_uppercase(), it.summary)));
     lines.join("\n")

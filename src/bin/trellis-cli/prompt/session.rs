@@ -114,7 +114,9 @@ impl<'a> Session<'a> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None if self.is_in_transaction() => {
-                self.transaction.take_if(|_| ["exec", "discard", "reset"].contains(&name));
+                if ["exec", "discard", "reset"].contains(&name) {
+                    self.transaction = None;
+                }
                 return self.print(&Value::error(LOST));
             }
             None => {

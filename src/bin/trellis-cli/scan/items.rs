@@ -39,7 +39,7 @@ impl Budget {
 
     /// Waits to reserve `bytes`, or the whole budget if `bytes` exceeds it.
     pub(crate) async fn take(&self, bytes: usize) -> OwnedSemaphorePermit {
-        let bytes = u32::try_from(bytes.min(BUDGET_BYTES)).expect("ROOM_BYTES is less than 4 GiB");
+        let bytes = u32::try_from(bytes.min(BUDGET_BYTES)).expect("BUDGET_BYTES is less than 4 GiB");
         self.0.clone().acquire_many_owned(bytes).await.expect("the semaphore is never closed")
     }
 }

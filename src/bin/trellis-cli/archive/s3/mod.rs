@@ -88,7 +88,7 @@ impl Prefix {
         }
 
         let blobs = self.child(BLOBS);
-        for name in self.bucket.list(&blobs.key, Depth::All, usize::MAX)?.iter() {
+        for name in &self.bucket.list(&blobs.key, Depth::All, usize::MAX)? {
             blobs.remove(name)?;
         }
         Ok(())
@@ -101,8 +101,12 @@ impl Prefix {
 
     fn abort_others(&self, selects: &dyn Fn(&str) -> bool, own_id: Option<&str>) {
         let aborted = self.bucket.list_uploads(&self.key).and_then(|uploads| {
-            let mut others = uploads.iter().filter(|(name, id)| selects(name) && Some(id.as_str()) != own_id);
-            others.try_for_each(|(name, id)| self.bucket.abort_upload(&self.key_of(name), id))
+            for (name, id) in &uploads {
+                if selects(name) && Some(id.as_str()) != own_id {
+                    self.bucket.abort_upload(&self.key_of(name), id)?;
+                }
+            }
+            Ok(())
         });
         if let Err(error) = aborted {
             terminal::report(format!("warning: cannot abort unfinished uploads in {}: {error}", self.url.display()));

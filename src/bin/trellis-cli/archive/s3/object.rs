@@ -28,14 +28,20 @@ pub(super) struct Upload {
     /// The ETag of each part that was sent.
     sent: Vec<String>,
     unsent: BytesMut,
-    /// The number of parts and the unsent bytes at the mark.
-    mark: (usize, BytesMut),
+    mark: Mark,
+}
+
+/// The state to which `truncate` returns.
+#[derive(Default)]
+struct Mark {
+    parts_sent: usize,
+    unsent: BytesMut,
 }
 
 impl Upload {
     pub(super) fn new(bucket: Arc<Bucket>, key: String) -> Self {
         let unsent = SPARE.lock().expect("nothing panics under the lock").take().unwrap_or_default();
-        Self { bucket, key, id: None, sent: Vec::new(), unsent, mark: (0, BytesMut::new()) }
+        Self { bucket, key, id: None, sent: Vec::new(), unsent, mark: Mark::default() }
     }
 
     /// Starts the multipart upload if necessary, and returns its ID.
@@ -81,13 +87,13 @@ impl Write for Upload {
 
 impl NewFile for Upload {
     fn mark(&mut self) {
-        self.mark = (self.sent.len(), self.unsent.clone());
+        self.mark = Mark { parts_sent: self.sent.len(), unsent: self.unsent.clone() };
     }
 
     /// A part that is sent again replaces the earlier one, and S3 drops those that the completion does not list.
     fn truncate(&mut self, _: u64) -> io::Result<()> {
-        self.sent.truncate(self.mark.0);
-        self.unsent = self.mark.1.clone();
+        self.sent.truncate(self.mark.parts_sent);
+        self.unsent = self.mark.unsent.clone();
         Ok(())
     }
 

@@ -59,7 +59,7 @@ fn print(label: &str, text: &str) -> Result<(), Failure> {
 }
 
 fn print_all(label: &str, lines: &[String]) -> Result<(), Failure> {
-    for text in lines.iter() {
+    for text in lines {
         print(label, text)?;
     }
     Ok(())
@@ -71,11 +71,7 @@ fn check(dir: &Path) -> Result<(), Failure> {
     let summary = data.summary().map_err(failed)?;
     let damage = data.damage();
 
-    let printed = summary
-        .iter()
-        .try_for_each(|(label, text)| print(label, text))
-        .and_then(|()| print_all("incomplete", &data.omissions()))
-        .and_then(|()| print_all("note", &data.notes()));
+    let printed = print_contents(&data, &summary);
 
     if damage.is_empty() {
         return printed.and_then(|()| print("damage", "none"));
@@ -83,6 +79,14 @@ fn check(dir: &Path) -> Result<(), Failure> {
     // The exit code must show the damage, even if the reader has closed the pipe.
     let _ = print_all("damage", &damage);
     Err(failure(dir, format!("{}; `trellis-cli disk repair {}` says what can be kept", damage[0], shell_word(dir))))
+}
+
+fn print_contents(data: &StoredData, summary: &[(&str, String)]) -> Result<(), Failure> {
+    for (label, text) in summary {
+        print(label, text)?;
+    }
+    print_all("incomplete", &data.omissions())?;
+    print_all("note", &data.notes())
 }
 
 fn repair(dir: &Path, is_confirmed: bool) -> Result<(), Failure> {
@@ -145,7 +149,7 @@ fn back_up(dir: &Path, out: &Path) -> Result<(), Failure> {
     data.back_up(&mut add).map_err(failed)?;
     writer.expect("there was no error").finish()?;
 
-    for warning in warnings.iter() {
+    for warning in &warnings {
         report(format_args!("warning: the backup is incomplete: {warning}"));
     }
     let field = |name| summary.iter().find(|(label, _)| *label == name).map_or("", |(_, text)| text);

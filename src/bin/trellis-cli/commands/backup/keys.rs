@@ -20,6 +20,14 @@ use crate::scan::causal::CausalKeys;
 /// fails.
 const UNMARKED_MS: UnixMs = 30_000;
 
+/// An entry that has not been confirmed as stored.
+struct Pending {
+    entry: Entry,
+    /// An earlier attempt may have stored it.
+    is_in_doubt: bool,
+}
+
+/// Stores the keys of a block that have not expired at `now`. Other records are skipped.
 pub(super) async fn store(
     cluster: &Cluster,
     causal: &CausalKeys,
@@ -28,35 +36,62 @@ pub(super) async fn store(
     replaces: bool,
 ) -> BlockResult {
     entries.retain(|entry| Section::of(&entry.key).is_none() && !is_catalog(&entry.key));
-    let all = entries.len();
     let is_key_complete = is_last_part(&entries) != Some(false);
-    let is_live = |entry: &Entry| entry.deadline.is_none_or(|deadline| deadline > now);
-    // The flag records whether an earlier attempt may have stored the entry.
-    let mut left: Vec<(Entry, bool)> = entries.into_iter().filter(is_live).map(|entry| (entry, false)).collect();
-    let mut summary = BlockResult { expired: all - left.len(), ..BlockResult::default() };
-    let with_siblings = left.extract_if(.., |(entry, _)| entry.marks.cas.is_none() && causal.contains(&entry.key));
-    siblings::restore(cluster, with_siblings.map(|(entry, _)| entry).collect(), replaces, &mut summary).await;
-    for (entry, _) in std::mem::take(&mut left) {
+
+    let saved = entries.len();
+    entries.retain(|entry| entry.deadline.is_none_or(|deadline| deadline > now));
+    let mut summary = BlockResult { expired: saved - entries.len(), ..BlockResult::default() };
+
+    let with_siblings = entries.extract_if(.., |entry| entry.marks.cas.is_none() && causal.contains(&entry.key));
+    siblings::restore(cluster, with_siblings.collect(), replaces, &mut summary).await;
+
+    let mut pending = Vec::new();
+    for entry in entries {
         // Older releases saved large collections whole. A node needs several times their size to store them at once.
         let Some(payloads) = entry.marks.cas.and_then(|_| dump::split(&entry.value)) else {
-            left.push((entry, false));
+            pending.push(Pending { entry, is_in_doubt: false });
             continue;
         };
+
         for value in payloads {
             let part = Box::pin(store(cluster, causal, vec![Entry { value, ..entry.clone() }], now, replaces)).await;
-            summary.stored = summary.stored + part.stored;
-            summary.existing = summary.existing + part.existing;
+            summary.stored += part.stored;
+            summary.existing += part.existing;
             if !part.failed.is_empty() {
                 summary.failed.extend(part.failed);
                 break;
             }
         }
     }
+
+    let stored = send_with_retries(cluster, pending, replaces, &mut summary).await;
+    summary.stored += stored.len();
+
+    for Entry { key, deadline, .. } in stored.into_iter().filter(|entry| entry.marks.is_stale) {
+        if let Err(error) = cluster.at_level(cluster.client.invalidate(&key, deadline)).await {
+            summary.stored -= 1;
+            summary.failed.push((key, error));
+        }
+    }
+
+    // A collection in parts counts once, with its last part.
+    if is_key_complete { summary } else { BlockResult { failed: summary.failed, ..BlockResult::default() } }
+}
+
+/// Returns the entries that were stored, and counts the others in `summary`.
+async fn send_with_retries(
+    cluster: &Cluster,
+    mut pending: Vec<Pending>,
+    replaces: bool,
+    summary: &mut BlockResult,
+) -> Vec<Entry> {
     let mut stored = Vec::new();
     for attempt in 1..=ATTEMPTS_MAX {
-        let commands = left.iter().map(|(entry, _)| command(entry, replaces)).collect();
+        let sent = std::mem::take(&mut pending);
+        let commands = sent.iter().map(|Pending { entry, .. }| command(entry, replaces)).collect();
         let results = cluster.client.pipeline(commands, cluster.level).await;
-        for ((entry, is_in_doubt), result) in std::mem::take(&mut left).into_iter().zip(results) {
+
+        for (Pending { entry, is_in_doubt }, result) in sent.into_iter().zip(results) {
             match result {
                 Ok(_) => stored.push(entry),
                 Err(error) if ServerError::of(&error).code == Code::KeyExists => {
@@ -67,33 +102,25 @@ pub(super) async fn store(
                     }
                 }
                 Err(error) if attempt < ATTEMPTS_MAX && is_transient(&error) => {
-                    left.push((entry, is_in_doubt || error.applied() != Applied::No));
+                    pending.push(Pending { entry, is_in_doubt: is_in_doubt || error.applied() != Applied::No });
                 }
                 Err(error) => summary.failed.push((entry.key, error)),
             }
         }
-        if left.is_empty() {
+
+        if pending.is_empty() {
             break;
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
-    summary.stored += stored.len();
-    for Entry { key, deadline, .. } in stored.into_iter().filter(|entry| entry.marks.is_stale) {
-        if let Err(error) = cluster.at_level(cluster.client.invalidate(&key, deadline)).await {
-            summary.stored -= 1;
-            summary.failed.push((key, error));
-        }
-    }
-    if is_key_complete { summary } else { BlockResult { failed: summary.failed, ..BlockResult::default() } }
+    stored
 }
 
 /// Builds a `RESTORE`, which can carry flags and an absolute expiry time (0 for none).
 fn command(entry: &Entry, replaces: bool) -> Vec<Bytes> {
     let fixed = |text: &'static str| Bytes::from_static(text.as_bytes());
-    let (deadline, form) = match entry.marks.is_stale {
-        true => (UNMARKED_MS, None),
-        false => (entry.deadline.unwrap_or(0), Some(fixed("ABSTTL"))),
-    };
+    let (deadline, form) =
+        if entry.marks.is_stale { (UNMARKED_MS, None) } else { (entry.deadline.unwrap_or(0), Some(fixed("ABSTTL"))) };
     // In a backup, only collections have a CAS unique.
     let payload =
         if entry.marks.cas.is_some() { entry.value.clone() } else { dump::pack(&entry.value, entry.marks.flags) };

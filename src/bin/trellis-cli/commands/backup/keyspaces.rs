@@ -125,7 +125,7 @@ pub(super) async fn save_main_shard(
         progress.print("the copy was interrupted, and starts again");
         to = to.rewind(start)?;
         progress.done = done;
-        attempts = attempts + 1;
+        attempts += 1;
     }
     Ok((to, None))
 }
@@ -163,7 +163,8 @@ async fn read_shard(cluster: &Cluster, shard: &Shard) -> Result<Option<ShardImag
             Some(false) => page += 1,
             None if status == 403 => return Ok(None),
             None if status == 409 && attempts < ATTEMPTS_MAX => {
-                ((copy, page, image), attempts) = (start(), attempts + 1)
+                (copy, page, image) = start();
+                attempts += 1;
             }
             None => return Err(failure("save", &shard.keyspace, reason(status, &body))),
         }

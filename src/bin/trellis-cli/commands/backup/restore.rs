@@ -5,10 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{self, StreamExt, TryStreamExt};
+use futures_util::stream::{self, TryStreamExt};
 use tokio::sync::Notify;
 
 use trellis::base::database::split;
+use trellis::base::hlc::UnixMs;
 use trellis::protocol::backup::Section;
 
 use super::keys::store;
@@ -81,74 +82,102 @@ async fn restore_all(
     let mut counts = Counts::default();
     let mut reader = verify_and_restore_blobs(&cluster, dir, &mut counts).await?;
     let created = keyspaces::create(&cluster, &mut reader, replaces).await?;
+
     // The cluster then keeps serving if the one that it replaces returns. This needs an admin and release 0.5.0.
     let _ = cluster.page(BEGIN_RESTORE).await;
     has_begun.notify_one();
     counts.keyspaces = created.len();
+
     let causal = CausalKeys::load(&cluster).await?;
     records::restore(&cluster, &mut reader, Section::Routes, replaces, &mut counts).await?;
+
     let now = cluster.client.time().await.map_err(|error| cluster.failure(&error))?;
     let total = reader.blocks_of(Section::Shards).is_empty().then(|| reader.count());
     let mut progress = Progress::of("restored", total, false);
     let has_histories = keyspaces::restore_histories(&cluster, &mut reader, &created, &mut progress).await?;
+
     let (keys, mut reader) = blocking(move || Ok((reader.reopen()?, reader))).await?;
-    let blocks = stream::try_unfold((keys, Budget::new()), async |(mut reader, room)| {
-        let (block, mut reader) = blocking(move || Ok((reader.next_block()?, reader))).await?;
-        let Some(block) = block else { return Ok(None) };
-        let mut taken = room.take(usize::try_from(block.length).unwrap_or(usize::MAX)).await;
-        let (entries, reader) = blocking(move || Ok((reader.read(&block)?, reader))).await?;
-        if is_last_part(&entries).is_some() {
-            // The whole budget keeps the parts in order.
-            drop(taken);
-            taken = room.take(usize::MAX).await;
-        }
-        Ok(Some(((entries, taken), (reader, room))))
-    });
-    let stored = blocks
-        .map_ok(async |(entries, _taken)| Ok::<_, io::Error>(store(&cluster, &causal, entries, now, replaces).await));
-    let mut stored = std::pin::pin!(stored.try_buffer_unordered(GROUPS_AT_ONCE));
-    let mut existing = 0;
-    let mut expired = 0;
-    let mut ended = Ok(());
-    while ended.is_ok()
-        && let Some(block) = stored.next().await
-    {
-        match block {
-            Ok(block) => {
-                existing += block.existing;
-                expired += block.expired;
-                progress.step((block.existing + block.expired + block.failed.len()) as u64);
-                progress.advance(block.stored);
-                for (key, error) in block.failed {
-                    progress.fail(&match split(&key) {
-                        (0, key) => format!("{}: {error}", quoted(key)),
-                        (database, key) => format!("{} in database {database}: {error}", quoted(key)),
-                    });
-                    let failure = cluster.failure(&error);
-                    ended = ended.and(if matches!(failure, Failure::Unreachable(_)) { Err(failure) } else { Ok(()) });
-                }
-            }
-            Err(error) => ended = Err(error.into()),
-        }
+    let mut skipped = Skipped::default();
+    let mut result = restore_keys(&cluster, &causal, keys, now, replaces, &mut progress, &mut skipped).await;
+
+    if result.is_ok() {
+        result = records::restore(&cluster, &mut reader, Section::Jobs, replaces, &mut counts).await;
     }
-    if ended.is_ok() {
-        ended = records::restore(&cluster, &mut reader, Section::Jobs, replaces, &mut counts).await;
-    }
+
     let has_failed = progress.failed > 0;
     // Restoring the failed keys later must not trigger hooks.
-    if ended.is_ok() && !has_failed {
-        ended = records::restore(&cluster, &mut reader, Section::Hooks, replaces, &mut counts).await;
+    if result.is_ok() && !has_failed {
+        result = records::restore(&cluster, &mut reader, Section::Hooks, replaces, &mut counts).await;
     } else if !reader.blocks_of(Section::Hooks).is_empty() {
         progress.print("hooks are not restored until everything else is; run the restore again");
     }
-    if ended.is_ok() {
-        ended = catalog::restore(&cluster, &mut reader, replaces, with_users, &mut counts).await;
+    if result.is_ok() {
+        result = catalog::restore(&cluster, &mut reader, replaces, with_users, &mut counts).await;
     }
+
+    let Skipped { existing, expired } = skipped;
     let (summary, mut json) = progress.finish();
     json["kept"] = existing.into();
     json["expired"] = expired.into();
     let mut summary = format!("{summary}, {existing} already existed, {expired} had expired");
     counts.describe(&mut summary, &mut json);
     print_summary(&cluster, &summary, &json)?;
-    ended.and(if has_failed || !has_histories { Err(Failure::Reported) } else { Ok(()) })
+
+    result.and(if has_failed || !has_histories { Err(Failure::Reported) } else { Ok(()) })
+}
+
+/// The numbers of keys that a restore has left out.
+#[derive(Default)]
+struct Skipped {
+    existing: usize,
+    expired: usize,
+}
+
+/// Stores several blocks at a time. A refused key is only counted; an unreachable cluster ends the restore.
+async fn restore_keys(
+    cluster: &Cluster,
+    causal: &CausalKeys,
+    keys: Reader,
+    now: UnixMs,
+    replaces: bool,
+    progress: &mut Progress,
+    skipped: &mut Skipped,
+) -> Result<(), Failure> {
+    let blocks = stream::try_unfold((keys, Budget::new()), async |(mut reader, budget)| {
+        let (block, mut reader) = blocking(move || Ok((reader.next_block()?, reader))).await?;
+        let Some(block) = block else { return Ok(None) };
+        let mut permit = budget.take(usize::try_from(block.length).unwrap_or(usize::MAX)).await;
+        let (entries, reader) = blocking(move || Ok((reader.read(&block)?, reader))).await?;
+
+        if is_last_part(&entries).is_some() {
+            // The whole budget keeps the parts in order.
+            drop(permit);
+            permit = budget.take(usize::MAX).await;
+        }
+        Ok(Some(((entries, permit), (reader, budget))))
+    });
+
+    let stored = blocks
+        .map_ok(async |(entries, _permit)| Ok::<_, io::Error>(store(cluster, causal, entries, now, replaces).await));
+    let mut stored = std::pin::pin!(stored.try_buffer_unordered(GROUPS_AT_ONCE));
+
+    while let Some(block) = stored.try_next().await? {
+        skipped.existing += block.existing;
+        skipped.expired += block.expired;
+        progress.step((block.existing + block.expired + block.failed.len()) as u64);
+        progress.advance(block.stored);
+
+        for (key, error) in &block.failed {
+            progress.fail(&match split(key) {
+                (0, key) => format!("{}: {error}", quoted(key)),
+                (database, key) => format!("{} in database {database}: {error}", quoted(key)),
+            });
+        }
+
+        let mut failures = block.failed.iter().map(|(_, error)| cluster.failure(error));
+        if let Some(lost) = failures.find(|failure| matches!(failure, Failure::Unreachable(_))) {
+            return Err(lost);
+        }
+    }
+    Ok(())
 }

@@ -59,9 +59,10 @@ impl SeriesOptions {
         let reserve = self.reserve.filter(|_| self.data_dir.as_deref().and_then(device) == device(dir));
         #[allow(clippy::useless_conversion, reason = "the types differ between systems")]
         let free = statvfs(dir).map(|it| u64::from(it.blocks_available()) * u64::from(it.fragment_size()));
-        match reserve.zip(free.ok()).is_some_and(|(reserve, free)| free < reserve) {
-            true => Err(io::Error::other("the node needs the remaining space: lower backup-keep, or use another disk")),
-            false => Ok(()),
+        if reserve.zip(free.ok()).is_some_and(|(reserve, free)| free < reserve) {
+            Err(io::Error::other("the node needs the remaining space: lower backup-keep, or use another disk"))
+        } else {
+            Ok(())
         }
     }
 
@@ -119,7 +120,7 @@ impl Series {
         }
 
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        for name in self.names(&[PARTIAL, DELETED])?.iter() {
+        for name in &self.names(&[PARTIAL, DELETED])? {
             self.remove(name);
         }
 

@@ -15,7 +15,7 @@ use crate::output::terminal::line;
 /// The numbers of records that were saved or restored.
 #[derive(Default)]
 pub(super) struct Counts {
-    /// Indexed by [`Section`].
+    /// Indexed by [`Section`](trellis::protocol::backup::Section).
     pub(super) copied: [u64; 3],
     /// Records that already existed, or whose retention had ended.
     pub(super) skipped: u64,

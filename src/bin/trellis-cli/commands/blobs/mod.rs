@@ -67,8 +67,11 @@ pub(crate) async fn run(cluster: &Cluster, command: BlobCommand) -> Result<(), F
             print_blob(cluster, transfer::find_blob(cluster, hash).await?.ok_or_else(not_found)?)
         }
         BlobCommand::List => {
-            let blobs = cluster.client.list_blobs().map_err(|error| cluster.failure(&error));
-            blobs.try_for_each(async |blob| print_blob(cluster, blob)).await
+            let mut blobs = pin!(cluster.client.list_blobs());
+            while let Some(blob) = blobs.try_next().await.map_err(|error| cluster.failure(&error))? {
+                print_blob(cluster, blob)?;
+            }
+            Ok(())
         }
         BlobCommand::Delete { hash } => {
             if !cluster.client.delete_blob(hash).await.map_err(|error| cluster.failure(&error))? {

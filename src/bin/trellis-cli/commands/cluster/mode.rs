@@ -50,7 +50,7 @@ async fn convert_to_strong(cluster: &Cluster, is_confirmed: bool) -> Result<(), 
     let rule = target(&["keyspaces", NAME], &Json::Null);
     let dry_run = json!({ "mode": "strong", "convert": true, "dry_run": true }).to_string();
     let plan: Json = parse(&cluster.request("PUT", &rule, &dry_run).await?)?;
-    for change in changes(&plan).iter() {
+    for change in &changes(&plan) {
         report(change);
     }
     if !is_confirmed {
@@ -101,9 +101,10 @@ async fn show_progress(cluster: &Cluster, rule: &str, total: &Json, progress: &P
 /// What the conversion will change.
 fn changes(plan: &Json) -> Vec<String> {
     let mebibytes = plan["bytes"].as_u64().unwrap_or(0).div_ceil(1 << 20);
-    let eviction = match plan["evicts"] == true {
-        true => "eviction: the leader evicts, by the policy that the nodes name",
-        false => "eviction: a full cluster answers OOM, unless every node names a policy with --eviction",
+    let eviction = if plan["evicts"] == true {
+        "eviction: the leader evicts, by the policy that the nodes name"
+    } else {
+        "eviction: a full cluster answers OOM, unless every node names a policy with --eviction"
     };
     let keyspaces = Vec::from_iter(show::list(&plan["keyspaces"]).iter().map(show::text)).join(", ");
     let keyspaces = (!keyspaces.is_empty()).then(|| {

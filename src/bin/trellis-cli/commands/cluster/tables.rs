@@ -31,10 +31,10 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
     let reason = page["not_ready"].as_str().map_or_else(String::new, |reason| format!(", {reason}"));
     fact("state", format!("{}{reason}", text(&page["state"])));
 
-    for problem in list(&page["problems"]).iter() {
+    for problem in list(&page["problems"]) {
         fact("problem", text(problem));
     }
-    for warning in list(&page["warnings"]).iter() {
+    for warning in list(&page["warnings"]) {
         fact("warning", text(warning));
     }
 

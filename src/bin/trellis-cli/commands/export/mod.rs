@@ -47,8 +47,5 @@ pub(crate) async fn run(
         ExportFormat::Rdb => rdb::run(cluster, output, target.unwrap_or_default(), pattern).await?,
     };
 
-    match cluster.json && !is_stdout(file) {
-        true => line(&json.to_string()),
-        false => Ok(writeln!(io::stderr(), "{summary}")?),
-    }
+    if cluster.json && !is_stdout(file) { line(&json.to_string()) } else { Ok(writeln!(io::stderr(), "{summary}")?) }
 }

@@ -54,9 +54,10 @@ impl Tally {
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let more = if self.count > self.names.len() { ", ..." } else { "" };
-        match self.names.is_empty() {
-            true => write!(f, "{}", self.count),
-            false => write!(f, "{} ({}{more})", self.count, self.names.join(", ")),
+        if self.names.is_empty() {
+            write!(f, "{}", self.count)
+        } else {
+            write!(f, "{} ({}{more})", self.count, self.names.join(", "))
         }
     }
 }
@@ -84,51 +85,51 @@ pub(super) struct Omissions {
 impl Omissions {
     /// Lists everything other than keys.
     pub(super) async fn of_cluster(cluster: &Cluster) -> Result<Self, Failure> {
-        let mut found = Self::default();
+        let mut omissions = Self::default();
         let (_, page) = cluster.page(b"v1/keyspaces").await?;
         for keyspace in page["keyspaces"].as_array().into_iter().flatten() {
             let name = keyspace["name"].as_str().unwrap_or_default().as_bytes();
-            found.keyspaces.add(name);
+            omissions.keyspaces.add(name);
             if keyspace["history"] != false {
-                found.histories.add(name);
+                omissions.histories.add(name);
             }
         }
 
-        if let Err(reason) = found.count_records(cluster).await {
-            found.cannot_check("jobs, routes and hooks", &reason);
+        if let Err(reason) = omissions.count_records(cluster).await {
+            omissions.cannot_check("jobs, routes and hooks", &reason);
         }
 
         match cluster.client.list_blobs().try_fold(0, async |count, _| Ok(count + 1)).await {
-            Ok(count) => found.blobs.count = count,
+            Ok(count) => omissions.blobs.count = count,
             Err(error) if ServerError::of(&error).reason == Reason::NoBlobs => {}
-            Err(error) => found.cannot_check("blobs", &error),
+            Err(error) => omissions.cannot_check("blobs", &error),
         }
 
         match cluster.client.command(["ACL", "USERS"]).await {
             Ok(Value::Array(users)) => {
-                for user in users.iter() {
+                for user in &users {
                     match user {
-                        Value::Bulk(name) if name != "default" => found.users.add(name),
+                        Value::Bulk(name) if name != "default" => omissions.users.add(name),
                         _ => {}
                     }
                 }
             }
-            Ok(reply) => found.cannot_check("users", &Error::unexpected(reply)),
-            Err(error) => found.cannot_check("users", &error),
+            Ok(reply) => omissions.cannot_check("users", &Error::unexpected(reply)),
+            Err(error) => omissions.cannot_check("users", &error),
         }
 
         match cluster.client.command(["FT._LIST"]).await {
             Ok(Value::Array(names) | Value::Set(names)) => {
-                for name in names.iter() {
-                    found.indexes.add(text(name).as_bytes());
+                for name in &names {
+                    omissions.indexes.add(text(name).as_bytes());
                 }
             }
             Err(error) if ServerError::of(&error).reason == Reason::UnknownCommand => {}
-            Ok(reply) => found.cannot_check("search indexes", &Error::unexpected(reply)),
-            Err(error) => found.cannot_check("search indexes", &error),
+            Ok(reply) => omissions.cannot_check("search indexes", &Error::unexpected(reply)),
+            Err(error) => omissions.cannot_check("search indexes", &error),
         }
 
-        Ok(found)
+        Ok(omissions)
     }
 
     async fn count_records(&mut self, cluster: &Cluster) -> Result<(), Failure> {

@@ -125,12 +125,18 @@ pub(super) async fn run(
 
     let mut writer = Writer::new(BufWriter::with_capacity(BUFFER_BYTES, output.file().try_clone()?), server.target())?;
     let libraries = libraries(cluster, &mut omissions).await.map_err(failure)?;
-    for code in libraries.iter() {
+    for code in &libraries {
         writer.library(code)?;
     }
 
-    let (field_expiry, ambiguous_length, producers, arrays, modules) = Default::default();
-    let mut draft = Draft { writer, field_expiry, ambiguous_length, producers, arrays, modules };
+    let mut draft = Draft {
+        writer,
+        field_expiry: Tally::default(),
+        ambiguous_length: Tally::default(),
+        producers: Tally::default(),
+        arrays: Tally::default(),
+        modules: Tally::default(),
+    };
     let mut progress =
         Progress::of("exported", if pattern == b"*" { items::count(cluster).await } else { None }, false);
     let keys = scan::distinct_keys(cluster, cluster.client.databases().await.map_err(failure)?, pattern);

@@ -31,16 +31,17 @@ pub(super) async fn write_text(
     pattern: &[u8],
 ) -> Result<(String, Json), Failure> {
     let is_terminal = output.file().is_terminal();
+    let printable = |record: Vec<u8>| if is_terminal { terminal::escape_text(&record).into_bytes() } else { record };
     let mut out = BufWriter::new(output.file());
     let total = if pattern == b"*" { items::count(cluster).await } else { None };
-    let mut causal = Some(CausalKeys::load(cluster).await?);
+    let causal = CausalKeys::load(cluster).await?;
     let mut progress = Progress::of("exported", total, false);
 
     if pattern == b"*" {
         match sources(cluster).await {
             Ok(sources) => {
                 for record in sources.iter().map(|source| libraries::encode(format, source)) {
-                    out.write_all(&if is_terminal { terminal::escape_text(&record).into_bytes() } else { record })?;
+                    out.write_all(&printable(record))?;
                 }
             }
             Err(error) if error.kind() == ErrorKind::Denied => {
@@ -52,35 +53,33 @@ pub(super) async fn write_text(
 
     let keys = cluster.client.scan_databases(pattern, Level::One);
     let mut groups = main_shard::groups(cluster, pattern, keys, usize::MAX).await?;
-    let mut written = Ok(());
     let mut selected = 0;
+    let mut has_warned = false;
     while let Some(group) = groups.next().await {
-        match group {
-            Ok(group) => {
-                if causal.take_if(|causal| group.items.iter().any(|(key, _)| causal.contains(key))).is_some() {
-                    progress.print("warning: only the newest sibling of each causal key is exported; use `backup`");
-                }
-                let strings = group.items.iter().map(|entry| (entry, false));
-                let mut entries = strings.chain(group.collections.iter().map(|entry| (entry, true)));
-                written = entries.try_for_each(|((key, item), is_collection)| {
-                    let record = encode(format, key, item, is_collection, &mut selected);
-                    out.write_all(&if is_terminal { terminal::escape_text(&record).into_bytes() } else { record })
-                });
-                progress.advance(group.items.len() + group.collections.len());
-                if written.is_err() {
-                    break;
-                }
-            }
+        let group = match group {
+            Ok(group) => group,
             Err(error) => {
                 let (summary, _) = progress.finish();
                 out.flush()?;
                 eprintln!("{summary}, aborted");
                 return Err(error);
             }
+        };
+
+        if !has_warned && group.items.iter().any(|(key, _)| causal.contains(key)) {
+            has_warned = true;
+            progress.print("warning: only the newest sibling of each causal key is exported; use `backup`");
         }
+
+        for (items, is_collection) in [(&group.items, false), (&group.collections, true)] {
+            for (key, item) in items {
+                out.write_all(&printable(encode(format, key, item, is_collection, &mut selected)))?;
+            }
+        }
+        progress.advance(group.items.len() + group.collections.len());
     }
 
-    written.and_then(|()| out.flush())?;
+    out.flush()?;
     drop(out);
     output.commit()?;
     Ok(progress.finish())
@@ -94,7 +93,8 @@ fn encode(format: FileFormat, key: &Bytes, item: &Item, is_collection: bool, sel
         FileFormat::Resp => {
             let (database, name) = split(key);
             let mut command = Vec::new();
-            if std::mem::replace(selected, database) != database {
+            if *selected != database {
+                *selected = database;
                 Value::Array(vec![Value::bulk("SELECT"), Value::Bulk(database.to_string().into())])
                     .encode(Wire::Resp2, &mut command);
             }

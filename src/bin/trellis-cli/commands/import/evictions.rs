@@ -21,7 +21,9 @@ impl Evictions {
             let endpoint = Endpoint { server: server.clone(), ..cluster.endpoint.clone() };
             let info = async { endpoint.connect().await?.call(args!["INFO", "stats"]).await }.await;
             let count = info.ok().and_then(|info| info_fields(&info).get("evicted_keys")?.parse().ok());
-            counts.extend(count.map(|count| (server, count)));
+            if let Some(count) = count {
+                counts.insert(server, count);
+            }
         }
         Self(counts)
     }

@@ -66,8 +66,12 @@ struct Lane {
     is_in_flight: bool,
 }
 
-/// A completed batch: its lane, origins and results.
-type Batch = (Option<usize>, Vec<Origin>, Vec<Result<Value, Error>>);
+/// The results of commands that were sent together.
+struct Batch {
+    lane: Option<usize>,
+    origins: Vec<Origin>,
+    results: Vec<Result<Value, Error>>,
+}
 
 /// Sends commands to the cluster, and counts their results.
 pub(crate) struct Loader<'a> {
@@ -103,17 +107,17 @@ impl<'a> Loader<'a> {
             return self.restore_in_parts(origin, &command, parts).await;
         }
 
-        let Some(n) = lane(&command) else {
+        let Some(index) = lane(&command) else {
             self.flush().await?;
             let results = self.cluster.client.pipeline(vec![command], self.cluster.level).await;
-            return self.record_batch((None, vec![origin], results));
+            return self.record_batch(Batch { lane: None, origins: vec![origin], results });
         };
 
-        let lane = &mut self.lanes[n];
+        let lane = &mut self.lanes[index];
         lane.bytes += command.iter().map(Bytes::len).sum::<usize>();
         lane.commands.push(command);
         lane.origins.push(origin);
-        if lane.commands.len() >= BATCH_OPS || lane.bytes >= BATCH_BYTES { self.send(n).await } else { Ok(()) }
+        if lane.commands.len() >= BATCH_OPS || lane.bytes >= BATCH_BYTES { self.send(index).await } else { Ok(()) }
     }
 
     /// A node would need several times the size of a large collection to store it at once.
@@ -128,21 +132,22 @@ impl<'a> Loader<'a> {
                 break;
             }
         }
-        self.record_batch((None, vec![origin], results))
+        self.record_batch(Batch { lane: None, origins: vec![origin], results })
     }
 
     /// Sends a lane's batch, once the one before it is done.
-    async fn send(&mut self, n: usize) -> Result<(), Failure> {
-        while self.lanes[n].is_in_flight {
+    async fn send(&mut self, index: usize) -> Result<(), Failure> {
+        while self.lanes[index].is_in_flight {
             self.await_batch().await?;
         }
 
-        let Lane { commands, origins, .. } = std::mem::take(&mut self.lanes[n]);
+        let Lane { commands, origins, .. } = std::mem::take(&mut self.lanes[index]);
         if !commands.is_empty() {
-            self.lanes[n].is_in_flight = true;
+            self.lanes[index].is_in_flight = true;
             let client = self.cluster.client.clone();
             let level = self.cluster.level;
-            let batch = async move { (Some(n), origins, client.pipeline(commands, level).await) };
+            let batch =
+                async move { Batch { lane: Some(index), origins, results: client.pipeline(commands, level).await } };
             self.in_flight.push(Box::pin(batch));
         }
         Ok(())
@@ -156,8 +161,8 @@ impl<'a> Loader<'a> {
     }
 
     pub(crate) async fn flush(&mut self) -> Result<(), Failure> {
-        for n in 0..LANES {
-            self.send(n).await?;
+        for index in 0..LANES {
+            self.send(index).await?;
         }
         while !self.in_flight.is_empty() {
             self.await_batch().await?;
@@ -165,9 +170,9 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    fn record_batch(&mut self, (lane, origins, results): Batch) -> Result<(), Failure> {
-        if let Some(n) = lane {
-            self.lanes[n].is_in_flight = false;
+    fn record_batch(&mut self, Batch { lane, origins, results }: Batch) -> Result<(), Failure> {
+        if let Some(index) = lane {
+            self.lanes[index].is_in_flight = false;
         }
 
         let mut lost = None;
@@ -177,7 +182,9 @@ impl<'a> Loader<'a> {
                 Err(error) => {
                     self.fail(&origin, &error.to_string());
                     let failure = self.cluster.failure(&error);
-                    lost = lost.or(matches!(failure, Failure::Unreachable(_)).then_some(failure));
+                    if lost.is_none() && matches!(failure, Failure::Unreachable(_)) {
+                        lost = Some(failure);
+                    }
                 }
             }
         }

@@ -21,7 +21,7 @@ use self::rdb::Verified;
 use self::session::Session;
 use self::source::{Parsed, Source};
 use crate::connection::cluster::Cluster;
-use crate::failure::Failure;
+use crate::failure::{Failure, file_error};
 use crate::formats::file_format::FileFormat;
 use crate::output::progress::Progress;
 
@@ -33,18 +33,29 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: Option<FileForma
     // A pipe may be slow, and the client must keep serving its connections.
     let path = file.to_owned();
     let opened = tokio::task::spawn_blocking(move || open(&path)).await.map_err(io::Error::other)?;
-    let (text, total) = match opened.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))? {
-        Input::Text(text, total) => (text, total),
-        Input::Rdb(opened) => {
-            let verified = Verified::check(opened, &file.to_string_lossy()).await?;
-            let mut loader = Loader::new(cluster, Progress::of("imported", Some(verified.size), true));
-            let evictions = Evictions::read(cluster).await;
-            let result = verified.load(&mut loader, |_| true).await;
-            evictions.report(cluster, &mut loader.progress).await;
-            return loader.progress.conclude(cluster.json, result);
-        }
-    };
 
+    match opened.map_err(|error| file_error(file, error))? {
+        Input::Text(text, total) => import_text(cluster, file, text, total, format).await,
+        Input::Rdb(opened) => import_rdb(cluster, file, opened).await,
+    }
+}
+
+async fn import_rdb(cluster: &Cluster, file: &Path, opened: File) -> Result<(), Failure> {
+    let verified = Verified::check(opened, &file.to_string_lossy()).await?;
+    let mut loader = Loader::new(cluster, Progress::of("imported", Some(verified.size), true));
+    let evictions = Evictions::read(cluster).await;
+    let result = verified.load(&mut loader, |_| true).await;
+    evictions.report(cluster, &mut loader.progress).await;
+    loader.progress.conclude(cluster.json, result)
+}
+
+async fn import_text(
+    cluster: &Cluster,
+    file: &Path,
+    text: Text,
+    total: Option<u64>,
+    format: Option<FileFormat>,
+) -> Result<(), Failure> {
     let is_aof_base = file.to_string_lossy().ends_with(".base.aof");
     let detected = if is_aof_base { Err(rdb::AOF_BASE) } else { source::detect(text.head()) };
     let detected =

@@ -29,9 +29,9 @@ struct Transaction {
 
 impl Session {
     /// Takes the next command and appends those that may be sent to `ready`. An error must stop the import.
-    pub(super) fn take(&mut self, found: Parsed, ready: &mut Vec<Parsed>) -> Result<(), String> {
-        let number = found.number;
-        let args = found.command.as_deref().unwrap_or_default();
+    pub(super) fn take(&mut self, parsed: Parsed, ready: &mut Vec<Parsed>) -> Result<(), String> {
+        let number = parsed.number;
+        let args = parsed.command.as_deref().unwrap_or_default();
         let is = |name: &str| args.first().is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()));
         let stop = |why: &str| Err(format!("at command {number}: {why}"));
 
@@ -49,7 +49,7 @@ impl Session {
                 self.transaction =
                     Some(Transaction { start: number, database: self.database, queued: Vec::new(), bytes: 0 })
             }
-            None => ready.push(in_database(self.database, found)),
+            None => ready.push(in_database(self.database, parsed)),
             Some(_) if is("MULTI") => return stop("MULTI cannot be nested"),
             Some(open) if is("DISCARD") => *self = Self { transaction: None, database: open.database },
             Some(_) if !args.first().and_then(|name| lookup(name)).is_some_and(|known| known.takes(args.len())) => {
@@ -64,7 +64,7 @@ impl Session {
                 if open.bytes > TRANSACTION_BYTES_MAX {
                     return stop("the transaction is too large and was not imported");
                 }
-                open.queued.push(in_database(self.database, found));
+                open.queued.push(in_database(self.database, parsed));
             }
         }
         Ok(())
@@ -78,9 +78,9 @@ impl Session {
 }
 
 /// Marks a command with its database, in the form that the client expects.
-fn in_database(database: u8, mut found: Parsed) -> Parsed {
-    if let (1.., Ok([name, ..])) = (database, found.command.as_deref_mut()) {
+fn in_database(database: u8, mut parsed: Parsed) -> Parsed {
+    if let (1.., Ok([name, ..])) = (database, parsed.command.as_deref_mut()) {
         *name = stored_key(database, name);
     }
-    found
+    parsed
 }

@@ -19,7 +19,7 @@ pub(crate) async fn get_siblings(cluster: &Cluster, key: &[u8], context: Option<
         line(&json!({ "context": reply.context, "siblings": siblings }).to_string())?;
     } else {
         line(&reply.context)?;
-        for sibling in reply.siblings.iter() {
+        for sibling in &reply.siblings {
             line(&escape(&sibling.value))?;
         }
     }

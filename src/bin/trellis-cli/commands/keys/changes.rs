@@ -34,7 +34,7 @@ async fn follow(cluster: &Cluster, prefix: &str, cursor: &mut Option<String>) ->
 
         let events = show::list(&batch["events"]);
         if !cluster.json {
-            for event in events.iter() {
+            for event in events {
                 line(&describe(event))?;
             }
         } else if !events.is_empty() {

@@ -196,7 +196,7 @@ impl<'a> Applier<'a> {
     }
 
     fn add_copy(&mut self, key: &Key, batch: &mut Batch) {
-        let id = (key.database, key.name.clone());
+        let id = KeyId { database: key.database, name: key.name.clone() };
         if key.expires_at.is_some() {
             self.filters.expiring.insert(&key.name);
         }
@@ -238,7 +238,9 @@ impl<'a> Applier<'a> {
             // One of the two databases may be out of scope.
             Kind::Transfer { key, to, deletes } => {
                 let databases = [to].into_iter().chain(deletes.then_some(database));
-                batch.steps.push(Step::MarkStale(databases.map(|database| (database, key.clone())).collect()));
+                batch
+                    .steps
+                    .push(Step::MarkStale(databases.map(|database| KeyId { database, name: key.clone() }).collect()));
             }
             Kind::FlushDatabase | Kind::Write(_) if !scope.includes(database) => {}
             Kind::FlushAll | Kind::FlushDatabase if scope.is_merge || scope.is_cluster => {
@@ -257,9 +259,10 @@ impl<'a> Applier<'a> {
 
     fn add_write(&mut self, name: String, command: Args, names: &[Bytes], write: Write, batch: &mut Batch) {
         let database = self.stream.database;
-        let keys: Vec<KeyId> = names.iter().map(|name| (database, name.clone())).collect();
+        let keys: Vec<KeyId> = names.iter().map(|name| KeyId { database, name: name.clone() }).collect();
         if database >= DATABASES.into() || self.is_too_large(&command) {
-            return batch.steps.push(Step::MarkStale(keys));
+            batch.steps.push(Step::MarkStale(keys));
+            return;
         }
 
         batch.select(database);
@@ -270,7 +273,7 @@ impl<'a> Applier<'a> {
 
         // `RENAME` and `COPY` pass an expiry time on.
         if write.sets_expiry || !probed.is_empty() {
-            for name in names.iter() {
+            for name in names {
                 expiring.insert(name);
             }
         }
@@ -281,7 +284,9 @@ impl<'a> Applier<'a> {
             || is_late && self.stale.waiting.len() < STALE_FOR_TTL_MAX;
         let stale = is_stale.then(|| Step::MarkStale(keys.clone()));
         batch.push(command, Step::Write { name, keys, probes: probed.len() });
-        batch.steps.extend(stale);
+        if let Some(step) = stale {
+            batch.steps.push(step);
+        }
     }
 
     async fn complete(&mut self, step: Step, replies: &mut impl Iterator<Item = Value>) -> Result<(), Failure> {
@@ -299,7 +304,7 @@ impl<'a> Applier<'a> {
                 Some(refusal) => self.lose(&id, &refusal.message),
             },
             Step::LargeCopy(id, mut command) => {
-                command[0] = stored_key(id.0 as u8, &command[0]);
+                command[0] = stored_key(id.database as u8, &command[0]);
                 match self.cluster.client.pipeline(vec![command], self.cluster.level).await.remove(0) {
                     Ok(_) => self.stale.remove(&id),
                     Err(error) if is_transient(&error) => {}
@@ -350,10 +355,11 @@ impl<'a> Applier<'a> {
 
     fn mark_stale(&mut self, keys: &[KeyId]) {
         let scope = self.scope;
-        for id in keys.iter().filter(|id| scope.includes(id.0)) {
+        for id in keys.iter().filter(|id| scope.includes(id.database)) {
             if !self.stale.insert(id) {
-                self.progress.lose(&Origin::Key(id.0, id.1.clone()).to_string(), "too many keys must be copied again");
-            } else if id.0 >= DATABASES.into() {
+                self.progress
+                    .lose(&Origin::Key(id.database, id.name.clone()).to_string(), "too many keys must be copied again");
+            } else if id.database >= DATABASES.into() {
                 self.lose(id, NO_DATABASE);
             }
         }
@@ -361,7 +367,7 @@ impl<'a> Applier<'a> {
 
     fn lose(&mut self, id: &KeyId, reason: &str) {
         if self.stale.give_up(id) {
-            self.progress.lose(&Origin::Key(id.0, id.1.clone()).to_string(), reason);
+            self.progress.lose(&Origin::Key(id.database, id.name.clone()).to_string(), reason);
         }
     }
 

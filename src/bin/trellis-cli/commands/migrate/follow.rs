@@ -71,7 +71,9 @@ impl Applier<'_> {
 
                 if (is_tick || self.stale.waiting.len() >= COPY_KEYS_MAX) && copied_bytes < COPIED_BYTES_PER_TICK {
                     copied_bytes += self.request_copies().await.unwrap_or_else(|error| {
-                        if std::mem::replace(&mut last_error, error.to_string()) != last_error {
+                        let message = error.to_string();
+                        if message != last_error {
+                            last_error = message;
                             self.progress.print(&format!("cannot copy keys again: {last_error}"));
                         }
                         // Wait for the next tick.

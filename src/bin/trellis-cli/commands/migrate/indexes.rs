@@ -41,22 +41,22 @@ impl Indexes {
             }
         };
 
-        let mut own = cluster.endpoint.connect().await?;
+        let mut target = cluster.endpoint.connect().await?;
         let mut left_behind = Vec::new();
         for dropped in self.0.difference(&names) {
-            own.pipeline(vec![args!["FT.DROPINDEX", dropped]]).await?;
+            target.pipeline(vec![args!["FT.DROPINDEX", dropped]]).await?;
         }
 
         for name in names {
             let info = source.ask(args!["FT.INFO", name]).await?;
-            let present = creation(&own.pipeline(vec![args!["FT.INFO", name]]).await?[0]);
+            let present = creation(&target.pipeline(vec![args!["FT.INFO", name]]).await?[0]);
             let reason = match creation(&info) {
                 None => format!("its FT.INFO cannot be read. {}", text(&info)),
                 wanted if wanted == present => continue,
                 Some(_) if present.is_some() && !self.0.contains(&name) => "another index has its name".to_owned(),
                 Some(wanted) => {
                     let create = [args!["FT.CREATE", name], wanted].concat();
-                    match &own.pipeline(vec![args!["FT.DROPINDEX", name], create]).await?[1] {
+                    match &target.pipeline(vec![args!["FT.DROPINDEX", name], create]).await?[1] {
                         refusal @ Value::Error(_) => text(refusal),
                         _ => {
                             report(format_args!("created the search index {}; add any aliases", quoted(&name)));
@@ -95,9 +95,11 @@ fn creation(info: &Value) -> Option<Args> {
     let rule = list(info, "index_definition")?;
     let mut command = Vec::new();
     for (name, option, default) in RULES {
-        command.extend(
-            entry(rule, name).map(word).filter(|it| it != default).into_iter().flat_map(|it| args![option, it]),
-        );
+        if let Some(value) = entry(rule, name).map(word)
+            && value != default
+        {
+            command.extend(args![option, value]);
+        }
     }
 
     for (option, items) in [("PREFIX", list(rule, "prefixes")), ("STOPWORDS", list(info, "stopwords_list"))] {

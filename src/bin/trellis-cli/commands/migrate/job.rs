@@ -35,9 +35,10 @@ impl Job<'_> {
     pub(super) async fn copy(&self, mut source: Source) -> Result<Progress, Stopped> {
         let before_writing = |failure| (None, failure);
         let mut databases = source.databases().await.map_err(before_writing)?;
-        for (database, keys) in databases.iter_mut().flat_map(|all| all.extract_if(.., |n, _| !self.scope.includes(*n)))
-        {
-            report(format_args!("skipping database {database} with {keys} keys: the URL selects another"));
+        if let Some(counts) = &mut databases {
+            for (database, keys) in counts.extract_if(.., |database, _| !self.scope.includes(*database)) {
+                report(format_args!("skipping database {database} with {keys} keys: the URL selects another"));
+            }
         }
 
         if self.follow {
@@ -127,7 +128,7 @@ async fn existing_keys(cluster: &Cluster) -> Result<NameFilter, Failure> {
         while let Some(cursor) = next {
             let replies = node.pipeline(scan_request(database.into(), &cursor)).await?;
             let (cursor, names) = scan_page(&replies).map_err(|reply| Failure::Request(text(reply)))?;
-            for name in names.iter() {
+            for name in &names {
                 filter.insert(name);
             }
             next = cursor;

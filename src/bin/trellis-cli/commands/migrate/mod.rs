@@ -169,22 +169,22 @@ impl Migrate {
         };
         evictions.report(cluster, &mut progress).await;
 
-        if result.is_ok() && progress.failed == 0 {
-            result = async { verify(cluster, &mut self.connect_all(&servers, &shards).await?, scope).await }.await;
-        }
         if result.is_ok() {
-            result = self.users(cluster, &mut source, false).await.map(|left_behind| {
-                for user in left_behind.iter() {
+            let finish = async {
+                if progress.failed == 0 {
+                    verify(cluster, &mut self.connect_all(&servers, &shards).await?, scope).await?;
+                }
+                for user in self.users(cluster, &mut source, false).await? {
                     progress.lose(&format!("user {}", user.name), &user.reason);
                 }
-            });
-        }
-        if result.is_ok() && has_indexes {
-            result = indexes.copy(cluster, &mut source).await.map(|left_behind| {
-                for [name, reason] in left_behind.iter() {
-                    progress.lose(name, reason);
+                if has_indexes {
+                    for [name, reason] in indexes.copy(cluster, &mut source).await? {
+                        progress.lose(&name, &reason);
+                    }
                 }
-            });
+                Ok(())
+            };
+            result = finish.await;
         }
 
         progress.conclude(cluster.json, result)

@@ -85,14 +85,18 @@ async fn download(connection: &mut Connection) -> Result<File, Failure> {
     let progress = Progress::of_bytes("receiving the snapshot", left);
     loop {
         let buf = &mut connection.buf;
-        let len = left
-            .map_or(buf.len().saturating_sub(mark.map_or(0, <[u8]>::len)), |left| left.min(buf.len() as u64) as usize);
+        let mark_len = mark.map_or(0, <[u8]>::len);
+        let len = match left {
+            Some(left) => left.min(buf.len() as u64) as usize,
+            // The last bytes stay in the buffer, because they may be the mark.
+            None => buf.len().saturating_sub(mark_len),
+        };
         file.write_all(&buf.split_to(len)).map_err(temporary_file_failure)?;
         progress.step(len as u64);
         left = left.map(|left| left - len as u64);
 
         if left == Some(0) || mark == Some(buf) {
-            buf.advance(mark.map_or(0, <[u8]>::len));
+            buf.advance(mark_len);
             progress.finish();
             return Ok(file);
         }

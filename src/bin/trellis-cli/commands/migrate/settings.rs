@@ -10,11 +10,11 @@ use crate::output::terminal::report;
 
 /// Says nothing about a setting that either side does not reveal.
 pub(super) async fn compare(cluster: &Cluster, source: &mut Source) {
-    let Ok(mut own) = cluster.endpoint.connect().await else { return };
+    let Ok(mut target) = cluster.endpoint.connect().await else { return };
     let value = |reply: Value| strings(reply).pop().map(|value| text(&Value::Bulk(value)));
     for (name, setting) in [("maxmemory-policy", "eviction"), ("notify-keyspace-events", "notify-keyspace-events")] {
         let request = args!["CONFIG", "GET", name];
-        let values = [source.ask(request.clone()).await, own.call(request).await].map(|it| it.ok().and_then(value));
+        let values = [source.ask(request.clone()).await, target.call(request).await].map(|it| it.ok().and_then(value));
         let [Some(theirs), Some(ours)] = values else { continue };
 
         let classes = |text: &str| Classes::parse(text.as_bytes());

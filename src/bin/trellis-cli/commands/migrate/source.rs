@@ -22,7 +22,11 @@ const COPY_BYTES_MAX: i64 = 8 << 20;
 const DATABASES_MAX: u64 = 65_536;
 
 /// A database and a key in it.
-pub(super) type KeyId = (u64, Bytes);
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct KeyId {
+    pub(super) database: u64,
+    pub(super) name: Bytes,
+}
 
 /// A key as it was at an offset of the replication stream. An absent key has an empty value.
 pub(super) struct KeyCopy {
@@ -150,7 +154,7 @@ impl Source {
     }
 
     pub(super) async fn times_to_live(&mut self, database: u64, names: &[Bytes]) -> Result<Vec<Value>, Failure> {
-        let keys: Vec<KeyId> = names.iter().map(|name| (database, name.clone())).collect();
+        let keys: Vec<KeyId> = names.iter().map(|name| KeyId { database, name: name.clone() }).collect();
         let ttls = self.for_each_key(&keys, |name| vec![args!["PTTL", name]]).await?;
         ttls.iter().find(|ttl| matches!(ttl, Value::Error(_))).map(|error| self.refusal(error)).map_or(Ok(ttls), Err)
     }
@@ -174,7 +178,7 @@ impl Source {
         let mut commands = Vec::new();
         let mut last_indices = Vec::new();
         let mut selected = None;
-        for (database, name) in keys {
+        for KeyId { database, name } in keys {
             if selected.replace(database) != Some(database) {
                 commands.push(args!["SELECT", database.to_string()]);
             }
@@ -193,12 +197,14 @@ impl Source {
         let keys = &keys[..keys.len().min(COPY_KEYS_MAX)];
         let sizes = self.for_each_key(keys, |name| vec![args!["MEMORY", "USAGE", name]]).await?;
         let mut bytes = 0;
-        let fitting = sizes.iter().take_while(|size| {
-            let has_room = bytes < COPY_BYTES_MAX;
-            bytes += if let Value::Int(size) = size { *size } else { 0 };
-            has_room
-        });
-        let keys = &keys[..fitting.count()];
+        let mut fitting = 0;
+        while fitting < sizes.len() && bytes < COPY_BYTES_MAX {
+            if let Value::Int(size) = sizes[fitting] {
+                bytes += size;
+            }
+            fitting += 1;
+        }
+        let keys = &keys[..fitting];
 
         let expiry = if self.has_expire_time { "PEXPIRETIME" } else { "PTTL" };
         let offset_command = with_offsets.then(|| self.offset_command());
@@ -212,7 +218,7 @@ impl Source {
         copies.collect::<Result<_, _>>().map_err(|reply| self.refusal(reply))
     }
 
-    fn parse_copy(&self, (database, name): KeyId, reply: &Value) -> Option<KeyCopy> {
+    fn parse_copy(&self, KeyId { database, name }: KeyId, reply: &Value) -> Option<KeyCopy> {
         let Value::Array(results) = reply else { return None };
         let [payload, Value::Int(expiry), Value::Array(time), info @ ..] = &results[..] else { return None };
         let part = |index: usize| text(time.get(index)?).parse::<i64>().ok();
@@ -250,7 +256,7 @@ impl Source {
             let mut next = Some("0".to_owned());
             while let Some(cursor) = next {
                 let (cursor, names) = self.scan_page(database, &cursor).await?;
-                let mut keys: Vec<KeyId> = names.into_iter().map(|name| (database, name)).collect();
+                let mut keys: Vec<KeyId> = names.into_iter().map(|name| KeyId { database, name }).collect();
                 while !keys.is_empty() {
                     let copies = self.copy(&keys, false).await?;
                     keys.drain(..copies.len());

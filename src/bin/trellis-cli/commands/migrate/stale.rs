@@ -25,7 +25,8 @@ pub(super) struct Filters {
 pub(super) struct NameFilter(Vec<u8>);
 
 impl NameFilter {
-    /// Two bits of one byte.
+    /// The index of a byte and a mask of two of its bits, which may coincide. The hash's low bits choose the byte, and
+    /// its two highest groups of three bits choose the bits.
     fn position(name: &[u8]) -> (usize, u8) {
         let hash = xxh3_64(name);
         (hash as usize % FILTER_BYTES, 1 << (hash >> 61) | 1 << (hash >> 58 & 7))
@@ -59,9 +60,9 @@ impl StaleKeys {
             if self.bytes >= STALE_BYTES_MAX {
                 return false;
             }
-            self.bytes += id.1.len() + KEY_OVERHEAD_BYTES;
+            self.bytes += id.name.len() + KEY_OVERHEAD_BYTES;
             // The name may be a slice of a large buffer.
-            self.waiting.insert((id.0, Bytes::copy_from_slice(&id.1)));
+            self.waiting.insert(KeyId { database: id.database, name: Bytes::copy_from_slice(&id.name) });
         }
         true
     }
@@ -72,12 +73,13 @@ impl StaleKeys {
 
     pub(super) fn remove(&mut self, id: &KeyId) {
         if self.waiting.remove(id) {
-            self.bytes -= id.1.len() + KEY_OVERHEAD_BYTES;
+            self.bytes -= id.name.len() + KEY_OVERHEAD_BYTES;
         }
     }
 
     /// Stops copying a waiting key. Returns false if it was not waiting.
     pub(super) fn give_up(&mut self, id: &KeyId) -> bool {
-        self.waiting.take(id).is_some_and(|id| self.lost.insert(id))
+        let Some(id) = self.waiting.take(id) else { return false };
+        self.lost.insert(id)
     }
 }

@@ -44,9 +44,10 @@ pub(super) async fn verify(cluster: &Cluster, sources: &mut [Source], scope: Sco
         other => return other.map(drop),
     };
 
-    let advice = match scope.is_one_shard {
-        true => "with --merge and --follow, run one migration for each primary of a Redis Cluster",
-        false => "without --follow the source must take no writes, and nothing else may delete keys in the cluster",
+    let advice = if scope.is_one_shard {
+        "with --merge and --follow, run one migration for each primary of a Redis Cluster"
+    } else {
+        "without --follow the source must take no writes, and nothing else may delete keys in the cluster"
     };
     Err(Failure::Request(format!(
         "the cluster lacks {count} of the source's {total} keys, such as {example}; {advice}"

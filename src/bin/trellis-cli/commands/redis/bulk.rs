@@ -71,7 +71,7 @@ async fn scan(global: GlobalOptions<'_>, style: Style, options: &BulkOptions) ->
             return Err(connection.lost("invalid reply to SCAN"));
         };
 
-        for key in keys.iter() {
+        for key in keys {
             command::print(style, key)?;
         }
 
@@ -124,9 +124,10 @@ async fn pipe(global: GlobalOptions<'_>, seconds_max: u32) -> Result<(), Failure
     if result.is_ok() {
         say("Last reply received from server.")?;
     }
-    line(&match global.json {
-        true => json!({ "errors": errors, "replies": replies }).to_string(),
-        false => format!("errors: {errors}, replies: {replies}"),
+    line(&if global.json {
+        json!({ "errors": errors, "replies": replies }).to_string()
+    } else {
+        format!("errors: {errors}, replies: {replies}")
     })?;
     result.and(if errors == 0 { Ok(()) } else { Err(Failure::Reported) })
 }
@@ -140,7 +141,11 @@ async fn send_input(mut out: impl AsyncWrite + Unpin, token: &[u8]) -> Result<bo
         // The next read reports an error again.
         let _ = io::stdin().take(BOM.len() as u64).read_to_end(&mut start);
         let mut input = if start == BOM.as_bytes() { &[][..] } else { &start }.chain(io::stdin());
-        while let Some(read) = Some(input.read(&mut buf)).filter(|read| !matches!(read, Ok(0))) {
+        loop {
+            let read = input.read(&mut buf);
+            if matches!(read, Ok(0)) {
+                break;
+            }
             if sender.blocking_send(read.map(|len| buf[..len].to_vec())).is_err() {
                 break;
             }

@@ -95,13 +95,21 @@ async fn put_jobs(cluster: &Cluster, path: &[&str], jobs: &[String]) -> Result<(
         sent += batch.len();
     }
 
-    let printed = if cluster.json {
-        line(&json!({ "jobs": results }).to_string())
-    } else {
-        let mut stored = results.into_iter().filter_map(|result| serde_json::from_value(result).ok());
-        stored.try_for_each(|job| line(&stored_id(&job)))
-    };
+    let printed = print_stored(results, cluster.json);
     outcome.and(printed)
+}
+
+fn print_stored(results: Vec<Json>, as_json: bool) -> Result<(), Failure> {
+    if as_json {
+        return line(&json!({ "jobs": results }).to_string());
+    }
+
+    for result in results {
+        if let Ok(job) = serde_json::from_value(result) {
+            line(&stored_id(&job))?;
+        }
+    }
+    Ok(())
 }
 
 async fn list(
@@ -147,9 +155,13 @@ fn stored_id(job: &StoredJob) -> String {
 /// The leading jobs that fit in one request, and at least one.
 fn first_batch(jobs: &[String]) -> &[String] {
     let mut bytes = 0;
-    let fitting = jobs.iter().take(BATCH_JOBS_MAX).take_while(|job| {
+    let mut fitting = 0;
+    for job in jobs.iter().take(BATCH_JOBS_MAX) {
         bytes += job.len() + 1;
-        bytes < BATCH_BYTES_MAX
-    });
-    &jobs[..fitting.count().max(1)]
+        if bytes >= BATCH_BYTES_MAX {
+            break;
+        }
+        fitting += 1;
+    }
+    &jobs[..fitting.max(1)]
 }

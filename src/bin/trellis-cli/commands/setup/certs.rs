@@ -141,7 +141,7 @@ pub(crate) fn create_authority(dir: &Path) -> Result<String, Failure> {
     let mut params = authority(&key);
     set_validity(&mut params, AUTHORITY_DAYS);
     let certificate = params.self_signed(&key).map_err(|error| failed(&error))?;
-    Pair(key, certificate.pem()).write(dir, "ca")
+    Pair { key, certificate: certificate.pem() }.write(dir, "ca")
 }
 
 fn issue(
@@ -166,11 +166,14 @@ fn issue(
 
     let key = KeyPair::generate().map_err(|error| failed(&error))?;
     let certificate = params.signed_by(&key, &issuer).map_err(|error| failed(&error))?;
-    Ok(Pair(key, certificate.pem()))
+    Ok(Pair { key, certificate: certificate.pem() })
 }
 
 /// A key and its certificate in PEM.
-pub(crate) struct Pair(KeyPair, String);
+pub(crate) struct Pair {
+    key: KeyPair,
+    certificate: String,
+}
 
 impl Pair {
     /// Writes both files or neither, and returns their paths. Never replaces a file.
@@ -179,8 +182,8 @@ impl Pair {
         let cert_path = dir.join(format!("{name}.pem"));
         let named = |path: &Path, error| Failure::Request(format!("{}: {error}", path.display()));
 
-        write_new(&key_path, self.0.serialize_pem(), 0o600).map_err(|error| named(&key_path, error))?;
-        if let Err(error) = write_new(&cert_path, &self.1, 0o644) {
+        write_new(&key_path, self.key.serialize_pem(), 0o600).map_err(|error| named(&key_path, error))?;
+        if let Err(error) = write_new(&cert_path, &self.certificate, 0o644) {
             std::fs::remove_file(&key_path)?;
             return Err(named(&cert_path, error));
         }

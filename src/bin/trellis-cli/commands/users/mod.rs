@@ -126,11 +126,13 @@ async fn import(cluster: &Cluster, file: &Path, ignore_default: bool) -> Result<
 
     let names: Vec<&str> = users.accepted.iter().map(|(name, _)| name.as_str()).collect();
     let replaced: Vec<&str> = names.iter().copied().filter(|name| existing.0.contains_key(*name)).collect();
-    line(&match cluster.json {
-        true => json!({ "imported": names, "replaced": replaced }).to_string(),
-        false if replaced.is_empty() => format!("users imported: {}", names.len()),
-        false => format!("users imported: {}, replacing {}", names.len(), replaced.join(", ")),
-    })
+    if cluster.json {
+        line(&json!({ "imported": names, "replaced": replaced }).to_string())
+    } else if replaced.is_empty() {
+        line(&format!("users imported: {}", names.len()))
+    } else {
+        line(&format!("users imported: {}, replacing {}", names.len(), replaced.join(", ")))
+    }
 }
 
 /// Copies the users in the source's reply to `ACL LIST`, or only checks them. Returns those that are left behind.

@@ -43,7 +43,11 @@ fn read(files: &[PathBuf]) -> Result<(Directives, Option<Directives>), Failure> 
     let mut sentinels = Vec::new();
     for file in files {
         let directives = Directives::read(file)?;
-        if directives.has("sentinel monitor") { &mut sentinels } else { &mut servers }.push(directives);
+        if directives.has("sentinel monitor") {
+            sentinels.push(directives);
+        } else {
+            servers.push(directives);
+        }
     }
 
     let server = servers.pop();

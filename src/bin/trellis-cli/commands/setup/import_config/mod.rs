@@ -70,7 +70,7 @@ impl ImportConfig {
             lines.push(format!("  trellis-cli ADDRESS{} users import {users}", login.unwrap_or_default()));
         }
 
-        for text in lines.iter() {
+        for text in &lines {
             line(&escape(text.as_bytes()))?;
         }
         if plan.is_serious() { Err(Failure::Reported) } else { Ok(()) }
@@ -115,8 +115,8 @@ fn write_all(dir: &Path, files: &[(&str, Vec<u8>)]) -> Result<(), Failure> {
             file.write_all(content).and_then(|()| file.sync_all())
         });
         if let Err(error) = written {
-            for item in created.iter() {
-                fs::remove_file(item)?;
+            for created_path in &created {
+                fs::remove_file(created_path)?;
             }
             return Err(failed(&path, error));
         }

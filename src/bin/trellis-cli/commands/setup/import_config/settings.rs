@@ -41,10 +41,8 @@ pub(super) fn mode(redis: &mut Directives, has_sentinel: bool, plan: &mut Plan) 
     if is_strong {
         plan.set("mode", "strong".into());
         let is_writable = redis.choice("slave-read-only", &["yes", "no"])? == "no";
-        plan.set(
-            "replica-read-only",
-            (redis.choice("replica-read-only", &["yes", "no"])? == "yes" && !is_writable).into(),
-        );
+        let is_read_only = redis.choice("replica-read-only", &["yes", "no"])? == "yes" && !is_writable;
+        plan.set("replica-read-only", is_read_only.into());
     }
 
     if plan.is_for_cluster {
@@ -69,9 +67,10 @@ pub(super) fn mode(redis: &mut Directives, has_sentinel: bool, plan: &mut Plan) 
     }
 
     if replicas > 0 {
-        let text = match is_strong {
-            true => "a write waits for a majority of the nodes, which is one node until others have joined",
-            false => "add `consistency = \"quorum\"`, so that a write waits for a majority of its replicas",
+        let text = if is_strong {
+            "a write waits for a majority of the nodes, which is one node until others have joined"
+        } else {
+            "add `consistency = \"quorum\"`, so that a write waits for a majority of its replicas"
         };
         plan.report(if is_strong && replicas == 1 { Notice } else { Serious }, "min-replicas-to-write", text);
     }
@@ -106,21 +105,17 @@ pub(super) fn persistence(
     }
 
     plan.set_path("data-dir", data_dir.unwrap_or(&plan.dir.join("data")))?;
-    plan.set(
-        "fsync",
-        if !has_log {
-            "everysec"
-        } else if fsync == "no" {
-            "os"
-        } else {
-            fsync
-        }
-        .into(),
-    );
+    let fsync = match fsync {
+        _ if !has_log => "everysec",
+        "no" => "os",
+        same => same,
+    };
+    plan.set("fsync", fsync.into());
 
-    let text = match has_save_points || has_log {
-        true => "the node logs every write to its data-dir, which starts empty. `trellis-cli migrate` copies the keys",
-        false => "Redis keeps nothing on disk, but this node logs every write to its data-dir",
+    let text = if has_save_points || has_log {
+        "the node logs every write to its data-dir, which starts empty. `trellis-cli migrate` copies the keys"
+    } else {
+        "Redis keeps nothing on disk, but this node logs every write to its data-dir"
     };
     plan.report(Notice, "persistence", text);
     Ok(())

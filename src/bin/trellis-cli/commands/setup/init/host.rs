@@ -36,9 +36,10 @@ impl Host {
 
     pub(super) fn settings(&self) -> String {
         let Self { name, id, .. } = self;
-        match self.ip.is_some() || name == "localhost" {
-            true => format!("node-id = \"{id}\"\nhost = \"{name}\"\n"),
-            false => format!("node-id = \"{id}\"\nhost = \"0.0.0.0\"\nadvertise = \"{name}\"\n"),
+        if self.ip.is_some() || name == "localhost" {
+            format!("node-id = \"{id}\"\nhost = \"{name}\"\n")
+        } else {
+            format!("node-id = \"{id}\"\nhost = \"0.0.0.0\"\nadvertise = \"{name}\"\n")
         }
     }
 

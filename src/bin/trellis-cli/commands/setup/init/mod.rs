@@ -122,7 +122,8 @@ impl Init {
         for host in &self.hosts {
             let is_new = !self.dir.join(&host.name).join(HOST_SETTINGS).exists();
             if self.write_host(host, &shared, &settings)? {
-                if is_new { &mut changes.added } else { &mut changes.renewed }.push(host.clone());
+                let hosts = if is_new { &mut changes.added } else { &mut changes.renewed };
+                hosts.push(host.clone());
             }
         }
         self.validate(&self.hosts[0], &shared)?;
@@ -132,10 +133,13 @@ impl Init {
             return Err(Failure::Request(format!("{dir} has all these files; nothing was changed")));
         }
 
-        let gap = imported.report.first().map(|_| String::new());
-        for text in imported.report.iter().chain(&gap) {
+        for text in &imported.report {
             line(&escape(text.as_bytes()))?;
         }
+        if !imported.report.is_empty() {
+            line("")?;
+        }
+
         let outcome = Outcome {
             dir: &self.dir,
             first_host: &self.hosts[0],
@@ -204,6 +208,18 @@ impl Init {
 
     /// Writes the secrets and `cluster.toml`, and returns the text of the latter.
     fn create_cluster(&self, imported: &Imported) -> Result<String, Failure> {
+        self.write_secrets(imported)?;
+
+        let text = self.shared_settings(imported);
+
+        // A later run takes `cluster.toml` as proof that the secrets exist.
+        sync_dir(&self.dir)?;
+        write_missing(&self.dir.join(SHARED_SETTINGS), text.as_bytes())?;
+        sync_dir(&self.dir)?;
+        Ok(text)
+    }
+
+    fn write_secrets(&self, imported: &Imported) -> Result<(), Failure> {
         let dir = &self.dir;
         let path = dir.join("password");
         if imported.password.as_ref().is_some_and(|new| fs::read(&path).is_ok_and(|old| old != *new)) {
@@ -217,12 +233,19 @@ impl Init {
 
         let text = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).into_owned();
         let random = || format!("{}\n", hex::encode(rand::random::<[u8; 24]>()));
-        let password = (!imported.is_open).then(|| imported.password.as_ref().map_or_else(random, text));
-        for (name, content) in [("password", password), ("cluster.key", Some(random()))] {
-            content.map(|content| write_missing(&dir.join(name), content.as_bytes())).transpose()?;
+        if !imported.is_open {
+            let password = imported.password.as_ref().map_or_else(random, text);
+            write_missing(&path, password.as_bytes())?;
         }
-        imported.users.as_ref().map(|users| write_missing(&dir.join(USERS_FILE), users)).transpose()?;
+        write_missing(&dir.join("cluster.key"), random().as_bytes())?;
+        if let Some(users) = &imported.users {
+            write_missing(&dir.join(USERS_FILE), users)?;
+        }
+        Ok(())
+    }
 
+    /// The text of a new `cluster.toml`.
+    fn shared_settings(&self, imported: &Imported) -> String {
         let mut table = Table::from_iter([("port".to_owned(), PORT.into()), ("mode".to_owned(), "lww".into())]);
         table.extend(imported.settings.clone());
         table.extend(self.chosen());
@@ -252,20 +275,14 @@ impl Init {
         let login = "password-file = \"password\"\n# This file exists only while the password is being changed.\n\
                      previous-password-file = \"previous-password\"\n";
         let login = if imported.is_open { "" } else { login };
-        let text = format!(
+        format!(
             "{table}\n\
              data-dir = \"/var/lib/trellis\"\n\
              # One member takes each backup, at 03:00 UTC. Use S3 or a shared directory, or copy it off the nodes.\n\
              backup-dir = {backup_dir}\nbackup-every = \"0 3 * * *\"\nbackup-keep = 7\n\n\
              {login}cluster-key-file = \"cluster.key\"\n\
              tls-cert = \"node.pem\"\ntls-key = \"node-key.pem\"\ntls-ca = \"ca.pem\"\n"
-        );
-
-        // A later run takes `cluster.toml` as proof that the secrets exist.
-        sync_dir(dir)?;
-        write_missing(&dir.join(SHARED_SETTINGS), text.as_bytes())?;
-        sync_dir(dir)?;
-        Ok(text)
+        )
     }
 
     /// Parses `cluster.toml`, and fails if an option contradicts it.
@@ -284,10 +301,10 @@ impl Init {
     fn write_host(&self, host: &Host, shared: &str, settings: &Table) -> Result<bool, Failure> {
         let folder = self.dir.join(&host.name);
         let mut files = Vec::from(scripts(settings));
-        for name in
-            SHARED_FILES.into_iter().filter(|name| *name != "password" || settings.contains_key("password-file"))
-        {
-            files.push((name, read(&self.dir.join(name))?));
+        for name in SHARED_FILES {
+            if name != "password" || settings.contains_key("password-file") {
+                files.push((name, read(&self.dir.join(name))?));
+            }
         }
         let title = "# See docs/reference/CONFIGURATION.md or `trellis --help` for all settings.";
         files.push((HOST_SETTINGS, format!("{title}\n{}\n{shared}", host.settings())));
