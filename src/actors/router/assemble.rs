@@ -16,9 +16,12 @@ use crate::protocol::resp::encode::{ReplyBuf, failed_read};
 /// Reply bytes produced or copied before yielding to other tasks.
 pub(super) const CHUNK_BYTES: usize = 4 * 1024 * 1024;
 
-/// How each request's reply is built, and from how many operations.
+/// Builds the replies to requests from those to their operations.
 #[derive(Default)]
-pub(super) struct Assembly(pub(super) Vec<(Shape, usize)>);
+pub(super) struct Assembly {
+    /// How each request's reply is built, and from how many operations.
+    pub(super) shapes: Vec<(Shape, usize)>,
+}
 
 pub(super) enum Shape {
     /// The reply of a single operation, unchanged.
@@ -32,38 +35,42 @@ pub(super) enum Shape {
 }
 
 pub(super) fn split(requests: Vec<Request>) -> (Vec<Op>, Assembly) {
-    let mut all = Vec::with_capacity(requests.len());
+    let mut all_ops = Vec::with_capacity(requests.len());
     let mut shapes = Vec::with_capacity(requests.len());
+
     for request in requests {
         let (ops, shape) = match request {
             Request::One(op) => {
-                all.push(op);
+                all_ops.push(op);
                 shapes.push((Shape::Plain, 1));
                 continue;
             }
             Request::Several(command) => (steps::steps(&command), Shape::Steps(command)),
             Request::Many(gather, ops) => {
                 let shape = Shape::Gathered { gather, writes: ops.iter().any(|op| op.act.writes()) };
-                (if gather == Gather::SetAllIfAbsent { steps::set_all_steps(ops) } else { ops }, shape)
+                let ops = if gather == Gather::SetAllIfAbsent { steps::set_all_steps(ops) } else { ops };
+                (ops, shape)
             }
             Request::Cluster(_) => unreachable!("these requests have steps of their own"),
         };
         shapes.push((shape, ops.len()));
-        all.extend(ops);
+        all_ops.extend(ops);
     }
-    (all, Assembly(shapes))
+    (all_ops, Assembly { shapes })
 }
 
 impl Assembly {
     /// Appends one reply per request. Further `replies` are ignored.
     pub(super) async fn append(self, router: &RouterContext, replies: ReplyBuf, deadline: Instant, out: &mut ReplyBuf) {
-        let is_plain = || self.0.iter().all(|(shape, _)| matches!(shape, Shape::Plain));
-        if out.replies() == 0 && replies.replies() == self.0.len() && is_plain() {
-            return out.append_all(replies);
+        let is_plain = || self.shapes.iter().all(|(shape, _)| matches!(shape, Shape::Plain));
+        if out.replies() == 0 && replies.replies() == self.shapes.len() && is_plain() {
+            out.append_all(replies);
+            return;
         }
+
         let mut range = 0..0;
         let mut yielded_at = out.remaining();
-        for (shape, count) in self.0 {
+        for (shape, count) in self.shapes {
             maybe_yield(out, &mut yielded_at).await;
             range = range.end..range.end + count;
             match shape {
@@ -90,6 +97,7 @@ async fn maybe_yield(out: &ReplyBuf, yielded_at: &mut usize) {
     }
 }
 
+/// Appends the reply to a request such as `MGET` or `DEL`, whose operations have the replies in `range`.
 async fn gathered(
     replies: &ReplyBuf,
     range: Range<usize>,
@@ -102,19 +110,19 @@ async fn gathered(
     match (gather, find_error(replies, range.clone())) {
         (Gather::SetAllIfAbsent, _) => steps::set_all_reply(replies, range, out),
         // Another write succeeded, so the reply must not claim that nothing was applied.
-        (_, Some(failed)) if writes && range.clone().any(|n| replies.kind(n) != Some(ReplyKind::Error)) => {
+        (_, Some(failed)) if writes && range.clone().any(|index| replies.kind(index) != Some(ReplyKind::Error)) => {
             partial_failure(replies, failed, out);
         }
         // As in Redis, a single error replaces the whole reply.
         (_, Some(failed)) => out.append(replies, failed..failed + 1),
         (Gather::Sum, None) => {
-            let int = |n| if let Some(ReplyKind::Int(int)) = replies.kind(n) { int } else { 0 };
+            let int = |index| if let Some(ReplyKind::Int(int)) = replies.kind(index) { int } else { 0 };
             out.reply(ReplyRef::Int(range.map(int).sum()));
         }
         (Gather::Array, None) => {
             out.open_array(range.len());
-            for n in range {
-                mget_element(replies, n, out);
+            for index in range {
+                mget_element(replies, index, out);
                 maybe_yield(out, yielded_at).await;
             }
             out.close(ReplyKind::Value);

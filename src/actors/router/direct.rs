@@ -10,14 +10,13 @@ use bytes::Buf;
 
 use super::assemble::{self, CHUNK_BYTES};
 use super::context::RouterContext;
-use super::ops::{InOrder, Ops, RequestOptions, call_len, errors};
+use super::ops::{InOrder, Ops, RequestOptions, call_len, errors, has_errors};
 use super::transport;
 use crate::base::counters::Counter;
 use crate::base::error::{Kind, Reason, RequestError};
 use crate::base::feature::Feature;
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::base::op::Op;
-use crate::base::reply::ReplyKind;
 use crate::commands::eval::{is_keyless, is_script, next_attempt};
 use crate::commands::request::Request;
 use crate::commands::steps::{BITOP_TOO_LARGE, bitop_lengths, exceeds_bitop_limit};
@@ -56,6 +55,7 @@ pub(super) fn refuse_if_over_limit(
     } else {
         return false;
     };
+
     router.count(counter, requests as u64);
     out.append_all(errors(options.wire, requests, error));
     true
@@ -68,11 +68,14 @@ pub(super) async fn run_atomic(
     options: RequestOptions,
     out: &mut ReplyBuf,
 ) {
-    if let [Request::Several(command)] = &requests[..]
-        && exceeds_bitop_limit(&send_all(router, bitop_lengths(command, router.value_bytes_max.get()), options).await)
-    {
-        return out.push_error(BITOP_TOO_LARGE.as_bytes());
+    if let [Request::Several(command)] = &requests[..] {
+        let lengths = send_all(router, bitop_lengths(command, router.value_bytes_max.get()), options).await;
+        if exceeds_bitop_limit(&lengths) {
+            out.push_error(BITOP_TOO_LARGE.as_bytes());
+            return;
+        }
     }
+
     let (ops, assembly) = assemble::split(requests);
     let replies = call(router, Ops::new(ops, true), options).await.unwrap_or_else(|scripts| scripts.replies);
     assembly.append(router, replies, options.deadline, out).await;
@@ -105,15 +108,8 @@ pub(super) async fn send(
             replies.append_all(errors(options.wire, rest.count(), TOO_LARGE));
             break;
         }
-        let mut chunk = &rest.as_slice()[..chunk_size.min(rest.len())];
-        if chunk.len() > 1 && chunk.iter().any(is_script) {
-            // A script without keys can turn out to belong to any partition, so it runs alone.
-            let has_one_scope = router.view.load().keyspaces.has_only_main_shard();
-            let run = chunk.chunk_by(|a, b| has_one_scope || !is_keyless(a) && !is_keyless(b)).next();
-            // A coordinator postpones operations only within one call.
-            chunk = &chunk[..call_len(run.unwrap_or(chunk))];
-        }
-        let count = chunk.len();
+
+        let count = chunk_len(router, rest.as_slice(), chunk_size);
         let done = call(router, Ops::new(rest.take(count).collect(), false), options).await?;
         if count == chunk_size {
             chunk_size = next_chunk_size(chunk_size, done.remaining());
@@ -121,6 +117,22 @@ pub(super) async fn send(
         replies.append_all(done);
     }
     Ok(())
+}
+
+/// How many of the operations the next chunk takes. Scripts may make it shorter than `chunk_size`.
+fn chunk_len(router: &RouterContext, ops: &[Op], chunk_size: usize) -> usize {
+    let chunk = &ops[..chunk_size.min(ops.len())];
+    if chunk.len() <= 1 || !chunk.iter().any(is_script) {
+        return chunk.len();
+    }
+
+    // A script without keys can turn out to belong to any partition, so it runs alone.
+    let has_one_scope = router.view.load().keyspaces.has_only_main_shard();
+    let may_share_call = |a: &Op, b: &Op| has_one_scope || (!is_keyless(a) && !is_keyless(b));
+    let first_run = chunk.chunk_by(may_share_call).next().unwrap_or(chunk);
+
+    // A coordinator postpones operations only within one call.
+    call_len(first_run)
 }
 
 /// Returns the next chunk size, given that `ops` operations produced `bytes` of replies.
@@ -131,8 +143,7 @@ fn next_chunk_size(ops: usize, bytes: usize) -> usize {
 
 async fn call(router: &Rc<RouterContext>, ops: Ops, options: RequestOptions) -> Result<ReplyBuf, NeedsLocks> {
     let replies = transport::send(router, &ops, options).await;
-    let has_errors = (0..replies.replies()).any(|n| replies.kind(n) == Some(ReplyKind::Error));
-    if has_errors && ops.ops.iter().any(is_script) {
+    if has_errors(&replies) && ops.ops.iter().any(is_script) {
         return Box::pin(rerun_scripts(router, ops, replies, options)).await;
     }
     Ok(replies)
@@ -148,30 +159,43 @@ pub(super) async fn rerun_scripts(
     let total = ops.ops.len();
     let mut indexes = Vec::from_iter(0..total);
     let mut done = InOrder::default();
-    let mut runs = 0;
+    let mut runs_without_progress = 0;
+
     loop {
-        let pending: Vec<usize>;
+        // Keep the operations that must run again, and their indexes in the original call.
+        let mut pending = Vec::new();
+        let mut pending_ops = Vec::new();
         let mut is_transaction = false;
-        let next = |(n, op): (usize, &Op)| {
-            let error = replies.error(n)?;
-            if !ops.atomic && needs_locks(router, op, error) {
+        for (position, op) in ops.ops.iter().enumerate() {
+            let Some(error) = replies.error(position) else { continue };
+            let next = if !ops.atomic && needs_locks(router, op, error) {
                 is_transaction = true;
-                return Some((indexes[n], op.clone()));
+                Some(op.clone())
+            } else {
+                let reply = replies.slices(position..position + 1).collect::<Vec<_>>().concat();
+                next_attempt(op, &reply)
+            };
+            if let Some(next) = next {
+                pending.push(indexes[position]);
+                pending_ops.push(next);
             }
-            Some((indexes[n], next_attempt(op, &replies.slices(n..n + 1).collect::<Vec<_>>().concat())?))
-        };
-        (pending, ops.ops) = ops.ops.iter().enumerate().filter_map(next).unzip();
-        runs = if pending.len() < indexes.len() { 0 } else { runs + 1 };
-        if runs == 0 || is_transaction {
+        }
+        ops.ops = pending_ops;
+
+        let has_progressed = pending.len() < indexes.len();
+        runs_without_progress = if has_progressed { 0 } else { runs_without_progress + 1 };
+        if has_progressed || is_transaction {
             done.add(replies, indexes);
         }
         if is_transaction {
             return Err(NeedsLocks { ops: ops.ops, indexes: pending, replies: done.finish(total, options.wire) });
-        } else if pending.is_empty() {
+        }
+        if pending.is_empty() {
             return Ok(done.finish(total, options.wire));
         }
+
         indexes = pending;
-        replies = if runs < RUNS_MAX && !router.clock.is_past(options.deadline) {
+        replies = if runs_without_progress < RUNS_MAX && !router.clock.is_past(options.deadline) {
             transport::send(router, &ops, options).await
         } else {
             errors(options.wire, indexes.len(), UNSETTLED)

@@ -1,7 +1,6 @@
 //! Runs the plan of a batch. It also starts a transaction for a script that turns out to need locks.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Buf;
 use tokio::time::Instant;
@@ -21,6 +20,14 @@ use crate::protocol::resp::encode::ReplyBuf;
 
 const INTERRUPTED: RequestError<'_> = Kind::NoQuorum.maybe_applied("the transaction was interrupted");
 
+/// Consecutive requests of a batch that have the same consistency level.
+#[derive(Clone, Copy)]
+struct LevelRun {
+    level: Level,
+    started: Instant,
+    first_reply: usize,
+}
+
 pub(super) struct Dispatcher {
     pub(super) router: Rc<RouterContext>,
     pub(super) transactions: Transactions,
@@ -37,24 +44,32 @@ impl Dispatcher {
         let mut options = RequestOptions::new(&batch, client);
         let mut rest = batch.requests.into_iter();
         let mut out = ReplyBuf::new(batch.wire);
-        // The level, the start and the first reply of the current run of requests.
-        let mut run = None::<(Level, Instant, usize)>;
+        let mut run: Option<LevelRun> = None;
+
         while rest.len() > 0 {
             // Each plan has a current view, because the previous one may have taken long.
             let view = router.view.load_full();
             let planner = router.planner(&view, &options);
             let (level, steps) = planner.plan(&mut rest, batch.together);
-            if planner.applies_levels && run.is_none_or(|(previous, ..)| previous != level) {
+
+            if planner.applies_levels && run.is_none_or(|run| run.level != level) {
                 // A pipeline that alternates between levels must not time out while it makes progress.
                 let now = router.clock.monotonic();
-                let ended = run.replace((level, now, out.replies())).filter(|(.., first)| out.error(*first).is_none());
-                options.deadline += ended.map_or(Duration::ZERO, |(_, started, _)| now - started);
+                if let Some(ended) = run
+                    && out.error(ended.first_reply).is_none()
+                {
+                    options.deadline += now - ended.started;
+                }
+                run = Some(LevelRun { level, started: now, first_reply: out.replies() });
             }
+
             let waits = matches!(steps[..], [Step::ClusterWide(ClusterOp::Wait { .. })]);
-            let started = waits.then(|| router.clock.monotonic());
+            let wait_started = if waits { Some(router.clock.monotonic()) } else { None };
             self.run_steps(steps, RequestOptions { level, ..options }, &mut out).await;
             // `WAIT` does not count against the deadline.
-            options.deadline += started.map_or(Duration::ZERO, |started| router.clock.monotonic() - started);
+            if let Some(started) = wait_started {
+                options.deadline += router.clock.monotonic() - started;
+            }
         }
         out
     }
@@ -66,6 +81,7 @@ impl Dispatcher {
             if !is_first && direct::refuse_if_over_limit(router, step.requests(), options, out) {
                 continue;
             }
+
             match step {
                 Step::Direct(requests) => {
                     let (ops, assembly) = assemble::split(requests);
@@ -89,6 +105,7 @@ impl Dispatcher {
         }
     }
 
+    /// Runs the phases one after another. Each has its steps, and the indexes of their replies in the result.
     async fn run_phases(
         self: &Rc<Self>,
         phases: Vec<(Vec<Step>, Vec<usize>)>,
@@ -100,10 +117,12 @@ impl Dispatcher {
             let mut replies = ReplyBuf::new(options.wire);
             let started = self.router.clock.monotonic();
             self.run_steps(steps, options, &mut replies).await;
+
             // A long pipeline must not time out while it makes progress.
             if replies.error(0).is_none() {
                 options.deadline += self.router.clock.monotonic() - started;
             }
+
             total += indexes.len();
             done.add(replies, indexes);
         }
@@ -122,10 +141,13 @@ impl Dispatcher {
         let NeedsLocks { ops, indexes, replies } = scripts;
         let this = self.clone();
         let units = Units::pipeline(ops.into_iter().map(Request::One).collect());
+
         // This may be the task of a connection, which `CLIENT KILL` aborts.
         let locked = spawn_with_result(async move { this.transactions.run(units, options).await }).await;
         let locked = locked.unwrap_or_else(|_| errors(options.wire, indexes.len(), INTERRUPTED));
+
         let total = replies.replies();
-        InOrder(vec![(replies, (0..total).collect()), (locked, indexes)]).finish(total, options.wire)
+        let parts = vec![(replies, (0..total).collect()), (locked, indexes)];
+        InOrder { parts }.finish(total, options.wire)
     }
 }

@@ -50,22 +50,29 @@ impl Freshness {
     pub(super) fn readable(
         self: &Rc<Self>,
         router: &Rc<RouterContext>,
-        own: &mut OwnWrites,
+        own_writes: &mut OwnWrites,
         now: Instant,
     ) -> Option<PartitionSet> {
         let view = router.view.load();
         if !view.is_replicated() {
             return None;
         }
+
         router.refresh(&view, now);
-        if self.rounds_left.replace(IDLE_ROUNDS_MAX) == 0 {
+        let is_running = self.rounds_left.get() > 0;
+        self.rounds_left.set(IDLE_ROUNDS_MAX);
+        if !is_running {
             spawn(self.clone().run(router.clone()));
         }
+
         let latest = self.latest.borrow();
-        let round = latest.as_ref().filter(|round| {
-            now < round.expires && Arc::ptr_eq(&round.view, &view) && round.standby == view.standby.latest()
-        })?;
-        let readable = own.readable(&round.confirmed, round.number);
+        let round = latest.as_ref()?;
+        let is_valid = now < round.expires && Arc::ptr_eq(&round.view, &view) && round.standby == view.standby.latest();
+        if !is_valid {
+            return None;
+        }
+
+        let readable = own_writes.readable(&round.confirmed, round.number);
         (!readable.is_empty()).then_some(readable)
     }
 
@@ -84,9 +91,10 @@ async fn round(router: &RouterContext, number: u64) -> Option<Round> {
     let view = router.view.load_full();
     let standby = view.standby.latest();
     let expires = router.clock.monotonic() + router.clock.allow(STALENESS_MAX, 4);
+
     let answers = join(confirmed(router, &view), zone_reads::confirmed(router, &view));
-    let (own, in_zone) = tokio::time::timeout_at(expires, answers).await.ok()?;
-    Some(Round { number, confirmed: own.unwrap_or_default().union(&in_zone), view, standby, expires })
+    let (local, in_zone) = tokio::time::timeout_at(expires, answers).await.ok()?;
+    Some(Round { number, confirmed: local.unwrap_or_default().union(&in_zone), view, standby, expires })
 }
 
 /// Returns the partitions in which this node has all the writes that were acknowledged before this call.
@@ -95,10 +103,16 @@ pub(super) async fn confirmed(router: &RouterContext, view: &View) -> Option<Par
     if stable.is_empty() || view.standby.current().is_some() {
         return None;
     }
+
     // A member that is no longer a replica may still have writes to deliver.
     let peers = view.others().map(|(peer, _)| peer).filter(|peer| view.may_answer(*peer));
     let answers = join_all(peers.map(|peer| delivered(router, view, peer))).await;
-    answers.into_iter().try_fold(stable, |confirmed, answer| Some(confirmed.intersection(&answer?)))
+
+    let mut confirmed = stable;
+    for answer in answers {
+        confirmed = confirmed.intersection(&answer?);
+    }
+    Some(confirmed)
 }
 
 /// Returns true if all replicas are alive and complete. One that failed may have sent a write to only some others.

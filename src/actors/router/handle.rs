@@ -24,7 +24,7 @@ use crate::base::id::RequestId;
 use crate::base::level::Level;
 use crate::base::limits::BATCH_OPS_MAX;
 use crate::base::op::{Op, OpKind};
-use crate::base::reply::ReplyKind;
+use crate::base::reply::{ReplyKind, Wire};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
@@ -77,6 +77,7 @@ impl RouterHandle {
         };
         let has_scripts = batch.requests.iter().any(|request| matches!(request, Request::One(op) if is_script(op)));
         let is_ordered = || batch.requests.len() > 1 && (client.is_strict || plan::may_need_phases(&batch.requests));
+
         match self.only_shard(&destinations, batch.level) {
             _ if batch.together && (has_scripts || !self.stays_on_one_store(&batch.requests)) => {
                 Box::pin(self.send(batch, client)).await
@@ -84,6 +85,7 @@ impl RouterHandle {
             Some(shard) if has_scripts => {
                 Box::pin(self.execute_scripts(shard, batch, client, &Sources::default())).await
             }
+            // A transaction, or a batch for the store on this thread, goes to the store without a lane.
             Some(shard) if batch.together || (shard == self.context.shard && !self.is_on_io_thread()) => {
                 let ops = into_ops(batch.requests);
                 let (to, replies) = oneshot::channel();
@@ -93,15 +95,12 @@ impl RouterHandle {
                 self.context.local.stores[shard].do_send(Answer { batch, to });
                 replies.await.map_err(|_| MailboxError::Closed)
             }
+            // Lanes run concurrently, so they cannot order requests that have different destinations.
             None if has_scripts || batch.together || is_ordered() => Box::pin(self.send(batch, client)).await,
             _ => {
                 let options = RequestOptions::new(&batch, client);
                 let ops = into_ops(batch.requests);
-                if let [first @ Destination::Group(group), rest @ ..] = &destinations[..]
-                    && rest.iter().all(|to| to == first)
-                    && let Some(client) = self.context.groups.get()
-                    && let Some(replies) = client.groups.read_leased(*group, &ops, options.wire)
-                {
+                if let Some(replies) = self.read_leased(&destinations, &ops, options.wire) {
                     if ops.len() > TURN_OPS_MAX || replies.remaining() > TURN_REPLY_BYTES_MAX {
                         tokio::task::yield_now().await;
                     }
@@ -110,6 +109,16 @@ impl RouterHandle {
                 Ok(self.lanes.send(ops, &destinations, options).await)
             }
         }
+    }
+
+    /// Answers reads at once if they all belong to one Raft group, and this node has the group's lease.
+    #[inline]
+    fn read_leased(&self, destinations: &[Destination], ops: &[Op], wire: Wire) -> Option<ReplyBuf> {
+        let [first @ Destination::Group(group), rest @ ..] = destinations else { return None };
+        if rest.iter().any(|to| to != first) {
+            return None;
+        }
+        self.context.groups.get()?.groups.read_leased(*group, ops, wire)
     }
 
     #[inline]
@@ -142,6 +151,7 @@ impl RouterHandle {
         if !self.context.view.load().supports(Feature::Transactions) {
             return Ok(read(batch, client).await);
         }
+
         let options = RequestOptions::new(&batch, client);
         let keyspaces = self.context.view.load().keyspaces.clone();
         let slots = plan::slots_of(&keyspaces, &batch.requests);
@@ -177,7 +187,8 @@ impl RouterHandle {
         client: ClientOptions,
         sources: &Sources,
     ) -> Option<usize> {
-        let shard = self.destinations(batch, &client).and_then(|all| self.only_shard(&all, batch.level));
+        let shard =
+            self.destinations(batch, &client).and_then(|destinations| self.only_shard(&destinations, batch.level));
         if shard.is_none() {
             for request in &mut batch.requests {
                 if let Request::One(op) = request {
@@ -201,12 +212,13 @@ impl RouterHandle {
         let batch = Execute::at_one(into_ops(batch.requests), atomic, options.wire, options.deadline);
         let (mut ops, replies) =
             coordinator::send_at_one(&self.context, shard, batch).await.ok_or(MailboxError::Closed)?;
-        let has_failed = |n: &usize| replies.kind(*n) == Some(ReplyKind::Error);
-        if !(0..ops.len()).any(|n| has_failed(&n)) {
+        let has_failed = |index: &usize| replies.kind(*index) == Some(ReplyKind::Error);
+        if !(0..ops.len()).any(|index| has_failed(&index)) {
             return Ok(replies);
         }
-        for n in (0..ops.len()).filter(has_failed) {
-            sources.restore(&mut ops[n]);
+
+        for index in (0..ops.len()).filter(has_failed) {
+            sources.restore(&mut ops[index]);
         }
         Ok(Box::pin(self.dispatcher.finish(Ops::new(ops, atomic), replies, options)).await)
     }
@@ -217,6 +229,7 @@ impl RouterHandle {
     /// Returns [`Misdirected`] if this node does not currently coordinate the keys and may not relay them. Nothing is
     /// applied.
     pub async fn coordinate(&self, mut batch: PeerBatch) -> Result<ReplyBuf, Misdirected> {
+        // An ID beyond those of the operations is the transaction's.
         let holder = if batch.requests.len() > batch.ops.len() { batch.requests.pop().flatten() } else { None };
         self.coordinate_for(holder, batch).await
     }
@@ -230,6 +243,7 @@ impl RouterHandle {
         let router = &self.context;
         let view = router.view.load_full();
         router.refresh(&view, router.clock.monotonic());
+
         let refuses = |partition| {
             // A client that cannot reach the coordinator must not turn another replica into a second one.
             let must_relay = batch.anywhere && router.coordinator(view.route(partition)) != Some(view.me);
@@ -243,6 +257,7 @@ impl RouterHandle {
             return Err(Misdirected { epoch: view.epoch });
         }
         router.count(Counter::OpsReceived, batch.ops.len() as u64);
+
         let PeerBatch { ops, requests, together: atomic, retry, begun_ms, wire, level, deadline, start_by, .. } = batch;
         let options = RequestOptions {
             wire,
@@ -255,6 +270,7 @@ impl RouterHandle {
             is_on_replica_port: false,
         };
         let ops = Ops { ops, requests, atomic, retry, begun_ms };
+
         if is_elsewhere {
             return Ok(Box::pin(transport::send(router, &ops, options)).await);
         }
@@ -273,12 +289,14 @@ impl RouterHandle {
         let router = &self.context;
         let view = router.view.load();
         router.refresh(&view, batch.now);
+
         // One key without a quorum fails its whole lane, so lanes are used only while all members are alive.
         let may_lack_quorum = batch.level != Level::One && !view.others().all(|(peer, _)| view.is_alive(peer));
         let is_too_long = batch.requests.len() > BATCH_OPS_MAX && !batch.together;
         if may_lack_quorum || router.awaits_join() || is_too_long || client.holder.is_some() {
             return None;
         }
+
         let has_all_keys = view.keyspaces.is_empty() && router.has_one_store(&view);
         let mut destinations = Destinations::with_capacity(batch.requests.len());
         for request in &batch.requests {
@@ -290,13 +308,17 @@ impl RouterHandle {
     #[inline]
     fn destination(&self, view: &View, request: &Request, has_all_keys: bool) -> Option<Destination> {
         let Request::One(op) = request else { return None };
-        if has_all_keys && (!matches!(op.act, OpKind::Command { .. }) || generic::pattern_prefixes(op).is_empty()) {
+        let is_generic = matches!(op.act, OpKind::Command { .. });
+        if has_all_keys && (!is_generic || generic::pattern_prefixes(op).is_empty()) {
             return Some(Destination::Shard(0));
         }
-        let spans_scopes = || view.keyspaces.spans_scopes(op) || is_keyless(op);
-        if matches!(op.act, OpKind::Command { .. }) && spans_scopes() || view.keyspaces.uses_immutable(op) {
+
+        let spans_scopes = is_generic && (view.keyspaces.spans_scopes(op) || is_keyless(op));
+        if spans_scopes || view.keyspaces.uses_immutable(op) {
             return None;
-        } else if let Some(rule) = view.keyspaces.of(&op.key) {
+        }
+
+        if let Some(rule) = view.keyspaces.of(&op.key) {
             // The history limit applies per call, so writes to a keyspace with history must not share a call.
             let may_share = rule.is_active && (rule.history == 0 || !op.act.writes());
             return if may_share { rule.group_of(&op.key).map(Destination::Group) } else { None };

@@ -31,22 +31,33 @@ pub(super) async fn reply(
     deadline: Instant,
     out: &mut ReplyBuf,
 ) {
-    if range.clone().any(|n| replies.is_wrong_type(n)) {
-        return out.reply(ReplyRef::Error(LCS_WRONG_TYPE.into()));
+    if range.clone().any(|index| replies.is_wrong_type(index)) {
+        out.reply(ReplyRef::Error(LCS_WRONG_TYPE.into()));
+        return;
     }
-    let values: Vec<Bytes> = range.clone().map(|n| bulk(replies, n).unwrap_or_default()).collect();
-    if let Some(n) = range.find(|n| replies.kind(*n) == Some(ReplyKind::Error)) {
-        return out.append(replies, n..n + 1);
+
+    let values: Vec<Bytes> = range.clone().map(|index| bulk(replies, index).unwrap_or_default()).collect();
+    if let Some(index) = range.find(|index| replies.kind(*index) == Some(ReplyKind::Error)) {
+        out.append(replies, index..index + 1);
+        return;
     }
     let [a, b] = &values[..] else { unreachable!("two values are compared") };
-    let table_bytes = Lcs::table_bytes(a.len(), b.len()).filter(|bytes| *bytes <= ask.table_bytes_max);
-    if let Err(error) = table_bytes.map_or(Err(TABLE_TOO_LARGE), |bytes| check_copies(1, bytes, router.spare_bytes())) {
-        return out.reply(ReplyRef::Error(error.into()));
+
+    let memory_check = match Lcs::table_bytes(a.len(), b.len()) {
+        Some(bytes) if bytes <= ask.table_bytes_max => check_copies(1, bytes, router.spare_bytes()),
+        _ => Err(TABLE_TOO_LARGE),
+    };
+    if let Err(error) = memory_check {
+        out.reply(ReplyRef::Error(error.into()));
+        return;
     }
+
     let Ok(Ok(_permit)) = router.clock.timeout_at(deadline, router.lcs_permit.acquire()).await else {
         router.count(Counter::Timeout, 1);
-        return out.reply(ReplyRef::Error(LATE.into()));
+        out.reply(ReplyRef::Error(LATE.into()));
+        return;
     };
+
     let mut lcs = Lcs::new(a, b);
     while lcs.fill(PAIRS_PER_YIELD) {
         tokio::task::yield_now().await;

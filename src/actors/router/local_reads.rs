@@ -41,7 +41,7 @@ enum Replica {
 }
 
 /// The local shard or the member of this zone that answers each request, or `None` for its coordinator.
-type Shards = SmallVec<[Option<Replica>; 32]>;
+type Replicas = SmallVec<[Option<Replica>; 32]>;
 
 /// Returns true for a read that has the same reply on every replica with the same entry.
 #[inline]
@@ -73,6 +73,7 @@ fn is_eligible(keyspaces: &Keyspaces, op: &Op, names_level: bool) -> bool {
             is_at_one && rule.is_active && rule.mode == Mode::Lww && rule.immutable_since.is_none()
         })
     };
+
     is_plain_read(op)
         && !keyspaces.spans_scopes(op)
         && (keyspaces.is_empty() || permits(&op.key) && other_stored_keys(op).all(|key| permits(&key)))
@@ -95,6 +96,7 @@ fn note_writes(request: &Request, written: &mut PartitionSet) -> bool {
             return false;
         }
     };
+
     for op in ops.iter().filter(|op| op.act.writes()) {
         written.insert(Partition::of(&op.key));
         for key in other_stored_keys(op) {
@@ -104,22 +106,46 @@ fn note_writes(request: &Request, written: &mut PartitionSet) -> bool {
     ops.iter().any(is_plain_read)
 }
 
+/// Removes the requests that have a replica, and returns their operations for each replica.
+#[inline]
+fn take_reads(requests: &mut Vec<Request>, replicas: &Replicas) -> SmallVec<[(Replica, Vec<Op>); 4]> {
+    let mut reads = SmallVec::<[(Replica, Vec<Op>); 4]>::new();
+    for (request, replica) in std::mem::take(requests).into_iter().zip(replicas) {
+        match (request, *replica) {
+            (Request::One(op), Some(replica)) => {
+                let index = match reads.iter().position(|(other, _)| *other == replica) {
+                    Some(index) => index,
+                    None => {
+                        reads.push((replica, Vec::with_capacity(replicas.len())));
+                        reads.len() - 1
+                    }
+                };
+                let (_, ops) = &mut reads[index];
+                ops.push(op);
+            }
+            (request, _) => requests.push(request),
+        }
+    }
+    reads
+}
+
 impl RouterHandle {
     /// Records the writes of a batch, and returns the partitions that it may read locally. A batch never writes these,
     /// so its local reads can run first. Call [`Self::finish_batch`] once it has been answered.
-    pub(crate) fn begin_batch(&self, batch: &Batch, own: &mut OwnWrites) -> Option<PartitionSet> {
+    pub(crate) fn begin_batch(&self, batch: &Batch, own_writes: &mut OwnWrites) -> Option<PartitionSet> {
         let mut has_reads = false;
         for request in &batch.requests {
-            has_reads |= note_writes(request, &mut own.in_flight);
+            has_reads |= note_writes(request, &mut own_writes.in_flight);
         }
+
         if !has_reads || batch.together || batch.level != Level::One {
             return None;
         }
-        self.freshness.readable(&self.context, own, batch.now)
+        self.freshness.readable(&self.context, own_writes, batch.now)
     }
 
-    pub(crate) fn finish_batch(&self, own: &mut OwnWrites) {
-        own.finish_batch(self.freshness.begun.get());
+    pub(crate) fn finish_batch(&self, own_writes: &mut OwnWrites) {
+        own_writes.finish_batch(self.freshness.begun.get());
     }
 
     /// Like [`Self::answer_client`], but reads the `readable` partitions locally.
@@ -140,15 +166,19 @@ impl RouterHandle {
         let router = &self.context;
         let view = self.context.view.load_full();
         router.refresh(&view, router.clock.monotonic());
+
         match decode_payload(request).ok()? {
             ZoneRequest::Confirm => Some(encode_payload(&freshness::confirmed(router, &view).await?)),
             ZoneRequest::Read(..) if view.standby.current().is_some() => None,
             ZoneRequest::Read(wire, ops) => {
-                let batch =
-                    Batch::new(ops.into_iter().map(Request::One).collect(), wire, Level::One, router.clock.monotonic());
-                let replies = self.read_locally(batch, true, &view.owned().intersection(&view.claimed())).await.ok()?;
-                let fits = replies.slices_len(0..replies.replies()) <= REPLIES_BYTES_MAX;
-                fits.then(|| encode_payload(&EncodedReplies::new(&replies, REPLIES_BYTES_MAX)))
+                let requests = ops.into_iter().map(Request::One).collect();
+                let batch = Batch::new(requests, wire, Level::One, router.clock.monotonic());
+                let readable = view.owned().intersection(&view.claimed());
+                let replies = self.read_locally(batch, true, &readable).await.ok()?;
+                if replies.slices_len(0..replies.replies()) > REPLIES_BYTES_MAX {
+                    return None;
+                }
+                Some(encode_payload(&EncodedReplies::new(&replies, REPLIES_BYTES_MAX)))
             }
         }
     }
@@ -171,15 +201,16 @@ impl RouterHandle {
                         && batch.requests.len() + ops.len() <= SPLIT_OPS_MAX
                         && ops.iter().all(|op| is_eligible(&view.keyspaces, op, names_level)) =>
                 {
-                    assembly.0.push((Shape::Gathered { gather, writes: false }, ops.len()));
+                    assembly.shapes.push((Shape::Gathered { gather, writes: false }, ops.len()));
                     batch.requests.extend(ops.into_iter().map(Request::One));
                 }
                 request => {
-                    assembly.0.push((Shape::Plain, 1));
+                    assembly.shapes.push((Shape::Plain, 1));
                     batch.requests.push(request);
                 }
             }
         }
+
         let mut out = ReplyBuf::with_room(batch.wire, batch.requests.len());
         let deadline = batch.deadline;
         let replies = self.read_single_keys(batch, names_level, readable).await?;
@@ -193,47 +224,48 @@ impl RouterHandle {
         names_level: bool,
         readable: &PartitionSet,
     ) -> Result<ReplyBuf, MailboxError> {
-        let shards = self.local_shards(&batch, names_level, readable);
-        let mut reads = SmallVec::<[(Replica, Vec<Op>); 4]>::new();
-        for (request, shard) in std::mem::take(&mut batch.requests).into_iter().zip(&shards) {
-            match (request, *shard) {
-                (Request::One(op), Some(shard)) => {
-                    let at = reads.iter().position(|(other, _)| *other == shard).unwrap_or_else(|| {
-                        reads.push((shard, Vec::with_capacity(shards.len())));
-                        reads.len() - 1
-                    });
-                    reads[at].1.push(op);
-                }
-                (request, _) => batch.requests.push(request),
-            }
+        let replicas = self.choose_replicas(&batch, names_level, readable);
+        let reads = take_reads(&mut batch.requests, &replicas);
+
+        // Send all reads before waiting for any.
+        let mut sent = SmallVec::<[_; 4]>::new();
+        for (replica, ops) in reads {
+            sent.push((replica, self.send_reads(replica, ops, &batch)));
         }
-        let sent: SmallVec<[_; 4]> =
-            reads.into_iter().map(|(shard, ops)| (shard, self.send_reads(shard, ops, &batch))).collect();
         let is_whole_batch = sent.len() == 1 && batch.requests.is_empty();
+
         let mut results = Vec::new();
-        for (shard, result) in sent {
+        for (replica, result) in sent {
             let result = result.await.map_err(|_| MailboxError::Closed)?;
             if is_whole_batch && result.declined.is_empty() {
                 return Ok(result.replies);
             }
-            results.push((shard, result));
+            results.push((replica, result));
         }
-        Box::pin(self.complete(batch, names_level, &shards, results)).await
+        Box::pin(self.complete(batch, names_level, &replicas, results)).await
     }
 
-    fn local_shards(&self, batch: &Batch, names_level: bool, readable: &PartitionSet) -> Shards {
+    fn choose_replicas(&self, batch: &Batch, names_level: bool, readable: &PartitionSet) -> Replicas {
         let view = self.context.view.load();
         // The view may be newer than `readable`, and have partitions that this node has yet to copy.
         let owned = view.owned().intersection(&view.claimed());
-        let shard = |request: &Request| {
+
+        let replica_for = |request: &Request| {
             let Request::One(op) = request else { return None };
-            let partition = is_eligible(&view.keyspaces, op, names_level).then(|| Partition::of(&op.key))?;
-            match readable.contains(partition).then(|| owned.contains(partition))? {
-                true => Some(Replica::Shard(self.context.local.shard_of(partition) as u16)),
-                false => zone_reads::replica_in_zone(&view, partition).map(Replica::Peer),
+            if !is_eligible(&view.keyspaces, op, names_level) {
+                return None;
+            }
+
+            let partition = Partition::of(&op.key);
+            if !readable.contains(partition) {
+                None
+            } else if owned.contains(partition) {
+                Some(Replica::Shard(self.context.local.shard_of(partition) as u16))
+            } else {
+                zone_reads::replica_in_zone(&view, partition).map(Replica::Peer)
             }
         };
-        batch.requests.iter().map(shard).collect()
+        batch.requests.iter().map(replica_for).collect()
     }
 
     fn send_reads(&self, to: Replica, ops: Vec<Op>, batch: &Batch) -> oneshot::Receiver<ReplicaReplies> {
@@ -242,6 +274,7 @@ impl RouterHandle {
             Replica::Shard(shard) => shard,
             Replica::Peer(peer) => return zone_reads::send(router, peer, ops, batch),
         };
+
         coordinator::sample_reads(router, &ops);
         let (to, replies) = oneshot::channel();
         let reads = ReadReplica { ops, wire: batch.wire, deadline: batch.deadline, to };
@@ -255,31 +288,40 @@ impl RouterHandle {
         &self,
         mut rest: Batch,
         names_level: bool,
-        shards: &Shards,
+        replicas: &Replicas,
         mut results: Vec<(Replica, ReplicaReplies)>,
     ) -> Result<ReplyBuf, MailboxError> {
         let mut requests = std::mem::take(&mut rest.requests).into_iter();
-        let mut remote = Vec::new();
-        let mut local = vec![Vec::new(); results.len()];
-        for (n, shard) in shards.iter().enumerate() {
-            let at = results.iter().position(|(other, _)| Some(*other) == *shard);
-            let declined = |at: usize| results[at].1.declined.pop_front().flatten().map(Request::One);
-            let request = at.map_or_else(|| requests.next(), declined);
-            match (at, &request) {
-                (Some(at), None) => local[at].push(n),
-                _ => remote.push(n),
+        // The indexes in the original batch of the requests for the coordinators, and of each result's replies.
+        let mut unanswered = Vec::new();
+        let mut answered = vec![Vec::new(); results.len()];
+
+        for (index, replica) in replicas.iter().enumerate() {
+            let Some(source) = results.iter().position(|(other, _)| Some(*other) == *replica) else {
+                unanswered.push(index);
+                if let Some(request) = requests.next() {
+                    rest.requests.push(request);
+                }
+                continue;
+            };
+
+            let (_, result) = &mut results[source];
+            if let Some(declined) = result.declined.pop_front().flatten() {
+                unanswered.push(index);
+                rest.requests.push(Request::One(declined));
+            } else {
+                answered[source].push(index);
             }
-            rest.requests.extend(request);
         }
+
         let wire = rest.wire;
-        let mut done = InOrder(results.into_iter().map(|(_, it)| it.replies).zip(local).collect());
-        if !remote.is_empty() {
+        let parts = results.into_iter().map(|(_, result)| result.replies).zip(answered).collect();
+        let mut done = InOrder { parts };
+        if !unanswered.is_empty() {
             rest.now = self.context.clock.monotonic();
-            done.add(
-                self.answer_client(rest, ClientOptions { names_level, ..ClientOptions::default() }).await?,
-                remote,
-            );
+            let replies = self.answer_client(rest, ClientOptions { names_level, ..ClientOptions::default() }).await?;
+            done.add(replies, unanswered);
         }
-        Ok(done.finish(shards.len(), wire))
+        Ok(done.finish(replicas.len(), wire))
     }
 }

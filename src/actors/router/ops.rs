@@ -10,7 +10,7 @@ use crate::base::id::RequestId;
 use crate::base::level::Level;
 use crate::base::limits::BATCH_OPS_MAX;
 use crate::base::op::Op;
-use crate::base::reply::Wire;
+use crate::base::reply::{ReplyKind, Wire};
 use crate::protocol::native::frame::op_bytes;
 use crate::protocol::resp::encode::ReplyBuf;
 
@@ -39,6 +39,11 @@ impl Ops {
         Self { ops, atomic, ..Self::default() }
     }
 
+    /// The ID of the operation at `index`, if it has one.
+    pub(super) fn request_id(&self, index: usize) -> Option<RequestId> {
+        self.requests.get(index).copied().flatten()
+    }
+
     /// Returns true for a transaction whose writes may depend on its reads.
     pub(super) fn depends_on_reads(&self) -> bool {
         self.atomic && self.ops.iter().any(|op| op.act.reads()) && self.ops.iter().any(|op| op.act.writes())
@@ -55,14 +60,14 @@ impl Ops {
 
     /// Copies the operations at these indexes.
     pub(super) fn select(&self, indexes: &[usize]) -> Self {
-        let requests = indexes.iter().map_while(|n| self.requests.get(*n).copied()).collect();
-        Self { ops: indexes.iter().map(|n| self.ops[*n].clone()).collect(), requests, ..*self }
+        let requests = indexes.iter().map_while(|index| self.requests.get(*index).copied()).collect();
+        Self { ops: indexes.iter().map(|index| self.ops[*index].clone()).collect(), requests, ..*self }
     }
 
     /// Splits indexes of operations into those of each call, unless they must stay whole.
     pub(super) fn calls<'a>(&'a self, mut indexes: &'a [usize], is_whole: bool) -> impl Iterator<Item = &'a [usize]> {
         std::iter::from_fn(move || {
-            let count = if is_whole { indexes.len() } else { call_len(indexes.iter().map(|n| &self.ops[*n])) };
+            let count = if is_whole { indexes.len() } else { call_len(indexes.iter().map(|index| &self.ops[*index])) };
             indexes.split_off(..count).filter(|call| !call.is_empty())
         })
     }
@@ -71,11 +76,15 @@ impl Ops {
 /// How many of these operations the next call takes: as many as fit both bounds, and at least one.
 pub(super) fn call_len<'a>(ops: impl IntoIterator<Item = &'a Op>) -> usize {
     let mut bytes = 0;
-    let fits = |(n, op): &(usize, &Op)| {
+    let mut count = 0;
+    for op in ops.into_iter().take(CALL_OPS_MAX) {
         bytes += op_bytes(op);
-        *n == 0 || bytes <= CALL_BYTES_TARGET
-    };
-    ops.into_iter().take(CALL_OPS_MAX).enumerate().take_while(fits).count()
+        if count > 0 && bytes > CALL_BYTES_TARGET {
+            break;
+        }
+        count += 1;
+    }
+    count
 }
 
 /// The reply format, consistency level and deadlines of a request. See also [`ClientOptions`].
@@ -94,10 +103,8 @@ pub(crate) struct RequestOptions {
 
 impl RequestOptions {
     #[inline]
-    pub(super) fn new(
-        batch: &Batch,
-        ClientOptions { names_level, is_strict, is_on_replica_port, holder }: ClientOptions,
-    ) -> Self {
+    pub(super) fn new(batch: &Batch, client: ClientOptions) -> Self {
+        let ClientOptions { names_level, is_strict, is_on_replica_port, holder } = client;
         let &Batch { wire, level, deadline, .. } = batch;
         Self { wire, level, deadline, start_by: None, holder, names_level, is_strict, is_on_replica_port }
     }
@@ -108,29 +115,42 @@ pub(super) fn errors(wire: Wire, count: usize, error: RequestError<'_>) -> Reply
     ReplyBuf::errors(wire, count, &error.to_string())
 }
 
+#[inline]
+pub(super) fn has_errors(replies: &ReplyBuf) -> bool {
+    (0..replies.replies()).any(|index| replies.kind(index) == Some(ReplyKind::Error))
+}
+
 /// Collects the replies to parts of a batch. A later reply replaces an earlier one with the same index.
 #[derive(Default)]
-pub(super) struct InOrder(pub(super) Vec<(ReplyBuf, Vec<usize>)>);
+pub(super) struct InOrder {
+    /// The replies to each part, and their indexes in the batch.
+    pub(super) parts: Vec<(ReplyBuf, Vec<usize>)>,
+}
 
 impl InOrder {
     pub(super) fn add(&mut self, replies: ReplyBuf, indexes: Vec<usize>) {
-        self.0.push((replies, indexes));
+        self.parts.push((replies, indexes));
     }
 
     /// Returns the replies with the indexes below `total`.
     pub(super) fn finish(mut self, total: usize, wire: Wire) -> ReplyBuf {
-        if let Some((replies, _)) = self.0.pop_if(|(all, indexes)| all.replies() == total && indexes.is_sorted()) {
+        // Nothing needs copying if the last part has all the replies in order.
+        let whole = self.parts.pop_if(|(replies, indexes)| replies.replies() == total && indexes.is_sorted());
+        if let Some((replies, _)) = whole {
             return replies;
         }
-        let mut at = vec![(0, 0); total];
-        for (part, (replies, indexes)) in self.0.iter().enumerate() {
-            for (index, n) in indexes.iter().zip(0..replies.replies()) {
-                at[*index] = (part, n);
+
+        let mut sources = vec![(0, 0); total];
+        for (part, (replies, indexes)) in self.parts.iter().enumerate() {
+            for (index, position) in indexes.iter().zip(0..replies.replies()) {
+                sources[*index] = (part, position);
             }
         }
+
         let mut out = ReplyBuf::with_room(wire, total);
-        for (part, n) in at {
-            out.append(&self.0[part].0, n..n + 1);
+        for (part, position) in sources {
+            let (replies, _) = &self.parts[part];
+            out.append(replies, position..position + 1);
         }
         out
     }

@@ -43,10 +43,12 @@ pub(super) async fn confirmed(router: &RouterContext, view: &View) -> PartitionS
         }
     }
     shares.retain(|peer, _| view.is_alive(*peer) && view.peer_supports(*peer, Feature::Paths));
+
     let answers = join_all(shares.into_iter().map(async |(peer, share)| {
-        ask::<PartitionSet>(router, peer, &ZoneRequest::Confirm).await.unwrap_or_default().intersection(&share)
+        let confirmed = ask::<PartitionSet>(router, peer, &ZoneRequest::Confirm).await;
+        confirmed.unwrap_or_default().intersection(&share)
     }));
-    answers.await.iter().fold(PartitionSet::EMPTY, |all, part| all.union(part))
+    answers.await.iter().fold(PartitionSet::EMPTY, |confirmed, share| confirmed.union(share))
 }
 
 /// Sends reads to a replica. If that fails, all of them count as declined.
@@ -60,14 +62,17 @@ pub(super) fn send(
     let router = router.clone();
     let wire = batch.wire;
     let deadline = batch.deadline;
+
     spawn(async move {
         let request = ZoneRequest::Read(wire, ops.clone());
         let answer = router.clock.timeout_at(deadline, ask::<EncodedReplies>(&router, peer, &request)).await;
         let replies = answer.ok().flatten().and_then(|replies| replies.decode(wire));
-        let _ = to.send(match replies.filter(|replies| replies.replies() == ops.len()) {
-            Some(replies) => ReplicaReplies { replies, declined: Default::default() },
-            None => ReplicaReplies { replies: ReplyBuf::new(wire), declined: ops.into_iter().map(Some).collect() },
-        });
+
+        let result = match replies {
+            Some(replies) if replies.replies() == ops.len() => ReplicaReplies { replies, declined: Default::default() },
+            _ => ReplicaReplies { replies: ReplyBuf::new(wire), declined: ops.into_iter().map(Some).collect() },
+        };
+        let _ = to.send(result);
     });
     replies
 }

@@ -37,9 +37,14 @@ impl<'a> Selection<'a> {
 
     pub(super) fn with_prefixes(cluster: Cluster<'a>, database: Option<u8>, prefixes: &[Bytes]) -> Self {
         let view = cluster.router.view.load();
-        let rules = view.keyspaces.active().filter(|rule| database.is_none_or(|it| rule.has_database(it)));
-        let rules =
-            rules.filter(|rule| prefixes.iter().any(|it| it.starts_with(&rule.prefix) || rule.prefix.starts_with(it)));
+        let overlaps =
+            |other: &[u8]| prefixes.iter().any(|prefix| prefix.starts_with(other) || other.starts_with(prefix));
+        let rules = view
+            .keyspaces
+            .active()
+            .filter(|rule| database.is_none_or(|database| rule.has_database(database)))
+            .filter(|rule| overlaps(&rule.prefix));
+
         Self {
             cluster,
             groups: rules.flat_map(|rule| rule.groups()).collect(),
@@ -59,13 +64,15 @@ impl<'a> Selection<'a> {
                 Some((main, database)) if main == *group => Task::KeysIn(database, task.clone()),
                 _ => Task::Keys(task.clone()),
             };
+
             let RequestOptions { is_on_replica_port, deadline, .. } = self.cluster.options;
             let reply = if is_on_replica_port && let Some(reply) = client.read_here(*group, &task, deadline).await {
                 reply
             } else {
                 client.call(*group, task, deadline).await
             };
-            reply.ok().and_then(|reply| decode_payload(&reply.bytes).ok()).ok_or(UNREACHABLE)
+            let reply = reply.map_err(|_| UNREACHABLE)?;
+            decode_payload(&reply.bytes).map_err(|_| UNREACHABLE)
         });
         try_join_all(calls).await
     }
@@ -74,10 +81,15 @@ impl<'a> Selection<'a> {
     pub(super) async fn flush(&self) -> Result<Option<String>, RequestError<'static>> {
         let remaining = self.ask::<u64>(KeysTask::Flush).await?;
         let view = self.cluster.router.view.load();
-        let mut kept = self.groups.iter().zip(remaining).filter(|(_, keys)| *keys > 0);
-        Ok(kept.find_map(|(group, _)| {
-            Some(view.keyspaces.get(group.keyspace).filter(|rule| !rule.is_immutable())?.name.clone())
-        }))
+        for (group, keys_left) in self.groups.iter().zip(remaining) {
+            if keys_left > 0
+                && let Some(rule) = view.keyspaces.get(group.keyspace)
+                && !rule.is_immutable()
+            {
+                return Ok(Some(rule.name.clone()));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns a random key of each group that has one, with the size of the group.

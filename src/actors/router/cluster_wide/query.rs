@@ -59,7 +59,7 @@ pub(super) struct Scan {
 
 /// One member's result. A query sets only the field that it asks for.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct MemberResult {
     pub(super) partitions: PartitionSet,
     pub(super) count: u64,
     pub(super) keys: Vec<Bytes>,
@@ -82,8 +82,8 @@ impl Cluster<'_> {
         self,
         mut partitions: PartitionSet,
         query: &Query,
-    ) -> Result<Vec<Found>, RequestError<'static>> {
-        let mut all = Vec::new();
+    ) -> Result<Vec<MemberResult>, RequestError<'static>> {
+        let mut results = Vec::new();
         let mut attempts = Attempts::FIRST;
         loop {
             let view = self.router.view.load_full();
@@ -97,20 +97,27 @@ impl Cluster<'_> {
             if matches!(query, Query::Wait { .. }) && !self.served_by(view.me).is_empty() {
                 shares.entry(view.me).or_default();
             }
-            for (_, found) in self.ask_members(shares, query).await {
-                partitions = partitions.difference(&found.partitions);
-                all.push(found);
+
+            for (_, result) in self.ask_members(shares, query).await {
+                partitions = partitions.difference(&result.partitions);
+                results.push(result);
             }
+
             if partitions.is_empty() {
-                return Ok(all);
-            } else if !attempts.wait(self.router, self.options.deadline).await {
+                return Ok(results);
+            }
+            if !attempts.wait(self.router, self.options.deadline).await {
                 return Err(UNREACHABLE);
             }
         }
     }
 
     /// Asks each member once. Returns the results of those that need not be asked again.
-    pub(super) async fn ask_members(self, shares: VecMap<PeerIx, PartitionSet>, query: &Query) -> Vec<(PeerIx, Found)> {
+    pub(super) async fn ask_members(
+        self,
+        shares: VecMap<PeerIx, PartitionSet>,
+        query: &Query,
+    ) -> Vec<(PeerIx, MemberResult)> {
         let calls = shares.into_iter().map(async |(peer, partitions)| {
             let from = match query {
                 Query::Scan(Scan { from: (first, position), .. }) if partitions.contains(*first) => *position,
@@ -119,11 +126,13 @@ impl Cluster<'_> {
             // Any replica may have coordinated an earlier write.
             let asked =
                 if let Query::Wait { .. } = query { partitions.union(&self.served_by(peer)) } else { partitions };
-            let found = match peer == self.router.me {
-                true => self.ask_local(asked, query, from).await.ok()?,
-                false => self.ask_peer(peer, asked, query, from).await?,
+
+            let result = if peer == self.router.me {
+                self.ask_local(asked, query, from).await.ok()?
+            } else {
+                self.ask_peer(peer, asked, query, from).await?
             };
-            Some((peer, Found { partitions, ..found }))
+            Some((peer, MemberResult { partitions, ..result }))
         });
         join_all(calls).await.into_iter().flatten().collect()
     }
@@ -133,29 +142,34 @@ impl Cluster<'_> {
         PartitionSet::FULL.iter().filter(|partition| view.route(*partition).serving.contains(&peer)).collect()
     }
 
-    async fn ask_local(self, partitions: PartitionSet, query: &Query, from: u64) -> Result<Found, Gone> {
+    async fn ask_local(self, partitions: PartitionSet, query: &Query, from: u64) -> Result<MemberResult, Gone> {
         let local = &self.router.local;
-        let mut found = Found::default();
+        let mut result = MemberResult::default();
         match *query {
-            Query::Count(database) => found.count = local.count_in(database, partitions).await?,
-            Query::Keys(ref pattern) => found.keys = local.keys(partitions, pattern).await?,
-            Query::Scan(ref scan) => found.pages = local.scan(partitions, from, scan.count, &scan.pattern).await?,
+            Query::Count(database) => result.count = local.count_in(database, partitions).await?,
+            Query::Keys(ref pattern) => result.keys = local.keys(partitions, pattern).await?,
+            Query::Scan(ref scan) => result.pages = local.scan(partitions, from, scan.count, &scan.pattern).await?,
             Query::RandomKey { database, draw } => {
-                found.keys.extend(local.random_key_in(database, partitions, draw).await?)
+                if let Some(key) = local.random_key_in(database, partitions, draw).await? {
+                    result.keys.push(key);
+                }
             }
             Query::Flush(database) => {
-                found.is_unconfirmed = !local.flush_in(database, partitions, self.options.level, UnixMs::MAX).await?;
+                result.is_unconfirmed = !local.flush_in(database, partitions, self.options.level, UnixMs::MAX).await?;
             }
             Query::Wait { replicas, timeout } => {
-                found.count = local.await_replicas(partitions, replicas, timeout).await? as u64
+                result.count = local.await_replicas(partitions, replicas, timeout).await? as u64
             }
-            Query::Search(ref request) => found.replies = search_stores(self.router, request, partitions).await?,
+            Query::Search(ref request) => result.replies = search_stores(self.router, request, partitions).await?,
         }
-        Ok(found)
+        Ok(result)
     }
 
-    async fn ask_peer(self, peer: PeerIx, partitions: PartitionSet, query: &Query, from: u64) -> Option<Found> {
+    async fn ask_peer(self, peer: PeerIx, partitions: PartitionSet, query: &Query, from: u64) -> Option<MemberResult> {
         let Self { router, options } = self;
+
+        // A byte after the bitmap of partitions names the database. Without it, a flush concerns every database, and
+        // the other queries concern database 0.
         let mut bits = partitions.to_bytes().to_vec();
         if let Query::Count(database @ 1..)
         | Query::RandomKey { database: database @ 1.., .. }
@@ -164,7 +178,8 @@ impl Cluster<'_> {
             bits.push(*database);
         }
         let bits = &bits[..];
-        let payload = &mut Vec::new();
+
+        let payload;
         let ask = match query {
             Query::Count(_) => Ask::Count(bits),
             Query::Keys(pattern) => Ask::Keys { partitions: bits, pattern },
@@ -183,14 +198,18 @@ impl Cluster<'_> {
                 timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
             },
             Query::Search(request) => {
-                *payload = PeerRequest::Search(&encode_payload(&(partitions, &**request))).encode();
-                Ask::Rules(payload)
+                payload = PeerRequest::Search(&encode_payload(&(partitions, &**request))).encode();
+                Ask::Rules(&payload)
             }
         };
         let answer = router.clock.timeout_at(options.deadline, router.call(peer, Call::ask(&ask))).await.ok()?;
-        // Congestion does not justify failing over to a second coordinator.
-        let is_catching_up = |payload| frame::decode_error(payload).is_some_and(|it| it.reason == Reason::CatchingUp);
-        if answer.as_ref().map_or_else(|error| *error != LinkError::Busy, |payload| is_catching_up(payload)) {
+
+        let must_fail_over = match &answer {
+            Ok(payload) => frame::decode_error(payload).is_some_and(|error| error.reason == Reason::CatchingUp),
+            // Congestion does not justify failing over to a second coordinator.
+            Err(error) => *error != LinkError::Busy,
+        };
+        if must_fail_over {
             router.avoid(peer);
         }
         decode(query, answer)
@@ -211,25 +230,30 @@ pub(super) async fn search_stores(
 
 /// Returns `None` if the query must be repeated. A flush that may have been applied is not, because that would delete
 /// later writes.
-fn decode(query: &Query, answer: Result<Bytes, LinkError>) -> Option<Found> {
+fn decode(query: &Query, answer: Result<Bytes, LinkError>) -> Option<MemberResult> {
     if let (Query::Flush(_), Err(LinkError::Broken { .. })) = (query, &answer) {
-        return Some(Found { is_unconfirmed: true, ..Found::default() });
+        return Some(MemberResult { is_unconfirmed: true, ..MemberResult::default() });
     }
+
     let payload = answer.ok()?;
-    let mut found = Found::default();
-    let own = |keys: Vec<Key<'_>>| keys.into_iter().map(|key| payload.slice_ref(key.0)).collect();
-    let page =
-        |page: Page<'_>| ScannedPage { partition: Partition(page.partition), keys: own(page.keys), next: page.next };
+    let mut result = MemberResult::default();
+    let to_bytes = |keys: Vec<Key<'_>>| keys.into_iter().map(|Key(key)| payload.slice_ref(key)).collect();
+    let page = |page: Page<'_>| ScannedPage {
+        partition: Partition(page.partition),
+        keys: to_bytes(page.keys),
+        next: page.next,
+    };
+
     match frame::decode_answer(&payload)? {
-        Answer::Count(count) => found.count = count,
-        Answer::Keys(keys) => found.keys = own(keys),
-        Answer::Scanned(pages) => found.pages = pages.into_iter().map(page).collect(),
+        Answer::Count(count) => result.count = count,
+        Answer::Keys(keys) => result.keys = to_bytes(keys),
+        Answer::Scanned(pages) => result.pages = pages.into_iter().map(page).collect(),
         Answer::Done => {}
-        Answer::Reply(replies) => found.replies = decode_payload(replies).ok()?,
-        Answer::Failed(_) if frame::decode_error(&payload)?.kind == Kind::NoQuorum => found.is_unconfirmed = true,
+        Answer::Reply(replies) => result.replies = decode_payload(replies).ok()?,
+        Answer::Failed(_) if frame::decode_error(&payload)?.kind == Kind::NoQuorum => result.is_unconfirmed = true,
         _ => return None,
     }
-    Some(found)
+    Some(result)
 }
 
 #[cfg(test)]

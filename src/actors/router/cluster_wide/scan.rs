@@ -23,12 +23,19 @@ use crate::storage::position;
 const SCAN_MAX: Duration = Duration::from_millis(100);
 /// Approximate maximum number of keys returned by one `SCAN`.
 const SCAN_COUNT_MAX: usize = 100_000;
+/// The factor by which each query of one `SCAN` covers more partitions than the previous one.
+const WINDOW_GROWTH: u16 = 8;
 
 type Result<T> = std::result::Result<T, RequestError<'static>>;
 
 /// Returns the cursor that resumes a scan at `key`. Scans return keys in cursor order.
 pub fn cursor_at(key: &[u8]) -> u64 {
-    (u64::from(Partition::of(key).0) << POSITION_BITS) | position(key)
+    encode_cursor(Partition::of(key), position(key))
+}
+
+/// A cursor has the position within a partition in its low [`POSITION_BITS`] bits, and the partition above them.
+fn encode_cursor(Partition(partition): Partition, position: u64) -> u64 {
+    (u64::from(partition) << POSITION_BITS) | position
 }
 
 /// Scans from `cursor` (0 to start) until it reaches about `count` keys, the byte limit or `SCAN_MAX`. Reads a quorum
@@ -40,66 +47,87 @@ pub(crate) async fn scan(
     count: u64,
     of_replicas: bool,
 ) -> Result<(u64, Vec<Bytes>)> {
-    let mut next = u16::try_from(cursor >> POSITION_BITS).unwrap_or(PARTITIONS);
+    // The inverse of `encode_cursor`. A cursor beyond the last partition ends the scan.
+    let mut next_partition = u16::try_from(cursor >> POSITION_BITS).unwrap_or(PARTITIONS);
     let mut from = cursor & ((1 << POSITION_BITS) - 1);
     let begun = cluster.router.clock.monotonic();
     let count = usize::try_from(count).unwrap_or(usize::MAX).clamp(1, SCAN_COUNT_MAX);
+
     let mut keys = Vec::new();
     let mut bytes = 0;
     let mut window = 1u16;
-    while next < PARTITIONS {
-        let scan = Scan { from: (Partition(next), from), count, pattern: pattern.clone() };
-        let mut pages = pages(cluster, scan, next.saturating_add(window).min(PARTITIONS), of_replicas).await?;
+    while next_partition < PARTITIONS {
+        let scan = Scan { from: (Partition(next_partition), from), count, pattern: pattern.clone() };
+        let end = next_partition.saturating_add(window).min(PARTITIONS);
+        let mut pages = pages(cluster, scan, end, of_replicas).await?;
         pages.sort_by_key(|page| page.partition);
+
         for page in pages {
             // A response was truncated. The next query resumes at the missing partition.
-            if page.partition.0 != next {
+            if page.partition != Partition(next_partition) {
                 break;
             }
             bytes += page.keys.iter().map(Bytes::len).sum::<usize>();
             keys.extend(page.keys);
             if let Some(position) = page.next {
-                return Ok(((u64::from(page.partition.0) << POSITION_BITS) | position, keys));
+                return Ok((encode_cursor(page.partition, position), keys));
             }
-            next = page.partition.0 + 1;
+            next_partition += 1;
             if keys.len() >= count || bytes >= SCAN_BYTES_MAX {
                 break;
             }
         }
+
         from = 0;
         if keys.len() >= count || bytes >= SCAN_BYTES_MAX || cluster.router.clock.monotonic() > begun + SCAN_MAX {
             break;
         }
         // The partitions are sparse, so query more of them at once.
-        window = window.saturating_mul(8).min(PARTITIONS);
+        window = window.saturating_mul(WINDOW_GROWTH).min(PARTITIONS);
     }
-    Ok((if next < PARTITIONS { u64::from(next) << POSITION_BITS } else { 0 }, keys))
+
+    let cursor = if next_partition < PARTITIONS { encode_cursor(Partition(next_partition), 0) } else { 0 };
+    Ok((cursor, keys))
 }
 
 /// Returns pages of the partitions before `end`, in any order. Later partitions may be missing.
 async fn pages(cluster: Cluster<'_>, scan: Scan, end: u16, of_replicas: bool) -> Result<Vec<ScannedPage>> {
-    let Scan { from: (first, from), count, pattern } = scan.clone();
-    let partitions = (first.0..end).map(Partition).collect();
+    let Scan { from: (Partition(first), from), count, pattern } = scan.clone();
+    let partitions = (first..end).map(Partition).collect();
     let query = Query::Scan(scan);
-    let pages = match of_replicas {
-        true => pages_of_replicas(cluster, partitions, &query).await?,
-        false => cluster.ask(partitions, &query).await?.into_iter().flat_map(|found| found.pages).collect(),
+    let pages = if of_replicas {
+        pages_of_replicas(cluster, partitions, &query).await?
+    } else {
+        let results = cluster.ask(partitions, &query).await?;
+        results.into_iter().flat_map(|result| result.pages).collect()
     };
+
     let selection = Selection::matching(cluster, &pattern);
-    let groups = selection.ask::<Vec<Page>>(KeysTask::Scan { partitions: first.0..end, from, count, pattern }).await?;
+    let groups = selection.ask::<Vec<Page>>(KeysTask::Scan { partitions: first..end, from, count, pattern }).await?;
+    Ok(if groups.is_empty() { pages } else { add_strong_keys(pages, groups) })
+}
+
+/// Merges the pages of each Raft group into the leaderless ones. Omits the pages that some group did not reach.
+fn add_strong_keys(leaderless: Vec<ScannedPage>, groups: Vec<Vec<Page>>) -> Vec<ScannedPage> {
     let group_count = groups.len();
     let mut strong = BTreeMap::<Partition, Vec<ScannedPage>>::new();
     for (partition, keys, next) in groups.into_iter().flatten() {
         strong.entry(partition).or_default().push(ScannedPage { partition, keys, next });
     }
-    // Omit the pages that some group did not reach.
-    let merge = |page: ScannedPage| {
-        let others = strong.remove(&page.partition).filter(|pages| pages.len() == group_count)?;
-        let mut page = merged(page.partition, others.into_iter().chain([page]).collect());
-        page.keys.sort_by_cached_key(|key| position(key));
-        Some(page)
-    };
-    Ok(if group_count == 0 { pages } else { pages.into_iter().filter_map(merge).collect() })
+
+    let mut complete = Vec::new();
+    for page in leaderless {
+        let partition = page.partition;
+        if let Some(mut pages) = strong.remove(&partition)
+            && pages.len() == group_count
+        {
+            pages.push(page);
+            let mut page = merged(partition, pages);
+            page.keys.sort_by_cached_key(|key| position(key));
+            complete.push(page);
+        }
+    }
+    complete
 }
 
 /// Asks all live replicas, because a new coordinator may lack writes that only others received. The result can include
@@ -114,24 +142,32 @@ async fn pages_of_replicas(cluster: Cluster<'_>, partitions: PartitionSet, query
                 shares.entry(peer).or_default().insert(partition);
             }
         }
+
         let mut responses: VecMap<Partition, Vec<(PeerIx, ScannedPage)>> = VecMap::new();
-        for (peer, found) in cluster.ask_members(shares, query).await {
-            for page in found.pages {
+        for (peer, result) in cluster.ask_members(shares, query).await {
+            for page in result.pages {
                 responses.entry(page.partition).or_default().push((peer, page));
             }
         }
-        let enough = |partition: Partition| {
-            let (peers, pages): (Vec<_>, _) = responses.remove(&partition)?.into_iter().unzip();
+
+        let mut pages = Vec::new();
+        for partition in partitions.iter() {
+            let Some(responses) = responses.remove(&partition) else { break };
+            let (peers, replica_pages): (Vec<_>, _) = responses.into_iter().unzip();
             let mut tally = Tally::new(view.route(partition).required(cluster.options.level));
             for peer in peers {
                 tally.acknowledge(peer);
             }
-            (tally.progress() == Progress::Met).then(|| merged(partition, pages))
-        };
-        let pages: Vec<ScannedPage> = partitions.iter().map_while(enough).collect();
+            if tally.progress() != Progress::Met {
+                break;
+            }
+            pages.push(merged(partition, replica_pages));
+        }
+
         if !pages.is_empty() {
             return Ok(pages);
-        } else if !attempts.wait(cluster.router, cluster.options.deadline).await {
+        }
+        if !attempts.wait(cluster.router, cluster.options.deadline).await {
             return Err(UNREACHABLE);
         }
     }
@@ -148,15 +184,20 @@ fn merged(partition: Partition, pages: Vec<ScannedPage>) -> ScannedPage {
     ScannedPage { partition, keys, next }
 }
 
-/// Passes a slot's keys to `more` until that returns false.
-async fn scan_slot(cluster: Cluster<'_>, slot: Slot, more: &mut dyn FnMut(&Bytes) -> bool) -> Result<()> {
+/// Passes a slot's keys to `visit` until that returns false.
+async fn scan_slot(cluster: Cluster<'_>, slot: Slot, visit: &mut dyn FnMut(&Bytes) -> bool) -> Result<()> {
     let partition = slot.partition();
     let mut next = Some(0);
     while let Some(from) = next.take() {
         let scan = Scan { from: (partition, from), count: SCAN_COUNT_MAX, pattern: Bytes::new() };
         for page in pages(cluster, scan, partition.0 + 1, false).await? {
-            let goes_on = page.keys.iter().filter(|key| Slot::of(key) == slot).all(&mut *more);
-            next = page.next.filter(|_| goes_on);
+            next = page.next;
+            for key in page.keys.iter().filter(|key| Slot::of(key) == slot) {
+                if !visit(key) {
+                    next = None;
+                    break;
+                }
+            }
         }
     }
     Ok(())
@@ -168,7 +209,8 @@ pub(super) async fn count_in(cluster: Cluster<'_>, slot: Slot) -> Result<u64> {
         count += 1;
         true
     };
-    scan_slot(cluster, slot, &mut add).await.map(|()| count)
+    scan_slot(cluster, slot, &mut add).await?;
+    Ok(count)
 }
 
 /// Returns up to `count` keys of a slot, subject to the scan size limits.
@@ -184,7 +226,9 @@ pub(super) async fn keys_in(cluster: Cluster<'_>, slot: Slot, count: u64) -> Res
         bytes += key.len();
         keys.len() < count && bytes < SCAN_BYTES_MAX
     };
-    scan_slot(cluster, slot, &mut add).await.map(|()| keys)
+
+    scan_slot(cluster, slot, &mut add).await?;
+    Ok(keys)
 }
 
 #[cfg(test)]

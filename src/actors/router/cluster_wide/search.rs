@@ -35,29 +35,33 @@ pub(crate) struct Sources<'a> {
 impl<'a> Sources<'a> {
     pub(in crate::actors::router) fn new(cluster: Cluster<'a>, definition: &'a Definition) -> Result<Self, ErrorText> {
         let router = cluster.router;
-        let view = cluster.router.view.load();
+        let view = router.view.load();
         router.refresh(&view, router.clock.monotonic());
         view.require(Feature::Search).map_err(|error| format!("ERR search is not available: {error}"))?;
         if router.awaits_join() {
             return Err(OwnedError::from(NOT_JOINED).into());
         }
+
         let is_leaderless = |prefix: &Bytes| view.keyspaces.group_of_prefix(0, prefix).is_none();
         let has_leaderless_keys = view.keyspaces.has_leaderless_keys() && definition.prefixes.iter().any(is_leaderless);
         let groups = Selection::with_prefixes(cluster, Some(0), &definition.prefixes);
-        let overlaps =
-            |prefix: &[u8]| definition.prefixes.iter().any(|it| it.starts_with(prefix) || prefix.starts_with(it));
+
+        let overlaps = |prefix: &[u8]| {
+            definition.prefixes.iter().any(|indexed| indexed.starts_with(prefix) || prefix.starts_with(indexed))
+        };
         let is_moving = view
             .keyspaces
             .iter()
-            .any(|it| !it.is_active && it.shards > 0 && it.has_database(0) && overlaps(&it.prefix));
+            .any(|rule| !rule.is_active && rule.shards > 0 && rule.has_database(0) && overlaps(&rule.prefix));
         Ok(Self { cluster, definition, groups, has_leaderless_keys, is_moving })
     }
 
     /// Returns true if a change of keyspaces has made these the wrong places.
     fn have_moved(&self) -> Result<bool, ErrorText> {
-        let now = Self::new(self.cluster, self.definition)?;
-        Ok((now.groups.ids(), now.has_leaderless_keys, now.is_moving)
-            != (self.groups.ids(), self.has_leaderless_keys, self.is_moving))
+        let current = Self::new(self.cluster, self.definition)?;
+        Ok(current.groups.ids() != self.groups.ids()
+            || current.has_leaderless_keys != self.has_leaderless_keys
+            || current.is_moving != self.is_moving)
     }
 
     pub(crate) async fn status(&self) -> Result<Status, ErrorText> {
@@ -70,8 +74,8 @@ impl<'a> Sources<'a> {
         Ok(total)
     }
 
-    /// Runs a query everywhere. Scores need the statistics of all stores first. Returns `None` if the places have changed,
-    /// or if `is_current` says that the definition has.
+    /// Runs a query everywhere. Scores need the statistics of all stores first. Returns `None` if the places have
+    /// changed, or if `is_current` says that the definition has.
     pub(crate) async fn run(
         &self,
         verb: Verb,
@@ -80,20 +84,26 @@ impl<'a> Sources<'a> {
         is_current: &dyn Fn() -> bool,
     ) -> Result<Option<Vec<Reply>>, ErrorText> {
         let router = self.cluster.router;
-        let is_one_store = match self.has_leaderless_keys {
-            true => self.groups.ids().is_empty() && router.has_one_store(&router.view.load()),
-            false => self.groups.ids().len() == 1,
+        let is_one_store = if self.has_leaderless_keys {
+            self.groups.ids().is_empty() && router.has_one_store(&router.view.load())
+        } else {
+            self.groups.ids().len() == 1
         };
-        let mut spread = if is_one_store { Spread::OneStore } else { Spread::Stores(None) };
-        if uses_scores && let Spread::Stores(total) = &mut spread {
-            let total = total.insert(Corpus::default());
+
+        let spread = if is_one_store {
+            Spread::OneStore
+        } else if uses_scores {
             let Some(replies) = self.ask(Task::Count(verb, args.to_vec()), is_current).await? else { return Ok(None) };
+            let mut total = Corpus::default();
             for reply in replies {
                 if let Reply::Corpus(corpus) = reply {
                     total.add(corpus);
                 }
             }
-        }
+            Spread::Stores(Some(total))
+        } else {
+            Spread::Stores(None)
+        };
         self.ask(Task::Run(verb, args.to_vec(), spread), is_current).await
     }
 
@@ -111,30 +121,42 @@ impl<'a> Sources<'a> {
             if self.have_moved()? {
                 return Ok(None);
             }
-            let mut unready =
-                replies.iter().filter_map(|it| if let Reply::NotReady(status) = it { Some(status) } else { None });
-            let Some(status) = unready.next() else { return Ok(Some(replies)) };
+
+            let unready = replies.iter().find_map(|reply| match reply {
+                Reply::NotReady(status) => Some(status),
+                _ => None,
+            });
+            let Some(status) = unready else { return Ok(Some(replies)) };
             if !is_current() {
                 return Ok(None);
-            } else if clock.is_due_within(self.cluster.options.deadline, ATTEMPT_MIN) {
-                let percent = (100.0 * status.progress.unwrap_or(1.0)).min(99.0).floor();
-                return Err(match status.lacks_memory {
-                    _ if self.is_moving => "LOADING the keys of the index are moving to a strong keyspace".into(),
-                    true => "OOM the index is incomplete, and the node has no memory for more of it".into(),
-                    false => format!("LOADING the index is being built, {percent}% done").into(),
-                });
             }
+            if clock.is_due_within(self.cluster.options.deadline, ATTEMPT_MIN) {
+                return Err(self.not_ready_error(status));
+            }
+
             tokio::time::sleep(pause).await;
             pause = POLL_INTERVAL_MAX.min(2 * pause);
         }
     }
 
+    fn not_ready_error(&self, status: &Status) -> ErrorText {
+        if self.is_moving {
+            "LOADING the keys of the index are moving to a strong keyspace".into()
+        } else if status.lacks_memory {
+            "OOM the index is incomplete, and the node has no memory for more of it".into()
+        } else {
+            let percent = (100.0 * status.progress.unwrap_or(1.0)).min(99.0).floor();
+            format!("LOADING the index is being built, {percent}% done").into()
+        }
+    }
+
     async fn ask_once(&self, request: &Arc<Request>) -> Result<Vec<Reply>, ErrorText> {
-        let router = self.cluster.router;
-        let mut replies = Vec::new();
         if self.is_moving {
             return Ok(vec![Reply::NotReady(Status::unstarted())]);
         }
+
+        let router = self.cluster.router;
+        let mut replies = Vec::new();
         if !self.groups.ids().is_empty() {
             let task = KeysTask::Query(encode_payload(&**request).into());
             replies = Box::pin(self.groups.ask(task)).await.map_err(OwnedError::from)?;
@@ -142,13 +164,17 @@ impl<'a> Sources<'a> {
         if self.has_leaderless_keys && router.view.load().is_standalone() {
             replies.extend(search_stores(router, request, PartitionSet::FULL).await.map_err(|_| STOPPING)?);
         } else if self.has_leaderless_keys {
-            let found = Box::pin(self.cluster.ask(PartitionSet::FULL, &Query::Search(request.clone()))).await;
-            replies.extend(found.map_err(OwnedError::from)?.into_iter().flat_map(|found| found.replies));
+            let query = Query::Search(request.clone());
+            let results = Box::pin(self.cluster.ask(PartitionSet::FULL, &query)).await.map_err(OwnedError::from)?;
+            replies.extend(results.into_iter().flat_map(|result| result.replies));
         }
-        match replies.iter().find_map(|reply| if let Reply::Failed(line) = reply { Some(line) } else { None }) {
-            Some(line) => Err(ErrorText(line.clone())),
-            None => Ok(replies),
+
+        for reply in &replies {
+            if let Reply::Failed(line) = reply {
+                return Err(ErrorText(line.clone()));
+            }
         }
+        Ok(replies)
     }
 }
 
@@ -161,10 +187,13 @@ pub(in crate::actors::router) async fn answer_peer(
         decode_payload(body).map_err(|_| "ERR invalid search request")?;
     let view = router.view.load_full();
     router.refresh(&view, router.clock.monotonic());
+
     // The sender's view may be older, and name a node that has dropped a partition.
     let is_served = |route: &Route| route.serving.contains(&view.me) && !view.standby.yields(view.me, route);
     if !partitions.iter().all(|partition| is_served(view.route(partition))) {
         return Err(CATCHING_UP);
     }
-    Ok(encode_payload(&search_stores(router, &Arc::new(request), partitions).await.map_err(|_| STOPPING)?))
+
+    let replies = search_stores(router, &Arc::new(request), partitions).await.map_err(|_| STOPPING)?;
+    Ok(encode_payload(&replies))
 }

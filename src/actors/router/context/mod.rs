@@ -97,7 +97,7 @@ impl RouterContext {
     ) -> Self {
         Self {
             me: view.load().me,
-            shard: local.replications.iter().position(|own| *own == replication).unwrap_or(0),
+            shard: local.replications.iter().position(|address| *address == replication).unwrap_or(0),
             is_on_io_thread: Cell::new(false),
             standby: view.load().standby.clone(),
             clock,
@@ -124,8 +124,8 @@ impl RouterContext {
         }
     }
 
-    pub(super) fn count(&self, counter: Counter, n: u64) {
-        self.counters.borrow_mut().add(counter, n);
+    pub(super) fn count(&self, counter: Counter, amount: u64) {
+        self.counters.borrow_mut().add(counter, amount);
     }
 
     /// Returns the first serving member that was not recently unreachable, or else the first. Skips this node while it
@@ -136,6 +136,7 @@ impl RouterContext {
         if avoided.is_empty() && self.standby.current().is_none() {
             return route.serving.first().copied();
         }
+
         let reachable = |peer: &&PeerIx| avoided.is_empty() || !avoided.contains_key(peer);
         let yields = self.standby.yields(self.me, route);
         let candidates = || route.serving.iter().filter(|peer| !yields || **peer != self.me);
@@ -147,7 +148,8 @@ impl RouterContext {
     #[inline]
     pub(super) fn awaits_join(&self) -> bool {
         if self.awaits_join.get() {
-            self.awaits_join.set(self.view.load().peers().all(|(_, peer)| peer.member.held.partitions.is_empty()));
+            let knows_no_data = self.view.load().peers().all(|(_, peer)| peer.member.held.partitions.is_empty());
+            self.awaits_join.set(knows_no_data);
         }
         self.awaits_join.get() || self.standby.is_stopped()
     }
@@ -180,8 +182,10 @@ impl RouterContext {
     /// members do not coordinate the same keys.
     pub(super) fn detect_pause(&self, view: &View, now: Instant) {
         let uptime = self.clock.uptime_at(now);
-        let paused = uptime.saturating_sub(self.last_run.replace(uptime));
+        let last_run = self.last_run.replace(uptime);
+        let paused = uptime.saturating_sub(last_run);
         self.heartbeat.advance_to(uptime);
+
         if paused > self.clock.round_trip.link_silence()
             && view.is_replicated()
             && !self.clock.busy.was_announced(paused, uptime)
@@ -206,7 +210,7 @@ impl RouterContext {
     pub(super) fn defers_coordination(&self, view: &View, partition: Partition) -> bool {
         let route = view.route(partition);
         self.standby.yields(view.me, route)
-            || self.coordinator(route) != Some(view.me) && self.avoided.borrow().contains_key(&view.me)
+            || (self.coordinator(route) != Some(view.me) && self.avoided.borrow().contains_key(&view.me))
     }
 
     /// Checks for a pause and expires avoided members. Call this before routing.
@@ -235,7 +239,7 @@ impl RouterContext {
     pub(super) fn note_decided(&self, id: u128, version: Version) {
         let mut decisions = self.decisions.borrow_mut();
         if decisions.len() >= DECISIONS_MAX {
-            // IDs are hashes, so the next one is a random choice.
+            // IDs are hashes, so the next one is a random choice. After the last, it wraps around to the first.
             let victim = decisions.range(id..).chain(&*decisions).next().map_or(id, |(next, _)| *next);
             decisions.remove(&victim);
         }

@@ -24,6 +24,7 @@ impl Pauses {
         if self.reported.is_some_and(|reported| now.saturating_duration_since(reported) < LOG_INTERVAL) {
             return None;
         }
+
         let reported = (self.count, self.longest);
         *self = Self { reported: Some(now), ..Self::default() };
         Some(reported)

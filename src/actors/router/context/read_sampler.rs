@@ -31,7 +31,10 @@ impl ReadSampler {
             self.left.set(left - ops);
             return None;
         }
-        self.left.set(self.rng.borrow_mut().random_range(1..2 * OPS_PER_CHECK));
+
+        // The gaps are uniformly random, with a mean of `OPS_PER_CHECK`.
+        let gap = self.rng.borrow_mut().random_range(1..2 * OPS_PER_CHECK);
+        self.left.set(gap);
         usize::try_from(left - 1).ok()
     }
 }

@@ -16,18 +16,25 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Failures are ignored, because the store refuses an operation whose key is still behind.
 pub(super) async fn catch_up(router: &Rc<RouterContext>, shard: usize, ops: &[Op]) {
-    let context = |op: &Op| Some((op.key.clone(), Context::parse(causal::request(op)?.context()?, &op.key)?));
-    let mut keys: Vec<_> = ops.iter().filter_map(context).collect();
+    let key_and_context = |op: &Op| {
+        let request = causal::request(op)?;
+        let context = Context::parse(request.context()?, &op.key)?;
+        Some((op.key.clone(), context))
+    };
+    let mut keys: Vec<_> = ops.iter().filter_map(key_and_context).collect();
+
     for level in [Level::Quorum, Level::All] {
         if keys.is_empty() {
             return;
         }
+
         // Keep the keys whose context covers a write that this store lacks.
         let behind = |core: &Store, _| keys.into_iter().filter(|(key, context)| core.is_behind(key, context)).collect();
         keys = read_store(&router.local.stores[shard], behind).await.unwrap_or_default();
+
         let view = router.view.load_full();
-        let read =
-            Reader::new(router, &view, shard, level).run(queries(keys.iter().map(|(key, _)| key.clone()), false));
+        let queries = queries(keys.iter().map(|(key, _)| key.clone()), false);
+        let read = Reader::new(router, &view, shard, level).run(queries);
         let _ = tokio::time::timeout(router.clock.allow(FETCH_TIMEOUT, 2), read).await;
     }
 }

@@ -22,28 +22,36 @@ pub(super) async fn try_execute(
     options: RequestOptions,
 ) -> Result<Option<(Executed, QuorumReadResult)>, RequestError<'static>> {
     let now = router.clock.monotonic();
-    let found = router.leased_reads.borrow().find(&ops.ops, routes, router.clock.uptime_at(now));
-    let Some((ballot, left)) = found.filter(|_| options.level == Level::Quorum && !ops.atomic) else {
+    let Some((ballot, time_left)) = router.leased_reads.borrow().find(&ops.ops, routes, router.clock.uptime_at(now))
+    else {
         return Ok(None);
     };
+    if options.level != Level::Quorum || ops.atomic {
+        return Ok(None);
+    }
+
     // Without a start deadline, another sender's first attempt may arrive after its retry.
-    let is_first =
+    let is_first_attempt =
         !ops.retry && (options.start_by.is_some() || ops.requests.iter().flatten().all(|id| id.router == router.id));
     let is_stable = |route: &&Route| route.holders == route.owners && route.serving.first() == Some(&view.me);
     let is_plain = |op: &Op| view.keyspaces.immutable(&op.key).is_none() && !view.keyspaces.is_causal(&op.key);
-    if !(is_first && routes.iter().all(is_stable) && ops.ops.iter().all(is_plain)) {
+    if !(is_first_attempt && routes.iter().all(is_stable) && ops.ops.iter().all(is_plain)) {
         return Ok(None);
     }
+
     let marks = routes.iter().map(|route| route.mark).collect();
     let context = QuorumContext { routes: marks, leased: vec![true; routes.len()], ballot, ..QuorumContext::default() };
-    let start_by = options.start_by.into_iter().chain([now + left]).min();
+    let reusable_until = now + time_left;
+    let start_by = Some(options.start_by.map_or(reusable_until, |start_by| start_by.min(reusable_until)));
     let batch = ops.clone().into_message(RequestOptions { start_by, ..options }, Some(context));
+
     let (to, executed) = oneshot::channel();
     router.local.stores[shard].do_send(ExecuteLeased { batch, to });
     let executed = executed.await.map_err(|_| STOPPING)?;
     if executed.late {
         return Ok(None);
     }
+
     router.count(Counter::LeasesReused, ops.ops.len() as u64);
     Ok(Some((executed, QuorumReadResult { ballot, is_reused: true, ..QuorumReadResult::default() })))
 }

@@ -33,21 +33,25 @@ const NOT_REPEATED: RequestError<'_> = Kind::NoQuorum.maybe_applied("the link br
 
 /// Executes operations of any of this node's partitions, in order per partition.
 pub(super) async fn run(router: &Rc<RouterContext>, view: &View, ops: Ops, options: RequestOptions) -> ReplyBuf {
-    let shard = |op: &Op| router.local.shard_of(Partition::of(&op.key));
-    let first = shard(&ops.ops[0]);
-    if router.local.stores.len() == 1 || ops.ops[1..].iter().all(|op| shard(op) == first) {
+    let shard_of = |op: &Op| router.local.shard_of(Partition::of(&op.key));
+    let first = shard_of(&ops.ops[0]);
+    if router.local.stores.len() == 1 || ops.ops[1..].iter().all(|op| shard_of(op) == first) {
         return run_on_shard(router, view, first, ops, options).await;
     }
-    let mut parts = VecMap::<usize, Vec<usize>>::new();
-    for (n, op) in ops.ops.iter().enumerate() {
-        parts.entry(shard(op)).or_default().push(n);
+
+    let mut by_shard = VecMap::<usize, Vec<usize>>::new();
+    for (index, op) in ops.ops.iter().enumerate() {
+        by_shard.entry(shard_of(op)).or_default().push(index);
     }
-    let calls = parts.into_iter().map(async |(shard, indexes)| {
-        (run_on_shard(router, view, shard, Ops { atomic: false, ..ops.select(&indexes) }, options).await, indexes)
+
+    let calls = by_shard.into_iter().map(async |(shard, indexes)| {
+        let replies = run_on_shard(router, view, shard, Ops { atomic: false, ..ops.select(&indexes) }, options).await;
+        (replies, indexes)
     });
-    InOrder(join_all(calls).await).finish(ops.ops.len(), options.wire)
+    InOrder { parts: join_all(calls).await }.finish(ops.ops.len(), options.wire)
 }
 
+/// Executes operations whose partitions all belong to one local store.
 pub(super) async fn run_on_shard(
     router: &Rc<RouterContext>,
     view: &View,
@@ -57,6 +61,7 @@ pub(super) async fn run_on_shard(
 ) -> ReplyBuf {
     let count = ops.ops.len();
     router.count(Counter::OpsLocal, count as u64);
+
     if !view.keyspaces.is_empty() && ops.ops.iter().any(|op| view.keyspaces.is_causal(&op.key)) {
         if ops.retry && ops.ops.iter().any(|op| op.act.writes() && view.keyspaces.is_causal(&op.key)) {
             // The first attempt may exist on one replica. A second would not replace it, but become its sibling.
@@ -64,11 +69,13 @@ pub(super) async fn run_on_shard(
         }
         Box::pin(causal::catch_up(router, shard, &ops.ops)).await;
     }
+
     let options = raise_level(view, &ops.ops, options);
     if options.level != Level::One && !view.is_standalone() {
         // Box the large quorum future to keep this one small.
         return Box::pin(run_at_quorum(Quorum { router, shard, ops: &ops, options })).await;
     }
+
     sample_reads(router, &ops.ops);
     match router.local.stores[shard].send(ops.into_message(options, None)).await {
         Ok(executed) if executed.late => {
@@ -81,14 +88,17 @@ pub(super) async fn run_on_shard(
 }
 
 /// Limits the size of each round, so that the leases do not evict each other and the writes fit in an outbox.
-async fn run_at_quorum(all @ Quorum { ops, .. }: Quorum<'_>) -> ReplyBuf {
+async fn run_at_quorum(quorum: Quorum<'_>) -> ReplyBuf {
+    let ops = quorum.ops;
     if ops.atomic || call_len(&ops.ops) == ops.ops.len() {
-        return all.run().await;
+        return quorum.run().await;
     }
-    let mut out = ReplyBuf::new(all.options.wire);
+
+    let mut out = ReplyBuf::new(quorum.options.wire);
     let indexes = Vec::from_iter(0..ops.ops.len());
     for indexes in ops.calls(&indexes, false) {
-        out.append_all(Quorum { ops: &ops.select(indexes), ..all }.run().await);
+        let round = Quorum { ops: &ops.select(indexes), ..quorum };
+        out.append_all(round.run().await);
     }
     out
 }

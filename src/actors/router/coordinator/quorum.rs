@@ -34,14 +34,17 @@ use crate::storage::version_limit_for;
 /// several times.
 const PROPOSALS_MAX: usize = 16;
 /// Initial and maximum delay between quorum read attempts. The delay doubles each time.
-const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(40)];
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(5);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(40);
 /// How long to retry unresponsive replicas that are not marked down. This is enough to detect and replace a silently
 /// failed link, or to mark the peer down.
 const NO_RESPONSE_MAX: Duration = LINK_STALL_MAX
     .saturating_add(WATCH_EVERY)
     .saturating_add(LINK_RETRY_AFTER)
     .saturating_add(DIAL_TIMEOUT)
-    .saturating_add(RETRY_DELAYS[1]);
+    .saturating_add(RETRY_DELAY_MAX);
+/// The round trips to another member that [`NO_RESPONSE_MAX`] has to cover.
+const NO_RESPONSE_ROUND_TRIPS: u64 = 7;
 
 const NO_QUORUM_AFTER: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few replicas took the write");
 const TIMEOUT_BEFORE: RequestError<'_> = Kind::Timeout.not_applied("replicas did not answer in time");
@@ -53,10 +56,14 @@ const NOT_CONFIRMED: RequestError<'_> =
 
 /// The index of an operation, and a version that it wrote.
 type Write = (u32, Version);
+/// The errors that replace the replies of operations, by the index of the operation.
+type Failures = BTreeMap<u32, RequestError<'static>>;
 
 /// When a request stops retrying unresponsive replicas.
 pub(crate) fn no_response_deadline(router: &RouterContext, deadline: Instant) -> Instant {
-    router.clock.extend(deadline).min(router.clock.monotonic() + router.clock.allow(NO_RESPONSE_MAX, 7))
+    let deadline = router.clock.extend(deadline);
+    let retry_period = router.clock.allow(NO_RESPONSE_MAX, NO_RESPONSE_ROUND_TRIPS);
+    deadline.min(router.clock.monotonic() + retry_period)
 }
 
 /// The retry delay and deadlines of one request.
@@ -69,7 +76,7 @@ struct ReadAttempts {
 impl ReadAttempts {
     fn new(router: &RouterContext, deadline: Instant) -> Self {
         let backoff =
-            Backoff::until_deadline(|retries| RETRY_DELAYS[1].min(RETRY_DELAYS[0] * 2_u32.saturating_pow(retries)));
+            Backoff::until_deadline(|retries| RETRY_DELAY_MAX.min(RETRY_DELAY_MIN * 2_u32.saturating_pow(retries)));
         Self { backoff, response_deadline: no_response_deadline(router, deadline), deadline }
     }
 
@@ -83,6 +90,7 @@ impl ReadAttempts {
         if router.clock.monotonic() + self.backoff.next_delay() >= until {
             return false;
         }
+
         router.count(Counter::SurveysRepeated, 1);
         self.backoff.wait().await
     }
@@ -100,7 +108,7 @@ pub(super) struct Quorum<'a> {
 impl Quorum<'_> {
     pub(super) async fn run(&self) -> ReplyBuf {
         match self.prepare_and_execute().await {
-            Ok((executed, found)) => self.await_commit(executed, found).await,
+            Ok((executed, read)) => self.await_commit(executed, read).await,
             Err(refusal) => errors(self.options.wire, self.ops.ops.len(), refusal),
         }
     }
@@ -138,6 +146,7 @@ impl Quorum<'_> {
         if !attempts.wait_for_retry(router, error).await {
             return Err(self.refusal(error));
         }
+
         // Let the sender resend this as a first attempt. Starting now could create two indistinguishable attempts.
         if !ops.retry && options.start_by.is_some_and(|start_by| start_by <= router.clock.monotonic()) {
             return Err(self.late());
@@ -153,9 +162,10 @@ impl Quorum<'_> {
             router.clock.request_check();
             return Err(self.late());
         }
+
         let mut above = if ops.retry { above_first_attempt(router, ops) } else { Version::ZERO };
         // Blind writes skip the quorum read on the first attempt, unless the replicas must check a transaction's locks.
-        let mut all = options.holder.is_some();
+        let mut reads_all_keys = options.holder.is_some();
         let mut may_reuse = true;
         let mut attempts = ReadAttempts::new(router, options.deadline);
         loop {
@@ -173,21 +183,25 @@ impl Quorum<'_> {
                 self.wait_or_refuse(&mut attempts, &QuorumError::NoResponse).await?;
                 continue;
             }
+
             let reader = self.reader(&view, above);
-            if std::mem::take(&mut may_reuse)
-                && let Some(done) = lease_reuse::try_execute(reader, ops, &routes, options).await?
-            {
-                return Ok(done);
+            if may_reuse {
+                may_reuse = false;
+                if let Some(done) = lease_reuse::try_execute(reader, ops, &routes, options).await? {
+                    return Ok(done);
+                }
             }
+
             let begun = router.clock.monotonic();
             // After the start deadline, the sender may have failed over to another coordinator.
-            let retry = ops.retry || options.start_by.is_some_and(|start_by| start_by <= begun);
-            all |= retry;
-            let key_queries = self.key_queries(&view, all, retry);
-            let with_quorum = !key_queries.is_empty();
-            let found =
+            let is_retry = ops.retry || options.start_by.is_some_and(|start_by| start_by <= begun);
+            reads_all_keys |= is_retry;
+            let key_queries = self.key_queries(&view, reads_all_keys, is_retry);
+            let has_quorum_read = !key_queries.is_empty();
+
+            let read =
                 match router.clock.timeout_at(options.deadline, immutable::read_decided(reader, key_queries)).await {
-                    Ok(Ok(found)) => found,
+                    Ok(Ok(read)) => read,
                     Ok(Err(error)) => {
                         router.leased_reads.borrow_mut().clear();
                         self.wait_or_refuse(&mut attempts, &error).await?;
@@ -196,48 +210,62 @@ impl Quorum<'_> {
                     }
                     Err(_) => return Err(self.refusal(&QuorumError::Conflict(above))),
                 };
-            if retry && !ops.retry && !found.resolved.is_empty() {
+            if is_retry && !ops.retry && !read.resolved.is_empty() {
                 // This attempt is only late. The sender knows whether it made another, and resends this one if not.
                 return Err(self.late());
             }
+
             // A quorum read is valid only for a limited time.
-            let fresh = if with_quorum { Some(begun + router.clock.allow(QUORUM_READ_AGE_MAX, 2)) } else { None };
-            let start_by = if all { fresh } else { options.start_by.into_iter().chain(fresh).min() };
-            let context = quorum_context(&routes, ops, &found, all);
+            let read_expires =
+                if has_quorum_read { Some(begun + router.clock.allow(QUORUM_READ_AGE_MAX, 2)) } else { None };
+            let start_by =
+                if reads_all_keys { read_expires } else { options.start_by.into_iter().chain(read_expires).min() };
+            let context = quorum_context(&routes, ops, &read, reads_all_keys);
             let batch = ops.clone().into_message(RequestOptions { start_by, ..options }, Some(context));
-            let executed = immutable::send_decided(reader, batch, &found).await.ok_or(STOPPING)?;
+            let executed = immutable::send_decided(reader, batch, &read).await.ok_or(STOPPING)?;
             if !executed.late {
-                if found.newest.entries.len() <= KEYS_MAX {
-                    router.leased_reads.borrow_mut().remember(
-                        &ops.ops,
-                        &routes,
-                        found.ballot,
-                        router.clock.uptime_at(begun),
-                    );
-                }
-                return Ok((executed, found));
+                self.remember_leases(&routes, &read, begun);
+                return Ok((executed, read));
             }
-            all = true;
+
+            // The store executed nothing, because the start deadline had passed or the read was no longer valid.
+            reads_all_keys = true;
+        }
+    }
+
+    /// Lets later batches reuse the leases of a quorum read that started at `begun`.
+    fn remember_leases(&self, routes: &[&Route], read: &QuorumReadResult, begun: Instant) {
+        if read.newest.entries.len() <= KEYS_MAX {
+            let begun = self.router.clock.uptime_at(begun);
+            self.router.leased_reads.borrow_mut().remember(&self.ops.ops, routes, read.ballot, begun);
         }
     }
 
     /// Returns the keys that need a quorum read before execution.
-    fn key_queries(&self, view: &View, all: bool, retry: bool) -> KeyMap<ReadRequest> {
+    fn key_queries(&self, view: &View, reads_all_keys: bool, is_retry: bool) -> KeyMap<ReadRequest> {
         let ops = self.ops;
-        let mut key_queries = KeyMap::<ReadRequest>::default();
         let depends_on_reads = ops.depends_on_reads();
-        let needs_read = |op: &Op| op.act.reads() || depends_on_reads || all || view.keyspaces.uses_immutable(op);
+        let needs_read =
+            |op: &Op| op.act.reads() || depends_on_reads || reads_all_keys || view.keyspaces.uses_immutable(op);
+
+        let mut key_queries = KeyMap::<ReadRequest>::default();
         key_queries.reserve(ops.ops.iter().filter(|op| needs_read(op)).count());
-        for (n, op) in ops.ops.iter().enumerate().filter(|(_, op)| needs_read(op)) {
+        for (index, op) in ops.ops.iter().enumerate() {
+            if !needs_read(op) {
+                continue;
+            }
             for key in generic::stored_keys(op) {
                 let query = key_queries.get_or_default(key);
-                query.requests.extend(ops.requests.get(n).copied().flatten());
+                if let Some(request) = ops.request_id(index) {
+                    query.requests.push(request);
+                }
                 query.is_partial |= is_partial(op);
                 query.lease |= op.act.writes() || depends_on_reads;
-                query.begun_ms = retry.then_some(ops.begun_ms);
+                query.begun_ms = is_retry.then_some(ops.begun_ms);
                 query.holder = if query.lease { self.options.holder } else { None };
             }
         }
+
         // A blind write needs the lease only if its key is read.
         for op in ops.ops.iter().filter(|op| !needs_read(op)) {
             if let Some(query) = key_queries.get_mut(&op.key) {
@@ -248,94 +276,128 @@ impl Quorum<'_> {
     }
 
     /// Confirms reads and waits for write acknowledgements. Replaces the replies of failed operations with errors.
-    async fn await_commit(&self, mut executed: Executed, found: QuorumReadResult) -> ReplyBuf {
-        let &Self { router, ops, options, .. } = self;
+    async fn await_commit(&self, mut executed: Executed, read: QuorumReadResult) -> ReplyBuf {
+        let &Self { router, ops, .. } = self;
         let replies = std::mem::take(&mut executed.replies);
-        let mut failed: BTreeMap<u32, RequestError<'static>> = BTreeMap::new();
-        let dependent = immutable::dependent_reads(&router.view.load(), &ops.ops, &executed, &found);
-        if !self.confirm_reads(&executed, &found).await {
-            let error = if found.is_reused { LEASE_LOST } else { NOT_CONFIRMED };
-            failed.extend(executed.read.iter().map(|(n, _)| (*n, error)));
+        let mut failed = Failures::new();
+        let dependent = immutable::dependent_reads(&router.view.load(), &ops.ops, &executed, &read);
+
+        if !self.confirm_reads(&executed, &read).await {
+            let error = if read.is_reused { LEASE_LOST } else { NOT_CONFIRMED };
+            failed.extend(executed.read.iter().map(|(index, _)| (*index, error)));
+
             // A write that depends on an unconfirmed read of another key stays in doubt.
-            executed.written.retain(|(n, _)| failed.get_mut(n).map(|error| *error = NO_QUORUM_AFTER).is_none());
+            for (index, _) in &executed.written {
+                if let Some(error) = failed.get_mut(index) {
+                    *error = NO_QUORUM_AFTER;
+                }
+            }
+            executed.written.retain(|(index, _)| !failed.contains_key(index));
         }
-        let mut again = Vec::new();
-        let mut above = Version::ZERO;
-        for proposal in 1..=PROPOSALS_MAX {
-            if let Some(commit) = executed.commit.take() {
-                let committed = router.clock.timeout_at(options.deadline, commit).await;
-                let Ok(Ok(Committed { short, newer, astray })) = committed else {
-                    failed.extend(executed.written.iter().map(|(n, _)| (*n, TIMEOUT_AFTER)));
-                    break;
-                };
-                failed.extend(short.into_iter().map(|n| (n, NO_QUORUM_AFTER)));
-                let refused: BTreeSet<u32> = astray.into_iter().chain(newer.iter().map(|(n, _)| *n)).collect();
-                again.extend(executed.written.iter().filter(|(n, _)| refused.contains(n)));
-                above = newer.iter().map(|(_, version)| *version).fold(above, Version::max);
-            }
-            if again.is_empty() {
-                break;
-            }
-            router.leased_reads.borrow_mut().clear();
-            failed.extend(again.iter().map(|(n, _)| (*n, TIMEOUT_AFTER)));
-            if proposal < PROPOSALS_MAX {
-                let proposed = router.clock.timeout_at(options.deadline, self.propose_again(&again, above)).await;
-                let Ok(Some((proposed, postponed))) = proposed else { break };
-                failed.retain(|n, _| proposed.written.iter().all(|(written, _)| written != n));
-                executed = proposed;
-                again = postponed;
-            }
-        }
-        for (n, writer) in dependent {
+
+        self.await_writes(&mut executed, &mut failed).await;
+        for (reader, writer) in dependent {
             if writer.is_none_or(|writer| failed.contains_key(&writer)) {
-                failed.insert(n, UNDECIDED);
+                failed.insert(reader, UNDECIDED);
             }
         }
+
         if failed.is_empty() {
             return replies;
         }
         router.leased_reads.borrow_mut().clear();
-        let mut out = ReplyBuf::new(options.wire);
-        for n in 0..replies.replies() {
-            match failed.get(&(n as u32)) {
+        self.replace_failed(&replies, &failed)
+    }
+
+    /// Waits for the acknowledgements of the writes, and proposes those again that the replicas refused. Adds the
+    /// writes that do not succeed to `failed`.
+    async fn await_writes(&self, executed: &mut Executed, failed: &mut Failures) {
+        let router = self.router;
+        let mut to_propose: Vec<Write> = Vec::new();
+        let mut above = Version::ZERO;
+
+        for proposal in 1..=PROPOSALS_MAX {
+            if let Some(commit) = executed.commit.take() {
+                let committed = router.clock.timeout_at(self.options.deadline, commit).await;
+                let Ok(Ok(Committed { short, newer, astray })) = committed else {
+                    failed.extend(executed.written.iter().map(|(index, _)| (*index, TIMEOUT_AFTER)));
+                    return;
+                };
+                failed.extend(short.into_iter().map(|index| (index, NO_QUORUM_AFTER)));
+
+                // A write that met another route or a higher version can succeed under a new lease.
+                let superseded = newer.iter().map(|(index, _)| *index);
+                let refused: BTreeSet<u32> = astray.into_iter().chain(superseded).collect();
+                to_propose.extend(executed.written.iter().filter(|(index, _)| refused.contains(index)));
+                above = newer.iter().map(|(_, version)| *version).fold(above, Version::max);
+            }
+            if to_propose.is_empty() {
+                return;
+            }
+
+            router.leased_reads.borrow_mut().clear();
+            // These writes count as failed until the store has proposed them again.
+            failed.extend(to_propose.iter().map(|(index, _)| (*index, TIMEOUT_AFTER)));
+            if proposal == PROPOSALS_MAX {
+                return;
+            }
+
+            let proposed = router.clock.timeout_at(self.options.deadline, self.propose_again(&to_propose, above)).await;
+            let Ok(Some((proposed, postponed))) = proposed else { return };
+            for (index, _) in &proposed.written {
+                failed.remove(index);
+            }
+            *executed = proposed;
+            to_propose = postponed;
+        }
+    }
+
+    /// Copies the replies, with errors in place of those of the failed operations.
+    fn replace_failed(&self, replies: &ReplyBuf, failed: &Failures) -> ReplyBuf {
+        let mut out = ReplyBuf::new(self.options.wire);
+        for index in 0..replies.replies() {
+            match failed.get(&(index as u32)) {
                 // A script can write and then reply with an error.
-                Some(error) if replies.kind(n) != Some(ReplyKind::Error) || *error != NOT_CONFIRMED => {
-                    router.count(if error.kind == Kind::Timeout { Counter::Timeout } else { Counter::NoQuorum }, 1);
+                Some(error) if replies.kind(index) != Some(ReplyKind::Error) || *error != NOT_CONFIRMED => {
+                    let counter = if error.kind == Kind::Timeout { Counter::Timeout } else { Counter::NoQuorum };
+                    self.router.count(counter, 1);
                     out.reply(ReplyRef::Error((*error).into()));
                 }
-                _ => out.append(&replies, n..n + 1),
+                _ => out.append(replies, index..index + 1),
             }
         }
         out
     }
 
-    /// Returns true once enough replicas have every version that was read. An operation may have seen a local write newer
-    /// than the quorum read, in which case the read is repeated.
-    async fn confirm_reads(&self, executed: &Executed, found: &QuorumReadResult) -> bool {
+    /// Returns true once enough replicas have every version that was read. An operation may have seen a local write
+    /// newer than the quorum read, in which case the read is repeated.
+    async fn confirm_reads(&self, executed: &Executed, read: &QuorumReadResult) -> bool {
         let &Self { router, ops, options, .. } = self;
-        let by_op = executed.read.chunk_by(|a, b| a.0 == b.0);
-        let newer: Vec<Bytes> = by_op
-            .flat_map(|reads| generic::stored_keys(&ops.ops[reads[0].0 as usize]).zip(reads))
-            .filter(|(key, (_, version))| found.newest.get(key).is_none_or(|with_quorum| version > with_quorum))
+        let newer: Vec<Bytes> = immutable::keys_read(&ops.ops, executed)
+            .filter(|(key, (_, version))| read.newest.get(key).is_none_or(|confirmed| version > confirmed))
             .map(|(key, _)| key)
             .collect();
         if newer.is_empty() {
             return true;
         }
+
         let mut attempts = ReadAttempts::new(router, options.deadline);
         let reread = async {
             loop {
                 let view = router.view.load_full();
                 match self.reader(&view, Version::ZERO).run(queries(newer.iter().cloned(), false)).await {
-                    Ok(read) if found.is_reused => {
-                        // Whoever wrote after the lease ended had to exceed its versions.
-                        let limit = version_limit_for(found.ballot, view.assumed_round_trip);
-                        return read.newest.entries.iter().all(|(_, newest)| *newest < limit);
+                    Ok(current) if read.is_reused => {
+                        // A coordinator that wrote after the lease ended had to exceed its versions.
+                        let limit = version_limit_for(read.ballot, view.assumed_round_trip);
+                        return current.newest.entries.iter().all(|(_, newest)| *newest < limit);
                     }
                     Ok(_) => return true,
                     Err(_) if yields_for_disk(&view, ops) => return false,
-                    Err(error) if attempts.wait_for_retry(router, &error).await => {}
-                    Err(_) => return false,
+                    Err(error) => {
+                        if !attempts.wait_for_retry(router, &error).await {
+                            return false;
+                        }
+                    }
                 }
             }
         };
@@ -347,43 +409,72 @@ impl Quorum<'_> {
     /// that wrote several keys counts as written only if all of them were proposed.
     ///
     /// Also returns the writes that qualified but that the store did not propose, for example after a route change.
-    async fn propose_again(&self, again: &[Write], mut above: Version) -> Option<(Executed, Vec<Write>)> {
-        let &Self { router, shard, ops, options } = self;
-        let by_op = || again.chunk_by(|a, b| a.0 == b.0);
-        let keys_of = |writes: &[Write]| generic::stored_keys(&ops.ops[writes[0].0 as usize]);
+    async fn propose_again(&self, writes: &[Write], mut above: Version) -> Option<(Executed, Vec<Write>)> {
+        let &Self { router, shard, options, .. } = self;
         let mut attempts = ReadAttempts::new(router, options.deadline);
-        loop {
+        let restamp = loop {
             let view = router.view.load_full();
-            match self.reader(&view, above).run(queries(by_op().flat_map(keys_of), true)).await {
-                Ok(found) => {
-                    let all_newest = |writes: &[Write]| -> Option<Vec<_>> {
-                        let mut newest: BTreeMap<Version, Bytes> =
-                            keys_of(writes).filter_map(|key| Some((*found.newest.get(&key)?, key))).collect();
-                        writes.iter().map(|(n, ours)| Some((*n, newest.remove(ours)?, *ours))).collect()
-                    };
-                    let keys: Vec<(u32, Bytes, Version)> = by_op().filter_map(all_newest).flatten().collect();
-                    let routes = keys.iter().map(|(_, key, _)| view.route(Partition::of(key)).mark).collect();
-                    let leased = vec![true; keys.len()];
-                    let mut postponed = Vec::from_iter(keys.iter().map(|(n, _, ours)| (*n, *ours)));
-                    let quorum_context =
-                        QuorumContext { routes, leased, ballot: found.ballot, settled: BTreeMap::new() };
-                    let restamp = Restamp { keys, grounds: quorum_context, level: options.level };
-                    let (to, proposed) = tokio::sync::oneshot::channel();
-                    router.local.stores[shard].do_send(RestampFor { holder: options.holder, restamp, to });
-                    let mut proposed = proposed.await.ok()?;
-                    let is_complete =
-                        |done: &&[Write]| by_op().any(|all| all[0].0 == done[0].0 && all.len() == done.len());
-                    proposed.written =
-                        proposed.written.chunk_by(|a, b| a.0 == b.0).filter(is_complete).flatten().copied().collect();
-                    let done = BTreeSet::from_iter(proposed.written.iter().map(|(n, _)| *n));
-                    postponed.retain(|(n, _)| !done.contains(n));
-                    return Some((proposed, postponed));
-                }
-                Err(error) if attempts.wait_for_retry(router, &error).await => above = above.max(error.above()),
-                Err(_) => return None,
+            let keys = by_op(writes).flat_map(|op_writes| self.keys_of(op_writes));
+            let error = match self.reader(&view, above).run(queries(keys, true)).await {
+                Ok(read) => break self.restamp(&view, writes, &read),
+                Err(error) => error,
+            };
+            if !attempts.wait_for_retry(router, &error).await {
+                return None;
             }
-        }
+            above = above.max(error.above());
+        };
+
+        let mut postponed = Vec::from_iter(restamp.keys.iter().map(|(index, _, version)| (*index, *version)));
+        let (to, proposed) = tokio::sync::oneshot::channel();
+        router.local.stores[shard].do_send(RestampFor { holder: options.holder, restamp, to });
+        let mut proposed = proposed.await.ok()?;
+
+        let is_complete = |done: &&[Write]| {
+            by_op(writes).any(|wanted| op_index(wanted) == op_index(done) && wanted.len() == done.len())
+        };
+        proposed.written = by_op(&proposed.written).filter(is_complete).flatten().copied().collect();
+        let complete = BTreeSet::from_iter(proposed.written.iter().map(|(index, _)| *index));
+        postponed.retain(|(index, _)| !complete.contains(index));
+        Some((proposed, postponed))
     }
+
+    /// Builds the new proposal, for the operations whose writes are all still the newest in `read`.
+    fn restamp(&self, view: &View, writes: &[Write], read: &QuorumReadResult) -> Restamp {
+        let if_all_newest = |op_writes: &[Write]| -> Option<Vec<_>> {
+            // A write does not name its key, so find the key whose newest version it is.
+            let mut key_by_version: BTreeMap<Version, Bytes> =
+                self.keys_of(op_writes).filter_map(|key| Some((*read.newest.get(&key)?, key))).collect();
+            let mut keys = Vec::new();
+            for &(index, version) in op_writes {
+                let key = key_by_version.remove(&version)?;
+                keys.push((index, key, version));
+            }
+            Some(keys)
+        };
+        let keys: Vec<(u32, Bytes, Version)> = by_op(writes).filter_map(if_all_newest).flatten().collect();
+
+        let routes = keys.iter().map(|(_, key, _)| view.route(Partition::of(key)).mark).collect();
+        let leased = vec![true; keys.len()];
+        let context = QuorumContext { routes, leased, ballot: read.ballot, settled: BTreeMap::new() };
+        Restamp { keys, grounds: context, level: self.options.level }
+    }
+
+    /// The keys of the operation that made these writes.
+    fn keys_of(&self, op_writes: &[Write]) -> impl Iterator<Item = Bytes> {
+        generic::stored_keys(&self.ops.ops[op_index(op_writes)])
+    }
+}
+
+/// Splits writes into those of each operation.
+fn by_op(writes: &[Write]) -> impl Iterator<Item = &[Write]> {
+    writes.chunk_by(|(a, _), (b, _)| a == b)
+}
+
+/// The index of the operation to which an element of [`by_op`] belongs.
+fn op_index(op_writes: &[Write]) -> usize {
+    let (index, _) = op_writes[0];
+    index as usize
 }
 
 /// Returns true if the disk is stalled, full or failed, and another replica has taken over one of the keys.
@@ -405,18 +496,22 @@ fn is_behind_sender(router: &RouterContext, ops: &Ops) -> bool {
 /// allows for skew twice: the other clock may be ahead of this one, and its versions ahead of that clock. For other
 /// operations, leases bound the version.
 fn above_first_attempt(router: &RouterContext, ops: &Ops) -> Version {
-    let blind = ops.ops.iter().any(|op| op.act.writes() && !op.act.reads());
+    let has_blind_write = ops.ops.iter().any(|op| op.act.writes() && !op.act.reads());
     let latest_ms = router.clock.unix_ms().saturating_add(2 * CLOCK_AHEAD_MAX.as_millis() as u64);
-    if blind { Version::earliest_at(latest_ms) } else { Version::ZERO }
+    if has_blind_write { Version::earliest_at(latest_ms) } else { Version::ZERO }
 }
 
 /// Returns false if the members that are up cannot meet the consistency level.
 fn can_meet(view: &View, ops: &Ops, routes: &[&Route], level: Level, is_up: fn(&View, PeerIx) -> bool) -> bool {
-    let has = |set: &[_], needed| set.iter().filter(|peer| is_up(view, **peer)).count() >= needed;
-    let is_reachable = |route: &Route| match route.holders == route.owners {
-        true => has(&route.owners, level.required(route.owners.len())),
-        false => route.required(level).sets.iter().all(|(set, needed)| has(set, *needed)),
+    let has_enough = |set: &[_], needed| set.iter().filter(|peer| is_up(view, **peer)).count() >= needed;
+    let is_reachable = |route: &Route| {
+        if route.holders == route.owners {
+            has_enough(&route.owners, level.required(route.owners.len()))
+        } else {
+            route.required(level).sets.iter().all(|(set, needed)| has_enough(set, *needed))
+        }
     };
+
     // The coordinator must hold the complete partition. A node that has not joined, was forgotten or is stale does
     // not, and receives requests only when it knows no live holder.
     ops.ops
@@ -425,15 +520,17 @@ fn can_meet(view: &View, ops: &Ops, routes: &[&Route], level: Level, is_up: fn(&
         .all(|(op, route)| route.holders.contains(&view.me) && (!op.act.writes() || is_reachable(route)))
 }
 
-fn quorum_context(routes: &[&Route], ops: &Ops, found: &QuorumReadResult, all: bool) -> QuorumContext {
+fn quorum_context(routes: &[&Route], ops: &Ops, read: &QuorumReadResult, reads_all_keys: bool) -> QuorumContext {
     let depends_on_reads = ops.depends_on_reads();
     let leased = |op: &Op| {
-        (op.act.writes() || depends_on_reads) && (all || op.act.reads() || found.newest.get(&op.key).is_some())
+        let needs_lease = op.act.writes() || depends_on_reads;
+        needs_lease && (reads_all_keys || op.act.reads() || read.newest.get(&op.key).is_some())
     };
+
     QuorumContext {
         routes: routes.iter().map(|route| route.mark).collect(),
         leased: ops.ops.iter().map(leased).collect(),
-        ballot: found.ballot,
-        settled: found.resolved.clone(),
+        ballot: read.ballot,
+        settled: read.resolved.clone(),
     }
 }

@@ -98,12 +98,15 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
+    /// Returns `None` unless the key is immutable and has an undecided value. Records a decision that the read proves.
     fn of(router: &RouterContext, view: &View, key: &Bytes, read: &KeyRead) -> Option<Self> {
         let keyspace = view.keyspaces.immutable(key)?.id;
         let version = read.newest_version();
         let Body::Live { value, deadline, .. } = &read.newest()?.body else { return None };
         let id = xxh3_128(&encode_payload(&(keyspace, key, xxh3_128(value), deadline)));
         let candidate = Self { key: key.clone(), version, id };
+
+        // A value that every replica has is decided.
         let mut others = view.route(Partition::of(key)).replicas().filter(|peer| *peer != view.me);
         if !candidate.is_decided(router)
             && read.newer().is_none()
@@ -111,7 +114,7 @@ impl Candidate {
         {
             router.note_decided(id, version);
         }
-        (!candidate.is_decided(router)).then_some(candidate)
+        if candidate.is_decided(router) { None } else { Some(candidate) }
     }
 
     pub(super) fn is_decided(&self, router: &RouterContext) -> bool {
@@ -161,26 +164,28 @@ impl KeyState<'_> {
         self.replies.full().is_some_and(|read| read.heard().any(|peer| read.lacks(peer)))
     }
 
-    fn counted(&self, ballot: Version) -> Option<QuorumWriteMeta> {
+    fn write_meta(&self, ballot: Version) -> Option<QuorumWriteMeta> {
         let route = self.replies.route.mark;
         // Responses do not include the base version of the newest entry.
         self.query.lease.then_some(QuorumWriteMeta { route, base: Version::ZERO, lease: Some(ballot) })
     }
 
-    fn resolve_requests(&self, view: &View, settled: &mut BTreeMap<RequestId, Outcome>) {
+    /// Adds the replies for this key's requests that were, or may have been, executed already.
+    fn resolve_requests(&self, view: &View, resolved: &mut BTreeMap<RequestId, Outcome>) {
         let Some(read) = self.replies.full() else { return };
         let majority = self.replies.route.required(Level::Quorum);
         let version = read.newest_version();
-        let doubt = || Outcome { kind: ReplyKind::Error, reply: Bytes::from_static(IN_DOUBT), version };
+        let in_doubt = || Outcome { kind: ReplyKind::Error, reply: Bytes::from_static(IN_DOUBT), version };
+
         for (request, verdict) in read.verdicts(&majority, &self.query.requests, self.query.begun_ms) {
             // A request with several keys is in doubt if it is so for any of them.
             // A superseded write of an immutable key may have lost to another value.
             if let Verdict::Done(outcome) = verdict
                 && (outcome.version == version || view.keyspaces.immutable(&self.key).is_none())
             {
-                settled.entry(request).or_insert(outcome);
+                resolved.entry(request).or_insert(outcome);
             } else {
-                settled.insert(request, doubt());
+                resolved.insert(request, in_doubt());
             }
         }
     }
@@ -194,6 +199,7 @@ pub(crate) async fn refill(router: Rc<RouterContext>, shard: usize, keys: Vec<By
     // The first replica to reply may have evicted the key too.
     let level = if view.others().all(|(peer, _)| view.is_alive(peer)) { Level::All } else { Level::Quorum };
     let reader = Reader::new(&router, &view, shard, level);
+
     let refill = async {
         let (ballot, mut keys) = reader.read_local(queries).await?;
         let _ = reader.receive(&mut keys, ballot).await;
@@ -208,7 +214,15 @@ pub(crate) async fn refill(router: Rc<RouterContext>, shard: usize, keys: Vec<By
 struct RepairBatch {
     bytes: Vec<u8>,
     records: Vec<Outgoing>,
-    about: Vec<usize>,
+    /// In ascending order.
+    key_indexes: Vec<usize>,
+}
+
+/// A replica's answer to a [`RepairBatch`].
+struct RepairOutcome {
+    peer: PeerIx,
+    key_indexes: Vec<usize>,
+    is_accepted: bool,
 }
 
 /// Reads keys of one shard, with this node as coordinator.
@@ -232,23 +246,29 @@ impl<'a> Reader<'a> {
         if queries.is_empty() {
             return Ok(QuorumReadResult::default());
         }
+
         let (ballot, mut keys) = self.read_local(queries.entries).await?;
         let received = self.receive(&mut keys, ballot).await;
-        // Merge even after a failure, so that the next round need not resend these entries and has space for the others.
+        // Merge even after a failure, so that the next round need not resend these entries and has space for the
+        // others.
         self.merge(&keys, ballot).await?;
         received?;
-        let mut found = QuorumReadResult { ballot, ..QuorumReadResult::default() };
         self.repair(&keys, ballot).await?;
-        found.newest = KeyMap { entries: Vec::with_capacity(keys.len()), index: queries.index };
-        for queried in &mut keys {
-            queried.resolve_requests(self.view, &mut found.resolved);
-            if let Some(read) = queried.replies.full() {
-                found.undecided.extend(Candidate::of(self.router, self.view, &queried.key, read));
+
+        // The keys keep their order, so the index of the queries is valid for the result.
+        let newest = KeyMap { entries: Vec::with_capacity(keys.len()), index: queries.index };
+        let mut result = QuorumReadResult { ballot, newest, ..QuorumReadResult::default() };
+        for state in &mut keys {
+            state.resolve_requests(self.view, &mut result.resolved);
+            if let Some(read) = state.replies.full()
+                && let Some(candidate) = Candidate::of(self.router, self.view, &state.key, read)
+            {
+                result.undecided.push(candidate);
             }
-            let newest = queried.replies.newest().map_or(Version::ZERO, |entry| entry.version);
-            found.newest.entries.push((std::mem::take(&mut queried.key), newest));
+            let newest = state.replies.newest().map_or(Version::ZERO, |entry| entry.version);
+            result.newest.entries.push((std::mem::take(&mut state.key), newest));
         }
-        Ok(found)
+        Ok(result)
     }
 
     /// Reads the local entries and chooses the ballot.
@@ -261,18 +281,22 @@ impl<'a> Reader<'a> {
             questions.push(KeyQuery { key: key.clone(), route: route.mark, lease: query.lease });
             requests.extend(query.requests.iter().copied());
         }
+
         let local_result =
             router.local.stores[shard].send(QuorumRead { ballot: Ballot::Own { above }, questions, requests }).await?;
         let remembered: BTreeMap<RequestId, Outcome> = local_result.answered.into_iter().collect();
+
         let now = router.clock.unix_ms();
         let mut keys = Vec::with_capacity(queries.len());
-        for (n, ((key, query), held)) in queries.into_iter().zip(local_result.held).enumerate() {
-            let (ours, settled) = match held {
-                Held::Entry(entry, settled) => (entry, settled),
+        let local_states = queries.into_iter().zip(local_result.held);
+        for (index, ((key, query), held)) in local_states.enumerate() {
+            let (local_entry, gc_watermark) = match held {
+                Held::Entry(entry, gc_watermark) => (entry, gc_watermark),
                 Held::Leased(theirs) => return Err(QuorumError::Conflict(above.max(theirs))),
                 Held::OtherRoute => return Err(QuorumError::Conflict(above)),
             };
-            let mut replies = KeyReplies::new(routes[n], level, view.me, ours, now);
+
+            let mut replies = KeyReplies::new(routes[index], level, view.me, local_entry, now);
             for request in &query.requests {
                 if let Some(outcome) = remembered.get(request) {
                     replies.evaluate().remembers(view.me, *request, outcome.clone());
@@ -281,11 +305,11 @@ impl<'a> Reader<'a> {
             // Retries and immutable keys depend on more than the newest version.
             if query.begun_ms.is_some() || view.keyspaces.immutable(&key).is_some() {
                 let read = replies.evaluate();
-                if let Some(since) = local_result.known[n] {
+                if let Some(since) = local_result.known[index] {
                     read.knows_since(read.newest_version(), since);
                 }
             }
-            keys.push(KeyState { key, query, replies, gc_watermark: settled });
+            keys.push(KeyState { key, query, replies, gc_watermark });
         }
         Ok((local_result.ballot, keys))
     }
@@ -293,12 +317,13 @@ impl<'a> Reader<'a> {
     /// Queries the replicas and collects responses until each key's quorum is met or impossible.
     async fn receive(self, keys: &mut [KeyState<'_>], ballot: Version) -> Result<(), QuorumError> {
         let Self { router, view, mut above, .. } = self;
-        let mut queried: VecMap<PeerIx, Vec<usize>> = VecMap::new();
-        for (n, key) in keys.iter().enumerate() {
+        let mut keys_by_peer: VecMap<PeerIx, Vec<usize>> = VecMap::new();
+        for (index, key) in keys.iter().enumerate() {
             for peer in key.replies.route.replicas().filter(|peer| *peer != view.me) {
-                queried.entry(peer).or_insert_with(|| Vec::with_capacity(keys.len() - n)).push(n);
+                keys_by_peer.entry(peer).or_insert_with(|| Vec::with_capacity(keys.len() - index)).push(index);
             }
         }
+
         // A whole quorum may have evicted a value that another replica still has.
         let absent: Vec<Bytes> = keys.iter().filter(|key| key.needs_value()).map(|key| key.key.clone()).collect();
         let asks_all = !absent.is_empty() && router.local.stores[self.shard].send(MayHaveEvicted(absent)).await?;
@@ -306,83 +331,86 @@ impl<'a> Reader<'a> {
         let avoids_repairs = router.clock.monotonic() < router.avoids_repairs_until.get();
         let needs_more = |key: &KeyState<'_>| asks_all && key.needs_value() || avoids_repairs && key.needs_repair();
         let is_awaited = |peer: &PeerIx| (asks_all || avoids_repairs) && view.is_alive(*peer);
-        let mut awaited: Vec<PeerIx> = queried.keys().copied().filter(is_awaited).collect();
-        let mut busy = false;
-        let asks = queried.into_iter().map(|(peer, queried)| ask(router, peer, queried, &*keys, ballot));
-        let mut asks: FuturesUnordered<_> = asks.collect::<Vec<_>>().into_iter().collect();
-        while keys
-            .iter()
-            .any(|key| key.replies.progress() == Progress::Pending || !awaited.is_empty() && needs_more(key))
-        {
+        let mut awaited: Vec<PeerIx> = keys_by_peer.keys().copied().filter(is_awaited).collect();
+
+        // Every request is sent here, before the first answer is awaited.
+        let mut asks = FuturesUnordered::new();
+        for (peer, queried) in keys_by_peer {
+            asks.push(ask(router, peer, queried, keys, ballot));
+        }
+
+        let is_pending = |key: &KeyState<'_>| key.replies.progress() == Progress::Pending;
+        let mut is_busy = false;
+        while keys.iter().any(|key| is_pending(key) || (!awaited.is_empty() && needs_more(key))) {
             let Some((peer, queried, payload)) = asks.next().await else { break };
             awaited.retain(|other| *other != peer);
-            let (holdings, answered, known) = match payload.as_ref().map(|payload| frame::decode_answer(payload)) {
+
+            match payload.as_ref().map(|payload| frame::decode_answer(payload)) {
                 Ok(Some(Answer::Survey { holdings, answered, known })) if holdings.len() == queried.len() => {
-                    (holdings, answered, known)
+                    let highest_lease = self.record_holdings(keys, peer, &queried, &holdings);
+                    above = above.max(highest_lease);
+                    record_requests(keys, peer, &queried, known, answered);
                 }
-                other => {
-                    busy |= match other {
-                        Ok(Some(Answer::Failed(line))) => {
-                            RequestError::parse(line.as_bytes()).reason == Reason::Overloaded
-                        }
-                        other => matches!(other, Err(LinkError::Busy)),
-                    };
-                    for n in &queried {
-                        keys[*n].replies.evaluate().is_lost(peer);
-                    }
-                    continue;
-                }
-            };
-            for (n, holding) in queried.iter().zip(&holdings) {
-                keys[*n].replies.receive(peer, holding, keys[*n].gc_watermark);
-                if let Holding::Leased { above: theirs } = holding {
-                    above = above.max(*theirs);
-                }
-            }
-            if holdings.iter().any(|holding| matches!(holding, Holding::OtherRoute)) {
-                router.pull_from(peer);
-            }
-            for (n, since) in known {
-                if let Some(subject) = queried.get(n as usize).and_then(|n| keys[*n].replies.full_mut())
-                    && let Some(version) = subject.version_of(peer)
-                {
-                    subject.knows_since(version, since);
-                }
-            }
-            for (CachedReply { request, kind, reply }, version) in answered {
-                let outcome = Outcome { kind, reply: Bytes::copy_from_slice(reply), version };
-                for n in &queried {
-                    if keys[*n].query.requests.contains(&request) {
-                        keys[*n].replies.evaluate().remembers(peer, request, outcome.clone());
+                failure => {
+                    is_busy |= is_overloaded(&failure);
+                    for &index in &queried {
+                        keys[index].replies.evaluate().is_lost(peer);
                     }
                 }
             }
         }
+
         for read in keys.iter_mut().filter_map(|key| key.replies.full_mut()) {
             read.apply_horizon();
         }
-        check_quorums(view, keys, busy, above)
+        check_quorums(view, keys, is_busy, above)
+    }
+
+    /// Records a replica's state of the keys at the indexes `queried`. Returns the version that a ballot must exceed
+    /// to replace its conflicting leases, or zero if it has none.
+    fn record_holdings(
+        &self,
+        keys: &mut [KeyState<'_>],
+        peer: PeerIx,
+        queried: &[usize],
+        holdings: &[Holding<'_>],
+    ) -> Version {
+        let mut highest_lease = Version::ZERO;
+        for (&index, holding) in queried.iter().zip(holdings) {
+            let state = &mut keys[index];
+            state.replies.receive(peer, holding, state.gc_watermark);
+            if let Holding::Leased { above } = holding {
+                highest_lease = highest_lease.max(*above);
+            }
+        }
+
+        if holdings.iter().any(|holding| matches!(holding, Holding::OtherRoute)) {
+            self.router.pull_from(peer);
+        }
+        highest_lease
     }
 
     /// Merges newer entries into the local store.
     async fn merge(self, keys: &[KeyState<'_>], ballot: Version) -> Result<(), QuorumError> {
-        let record = |(n, queried): (u32, &KeyState<'_>)| {
-            let read = queried.replies.full()?;
+        let record = |(index, state): (u32, &KeyState<'_>)| {
+            let read = state.replies.full()?;
             let entry = read.newer()?.clone();
-            let behind = read.behind_newest();
-            let answered = behind.map(|(request, outcome)| Box::new((request, outcome.kind, outcome.reply.clone())));
-            let key = queried.key.clone();
-            let record = match queried.counted(ballot) {
+            let writer = read.behind_newest();
+            let answered = writer.map(|(request, outcome)| Box::new((request, outcome.kind, outcome.reply.clone())));
+
+            let key = state.key.clone();
+            let record = match state.write_meta(ballot) {
                 // Merge even if the key was evicted locally: the read must reflect the other replicas.
                 None => Record::Known { key, entry, answered },
                 counted => Record::Entry { key, entry, answered, counted },
             };
-            Some((n, record))
+            Some((index, record))
         };
         let records: Vec<_> = (0u32..).zip(keys).filter_map(record).collect();
         if records.is_empty() {
             return Ok(());
         }
+
         let merged = self.router.local.stores[self.shard].send(Merge(records)).await?;
         match merged.refused.first() {
             Some((_, Refusal::FarFuture)) => Err(QuorumError::Rejected(FAR_FUTURE)),
@@ -392,45 +420,35 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Sends the newest version to stale replicas and checks that a quorum has it, so that later quorum reads cannot return
-    /// an older one.
+    /// Sends the newest version to stale replicas and checks that a quorum has it, so that later quorum reads cannot
+    /// return an older one.
     ///
     /// Repairs queue behind the shard's own writes. If they arrived first, those writes would appear to conflict with a
     /// newer write from another coordinator.
     async fn repair(self, keys: &[KeyState<'_>], ballot: Version) -> Result<(), QuorumError> {
         let Self { router, view, shard, .. } = self;
-        let mut batches: VecMap<PeerIx, RepairBatch> = VecMap::new();
-        for (n, queried) in keys.iter().enumerate() {
-            let (key, Some(subject)) = (&queried.key, queried.replies.full()) else { continue };
-            let Some(entry) = subject.newest().map(Entry::as_ref) else { continue };
-            for peer in subject.heard().filter(|peer| subject.lacks(*peer)) {
-                let batch = batches.entry(peer).or_default();
-                let theirs = subject.version_of(peer).unwrap_or_default();
-                let entry = abbreviate(key, entry, theirs);
-                let behind = subject.behind_newest();
-                let answered = behind.map(|(request, o)| CachedReply { request, kind: o.kind, reply: &o.reply });
-                let counted = queried.counted(ballot);
-                frame::encode_record(&RecordRef::Entry { key, entry, answered, counted }, &mut batch.bytes);
-                let partition = Partition::of(key);
-                let route = counted.map(|counted| counted.route);
-                batch.records.push(Outgoing { end: batch.bytes.len(), partition, op: n as u32, route });
-                batch.about.push(n);
-            }
-        }
+        let batches = repair_batches(keys, ballot);
         if batches.is_empty() {
             return Ok(());
         }
-        let pushed = join_all(batches.into_iter().map(async |(peer, RepairBatch { bytes, records, about })| {
-            router.count(Counter::ReadRepairs, records.len() as u64);
-            let taken = router.local.replications[shard].send(Push { peer, bytes, records }).await.unwrap_or(false);
-            (peer, about, taken)
-        }))
-        .await;
-        for (n, queried) in keys.iter().enumerate() {
-            let took = |peer| {
-                pushed.iter().find(|(to, about, _)| *to == peer && about.binary_search(&n).is_ok()).map(|push| push.2)
+
+        let outcomes =
+            join_all(batches.into_iter().map(async |(peer, RepairBatch { bytes, records, key_indexes })| {
+                router.count(Counter::ReadRepairs, records.len() as u64);
+                let is_accepted =
+                    router.local.replications[shard].send(Push { peer, bytes, records }).await.unwrap_or(false);
+                RepairOutcome { peer, key_indexes, is_accepted }
+            }))
+            .await;
+
+        for (index, state) in keys.iter().enumerate() {
+            // `None` for a replica that was sent no repair of this key.
+            let has_accepted = |peer| {
+                let outcome = outcomes.iter().find(|outcome| outcome.peer == peer)?;
+                let has_key = outcome.key_indexes.binary_search(&index).is_ok();
+                has_key.then_some(outcome.is_accepted)
             };
-            if queried.replies.full().is_some_and(|read| !read.is_settled(view.me, took)) {
+            if state.replies.full().is_some_and(|read| !read.is_settled(view.me, has_accepted)) {
                 // A replica has granted another lease, is unreachable or cannot store the entry.
                 router.avoids_repairs_until.set(router.clock.monotonic() + AVOID_REPAIRS);
                 return Err(QuorumError::Conflict(ballot));
@@ -440,16 +458,81 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// Returns true if a query failed because the replica or the link to it is overloaded.
+fn is_overloaded(answer: &Result<Option<Answer<'_>>, &LinkError>) -> bool {
+    match answer {
+        Ok(Some(Answer::Failed(line))) => RequestError::parse(line.as_bytes()).reason == Reason::Overloaded,
+        Err(LinkError::Busy) => true,
+        _ => false,
+    }
+}
+
+/// Records what a replica remembers of earlier requests. `known` and `answered` are those of [`Answer::Survey`], whose
+/// holdings must be recorded first.
+fn record_requests(
+    keys: &mut [KeyState<'_>],
+    peer: PeerIx,
+    queried: &[usize],
+    known: Vec<(u32, Version)>,
+    answered: Vec<(CachedReply<'_>, Version)>,
+) {
+    for (position, since) in known {
+        if let Some(&index) = queried.get(position as usize)
+            && let Some(read) = keys[index].replies.full_mut()
+            && let Some(version) = read.version_of(peer)
+        {
+            read.knows_since(version, since);
+        }
+    }
+
+    for (CachedReply { request, kind, reply }, version) in answered {
+        let outcome = Outcome { kind, reply: Bytes::copy_from_slice(reply), version };
+        for &index in queried {
+            if keys[index].query.requests.contains(&request) {
+                keys[index].replies.evaluate().remembers(peer, request, outcome.clone());
+            }
+        }
+    }
+}
+
+/// Encodes the newest entry of each key for the replicas that answered without it.
+fn repair_batches(keys: &[KeyState<'_>], ballot: Version) -> VecMap<PeerIx, RepairBatch> {
+    let mut batches: VecMap<PeerIx, RepairBatch> = VecMap::new();
+    for (index, state) in keys.iter().enumerate() {
+        let key = &state.key;
+        let Some(read) = state.replies.full() else { continue };
+        let Some(newest) = read.newest().map(Entry::as_ref) else { continue };
+
+        for peer in read.heard().filter(|peer| read.lacks(*peer)) {
+            let peer_version = read.version_of(peer).unwrap_or_default();
+            let entry = abbreviate(key, newest, peer_version);
+            let writer = read.behind_newest();
+            let answered =
+                writer.map(|(request, Outcome { kind, reply, .. })| CachedReply { request, kind: *kind, reply });
+            let meta = state.write_meta(ballot);
+
+            let batch = batches.entry(peer).or_default();
+            frame::encode_record(&RecordRef::Entry { key, entry, answered, counted: meta }, &mut batch.bytes);
+            let partition = Partition::of(key);
+            let route = meta.map(|meta| meta.route);
+            batch.records.push(Outgoing { end: batch.bytes.len(), partition, op: index as u32, route });
+            batch.key_indexes.push(index);
+        }
+    }
+    batches
+}
+
 /// Returns an error with the cause if any key lacks a quorum.
-fn check_quorums(view: &View, keys: &mut [KeyState<'_>], busy: bool, above: Version) -> Result<(), QuorumError> {
+fn check_quorums(view: &View, keys: &mut [KeyState<'_>], is_busy: bool, above: Version) -> Result<(), QuorumError> {
     let unmet = keys.iter_mut().filter(|key| key.replies.progress() != Progress::Met);
     let unmet: Vec<_> = unmet.map(|key| key.replies.evaluate()).collect();
     let is_down = |peer| !view.may_answer_soon(peer);
+
     if unmet.is_empty() {
         Ok(())
     } else if !unmet.iter().all(|read| read.may_be_met(is_down)) {
         Err(QuorumError::Rejected(NO_QUORUM_BEFORE))
-    } else if busy {
+    } else if is_busy {
         Err(QuorumError::Rejected(BUSY))
     } else if unmet.iter().any(|read| read.is_retryable()) {
         Err(QuorumError::Conflict(above))
@@ -466,16 +549,18 @@ fn ask(
     keys: &[KeyState<'_>],
     ballot: Version,
 ) -> impl Future<Output = (PeerIx, Vec<usize>, Result<Bytes, LinkError>)> + use<> {
-    let question = |n: &usize| {
-        let KeyState { key, query, replies, .. } = &keys[*n];
+    let question = |index: &usize| {
+        let KeyState { key, query, replies, .. } = &keys[*index];
         KeyAsked { key: Key(key), have: replies.live_version(), route: replies.route.mark, lease: query.lease }
     };
-    let about = |(at, n): (u32, &usize)| {
-        let query = &keys[*n].query;
-        query.requests.iter().chain(&query.holder).map(move |request| (at, *request))
+
+    let requests_of = |(position, index): (u32, &usize)| {
+        let query = &keys[*index].query;
+        query.requests.iter().chain(&query.holder).map(move |request| (position, *request))
     };
     let mut requests = Vec::with_capacity(queried.len());
-    requests.extend((0u32..).zip(&queried).flat_map(about));
+    requests.extend((0u32..).zip(&queried).flat_map(requests_of));
+
     let call = Call::ask(&Ask::Survey { ballot, keys: queried.iter().map(question).collect(), requests });
     let answer = router.call(peer, call);
     async move { (peer, queried, answer.await) }

@@ -21,7 +21,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(10);
 /// Starts background read repair if one of `ops`, which this node executes at `one`, is sampled.
 #[inline]
 pub(crate) fn sample(router: &Rc<RouterContext>, ops: &[Op]) {
-    if let Some(op) = router.read_sampler.choose(ops.len()).and_then(|at| ops.get(at)) {
+    if let Some(sampled) = router.read_sampler.choose(ops.len())
+        && let Some(op) = ops.get(sampled)
+    {
         check(router, op);
     }
 }
@@ -31,15 +33,19 @@ fn check(router: &Rc<RouterContext>, op: &Op) {
     let partition = Partition::of(&op.key);
     let route = view.route(partition);
     let others = || route.holders.iter().filter(|peer| **peer != view.me);
+
     let now = router.clock.monotonic();
     let is_due = router.read_sampler.next_check.get().is_some_and(|next_check| next_check <= now);
-    if !op.act.reads() || op.act.writes() || others().next().is_none() || !is_due {
+    let is_read_only = op.act.reads() && !op.act.writes();
+    if !is_read_only || others().next().is_none() || !is_due {
         return;
     }
+
     // Read all replicas if they are up, and a quorum otherwise.
     let level = if others().all(|peer| view.is_alive(*peer)) { Level::All } else { Level::Quorum };
     let shard = router.local.shard_of(partition);
     let queries = queries([op.key.clone()], false);
+
     router.read_sampler.next_check.set(None);
     router.count(Counter::ReadsChecked, 1);
     let router = router.clone();

@@ -38,11 +38,13 @@ impl From<RequestError<'_>> for Abort {
 
 /// The error of a commit whose `writes` have these replies, if one failed for a reason other than its command.
 pub(super) fn commit_error(replies: &ReplyBuf, mut writes: impl Iterator<Item = usize> + Clone) -> Option<OwnedError> {
-    let failure = |n| replies.error(n).filter(|error| error.kind.is_transient());
+    let failure = |index| replies.error(index).filter(|error| error.kind.is_transient());
     let error = writes.clone().find_map(failure)?;
-    if writes.all(|n| failure(n).is_some_and(|error| error.applied() == Applied::No)) {
+    let is_nothing_applied = writes.all(|index| failure(index).is_some_and(|error| error.applied() == Applied::No));
+    if is_nothing_applied {
         return Some(error.into());
     }
+
     let message = format!("the commit failed for some keys with {} {}", error.kind.word(), error.message);
     Some(Kind::NoQuorum.maybe_applied(&message).into())
 }

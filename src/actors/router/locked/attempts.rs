@@ -47,18 +47,22 @@ impl Driver {
                 Err(Abort::Failed(error)) => break (error, None),
                 Err(_) => unreachable!("the others cause a restart"),
             };
+
             let done = replies.replies();
             out.append_all(replies);
             if done >= count {
                 return out;
             }
+
+            // A slow draft commits only its first units.
             units.skip(done);
             // A long pipeline must not time out while it makes progress.
             options.deadline = self.router.clock.monotonic() + REQUEST_TIMEOUT;
         };
+
         let failed_unit = if units.count() == 1 { Some(0) } else { failed_unit };
-        for (n, unit) in units.split().into_iter().enumerate() {
-            if failed_unit == Some(n) {
+        for (index, unit) in units.split().into_iter().enumerate() {
+            if failed_unit == Some(index) {
                 for _ in &unit.requests {
                     out.push_error(&error.0);
                 }
@@ -79,20 +83,26 @@ impl Driver {
     ) -> Result<ReplyBuf, Abort> {
         let router = &self.router;
         let keyspaces = router.view.load().keyspaces.clone();
-        // The writes of a draft name the versions that they replace, so a stalled driver cannot overwrite a newer value.
+
+        // The writes of a draft name the versions that they replace, so a stalled driver cannot overwrite a newer
+        // value.
         let is_conditional = units.requests.first().and_then(as_condition).is_some() && units.mode() == LockMode::Write;
         let needs_versions = is_conditional && options.level != Level::One && !injected_bug!(ExtraBug::UnfencedCommit);
         let mut needs_draft =
             needs_versions || !units.requests.iter().all(|request| is_independent(&keyspaces, request));
+
         let mut keys = BTreeSet::new();
         // Every run makes the same random choices, and so tends to find the same keys.
         let seed = router.request_id();
         for restarts in 0.. {
             if needs_draft && keys.is_empty() {
                 for request in &units.requests {
-                    request.for_each_key(|key| _ = keys.insert(key.clone()));
+                    request.for_each_key(|key| {
+                        keys.insert(key.clone());
+                    });
                 }
             }
+
             let locks = Locks::new(router, units.mode(), options);
             let mut values = Values::new(&locks);
             let attempt = async {
@@ -100,12 +110,14 @@ impl Driver {
                 let observed = locks.acquire(&slots, wanted.cloned().collect()).await?;
                 if let Some(replies) = check_conditions(&locks, &units.requests).await? {
                     return Ok(replies);
-                } else if !needs_draft {
+                }
+                if !needs_draft {
                     return commit::independent(&locks, units).await;
                 }
                 values.learn(observed).await?;
                 Box::pin(commit::after_draft(&self.workspaces, &mut values, units, seed)).await
             };
+
             match locks.renewed_during(attempt).await {
                 done @ (Ok(_) | Err(Abort::Failed(_) | Abort::Stopped { .. })) => return done,
                 Err(Abort::OutOfMemory) if needs_draft => {
@@ -119,6 +131,8 @@ impl Driver {
                 Err(Abort::Restart) if restarts < RESTARTS_MAX => {}
                 Err(Abort::Restart | Abort::NeedsAllSlots) => slots = SlotSet::all(),
             }
+
+            // The next attempt begins by locking the keys that this one has found.
             keys.extend(values.into_keys());
             slots.add(&keys.iter().map(|key| Slot::of(key)).collect());
         }
@@ -132,12 +146,17 @@ async fn check_conditions(locks: &Locks<'_>, requests: &[Request]) -> Result<Opt
     if conditions.is_empty() {
         return Ok(None);
     }
+
     let mut replies = direct::send_all(locks.router, conditions, locks.options).await;
-    if (0..replies.replies()).any(|n| replies.reason(n) == Some(Reason::LockExpired)) {
+    if (0..replies.replies()).any(|index| replies.reason(index) == Some(Reason::LockExpired)) {
         return Err(Abort::Restart);
-    } else if (0..replies.replies()).all(|n| replies.kind(n) != Some(ReplyKind::Int(0))) {
-        return Ok(ErrorText::check(&replies).map(|()| None)?);
     }
+    let has_changed = (0..replies.replies()).any(|index| replies.kind(index) == Some(ReplyKind::Int(0)));
+    if !has_changed {
+        ErrorText::check(&replies)?;
+        return Ok(None);
+    }
+
     for _ in replies.replies()..requests.len() {
         replies.reply(ReplyRef::Null);
     }

@@ -12,21 +12,26 @@ use crate::protocol::resp::encode::ReplyBuf;
 /// Executes any request but a script, and appends its reply.
 pub(super) async fn run(draft: &mut Draft<'_, '_>, request: Request, out: &mut ReplyBuf) -> Result<(), Abort> {
     let locks = draft.values.locks;
-    let writes = draft.log.growth.len();
+    let earlier_writes = draft.log.growth.len();
     let options = RequestOptions { wire: out.wire(), ..locks.options };
+
     match request {
         Request::One(op) if !draft.keyspaces.spans_scopes(&op) || draft.can_read_in_workspace(&op).await? => {
             return draft.apply(op, out).await;
         }
         Request::Cluster(op) => return Box::pin(listing::run(draft, op, options, out)).await,
         request => {
-            Box::pin(spanning::run(Executor { router: locks.router, options, draft: Some(draft) }, request, out)).await
+            let executor = Executor { router: locks.router, options, draft: Some(draft) };
+            Box::pin(spanning::run(executor, request, out)).await;
         }
     }
-    draft.abort.take().map_or(Ok(()), Err)?;
+
+    if let Some(abort) = draft.abort.take() {
+        return Err(abort);
+    }
     match out.error(out.replies() - 1) {
         // A command must not stay half done.
-        Some(error) if draft.log.growth.len() > writes => {
+        Some(error) if draft.log.growth.len() > earlier_writes => {
             Err(ErrorText::from(format!("{} {}, nothing was done", error.kind.word(), error.message)).into())
         }
         _ => Ok(()),

@@ -9,7 +9,7 @@ use super::draft::{Draft, Workspaces, replay};
 use super::locks::Locks;
 use super::requests;
 use super::values::Values;
-use crate::actors::router::ops::errors;
+use crate::actors::router::ops::{errors, has_errors};
 use crate::actors::router::spanning::{self, Executor};
 use crate::actors::router::{assemble, cluster_wide, direct};
 use crate::actors::store::scripts::PublishAll;
@@ -31,20 +31,31 @@ pub(super) async fn independent(locks: &Locks<'_>, units: &mut Units) -> Result<
     let writes = units.requests.iter().flat_map(Request::plain_ops).filter(|op| op.act.writes());
     locks.check_capacity(writes.map(|op| (&op.key, estimate_growth(op))))?;
     locks.confirm().await?;
+
+    // The caller has checked the conditions, and all of them hold.
     let conditions = units.requests.iter().map_while(as_condition).count();
-    let writes: Vec<bool> = units.requests.iter().map(plan::writes).collect();
+    let is_write: Vec<bool> = units.requests.iter().map(plan::writes).collect();
     let mut replies = ReplyBuf::new(locks.options.wire);
     for _ in 0..conditions {
         replies.reply(ReplyRef::Int(1));
     }
+
     let router = locks.router;
     let options = locks.commit_options();
     let view = locks.router.view.load_full();
     // The whole transaction has one level.
     let planner = Planner { applies_levels: false, ..router.planner(&view, &options) };
+
     let mut rest = units.requests.split_off(conditions).into_iter();
     while rest.len() > 0 {
-        for step in planner.plan(&mut rest, false).1 {
+        let (_, steps) = planner.plan(&mut rest, false);
+        for step in steps {
+            // `direct::send` checks the size of the replies itself.
+            let is_direct = matches!(step, Step::Direct(_));
+            if !is_direct && direct::refuse_if_over_limit(router, step.requests(), options, &mut replies) {
+                continue;
+            }
+
             match step {
                 Step::Direct(requests) => {
                     let (ops, assembly) = assemble::split(requests);
@@ -54,7 +65,6 @@ pub(super) async fn independent(locks: &Locks<'_>, units: &mut Units) -> Result<
                     debug_assert!(sent.is_ok(), "a script is not independent");
                     assembly.append(router, done, options.deadline, &mut replies).await;
                 }
-                step if direct::refuse_if_over_limit(router, step.requests(), options, &mut replies) => {}
                 Step::Atomic(requests) => Box::pin(direct::run_atomic(router, requests, options, &mut replies)).await,
                 Step::ClusterWide(op) => Box::pin(cluster_wide::run(router, op, options, &mut replies)).await,
                 Step::Spanning(request) => {
@@ -64,17 +74,24 @@ pub(super) async fn independent(locks: &Locks<'_>, units: &mut Units) -> Result<
             }
         }
     }
-    if (0..replies.replies()).all(|n| replies.kind(n) != Some(ReplyKind::Error)) {
-        return Ok(replies);
+
+    Ok(fail_whole_units(replies, units, &is_write))
+}
+
+/// Gives every request of a unit the same error if the commit of one of its writes has failed.
+fn fail_whole_units(replies: ReplyBuf, units: &Units, is_write: &[bool]) -> ReplyBuf {
+    if !has_errors(&replies) {
+        return replies;
     }
+
     let mut out = ReplyBuf::new(replies.wire());
     for unit in units.ranges() {
-        match commit_error(&replies, unit.clone().filter(|n| writes[*n])) {
+        match commit_error(&replies, unit.clone().filter(|index| is_write[*index])) {
             Some(error) if unit.len() > 1 => out.append_all(errors(out.wire(), unit.len(), error.get())),
             _ => out.append(&replies, unit),
         }
     }
-    Ok(out)
+    out
 }
 
 /// Runs the units until all the values that they used are locked and current, and commits. If they are slow, it may
@@ -90,38 +107,51 @@ pub(super) async fn after_draft(
     let (replies, mut log) = loop {
         values.may_speculate = runs < SPECULATIVE_RUNS_MAX;
         runs += 1;
+
         let mut draft = Draft::new(workspaces, values, remix(seed.router) ^ seed.sequence).await?;
         let replies = requests::run_units(&mut draft, units).await;
         let log = draft.finish(workspaces);
-        match replies.map(|replies| (replies, log)) {
-            // An outdated value may also be the reason for a failure.
-            result @ (Ok(_) | Err(Abort::Failed(_))) if values.validate().await? => break result?,
-            Ok(_) | Err(Abort::Failed(_)) => {}
+
+        // An outdated value may also be the reason for a failure.
+        let result = match replies {
+            Ok(_) | Err(Abort::Failed(_)) => replies.map(|replies| (replies, log)),
             Err(restart) => return Err(restart),
+        };
+        if values.validate().await? {
+            break result?;
         }
     };
+
     locks.check_capacity(log.growth.iter().map(|(key, bytes)| (key, *bytes)))?;
     if log.growth.iter().any(|(key, bytes)| *bytes > 0 && values.bases[key].state.lacks_event_memory) {
         return Err(Abort::OutOfMemory);
     }
     locks.confirm().await?;
     values.drop_copies();
+
     let router = locks.router;
     let options = locks.commit_options();
     let mut committed = ReplyBuf::new(options.wire);
-    if let Some(writes) = log.copies_to.and_then(|partition| log.steps.remove(&partition)) {
+    // Writes that copy a value of another partition commit before that value can change.
+    if let Some(partition) = log.copies_to
+        && let Some(writes) = log.steps.remove(&partition)
+    {
         committed = Box::pin(direct::send_all(router, vec![replay(values, writes, Ending::Commit)], options)).await;
     }
     if committed.kind(0) != Some(ReplyKind::Error) {
         let commits = log.steps.into_values().map(|writes| replay(values, writes, Ending::Commit)).collect();
         committed.append_all(direct::send_all(router, commits, options).await);
     }
-    let is_fenced = |n| matches!(committed.reason(n), Some(Reason::KeyChanged | Reason::LockExpired));
+
+    // Starting again is safe only if all the writes that were sent have been refused.
+    let is_fenced = |index| matches!(committed.reason(index), Some(Reason::KeyChanged | Reason::LockExpired));
     if committed.replies() > 0 && (0..committed.replies()).all(is_fenced) {
         return Err(Abort::Restart);
-    } else if let Some(error) = commit_error(&committed, 0..committed.replies()) {
+    }
+    if let Some(error) = commit_error(&committed, 0..committed.replies()) {
         return Ok(errors(options.wire, replies.replies(), error.get()));
     }
+
     if !log.messages.is_empty() {
         router.local.stores[router.shard].do_send(PublishAll(log.messages));
     }

@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::abort::{Abort, TOO_LATE};
-use super::values::{KeyMap, Values, found};
+use super::values::{KeyMap, ReadValue, Values};
 use crate::actors::router::spanning::{Isolated, Source};
 use crate::base::database::RESERVED_KEY;
 use crate::base::feature::Feature;
@@ -47,6 +47,9 @@ const LOG_BYTES_MAX: usize = VALUE_BYTES_MAX - 1024 * 1024;
 const ITEM_BYTES: usize = 128;
 
 pub(super) const TOO_LARGE: &str = "ERR the transaction reads or writes too much data, nothing was done";
+
+/// The stored keys of one operation.
+type OpKeys = smallvec::SmallVec<[Bytes; 2]>;
 
 /// The idle workspaces of a router, each with the stack on which its scripts run.
 pub(super) struct Workspaces {
@@ -110,8 +113,11 @@ pub(super) fn replay(values: &Values<'_>, writes: Vec<Step>, ending: Ending) -> 
     match &ending {
         Ending::Commit => {}
         Ending::Try(step) => keys.extend(generic::stored_keys(&step.op)),
-        Ending::Read { key, .. } => _ = keys.insert(key.clone()),
+        Ending::Read { key, .. } => {
+            keys.insert(key.clone());
+        }
     }
+
     let bases = keys.into_iter().map(|key| (key.clone(), values.bases[&key].version)).collect();
     Replay { bases, writes, ending }.to_op(false)
 }
@@ -122,13 +128,16 @@ impl Isolated for Draft<'_, '_> {
         Box::pin(async move {
             let mut replies = ReplyBuf::new(wire);
             if self.abort.is_none() {
-                self.abort = self.locate(&Vec::from_iter(ops.iter().flat_map(generic::stored_keys))).await.err();
+                let keys = Vec::from_iter(ops.iter().flat_map(generic::stored_keys));
+                self.abort = self.locate(&keys).await.err();
             }
-            for (n, op) in ops.into_iter().enumerate() {
+
+            for (index, op) in ops.into_iter().enumerate() {
                 if self.abort.is_none() {
                     self.abort = self.apply(op, &mut replies).await.err();
                 }
-                if replies.replies() == n {
+                let lacks_reply = replies.replies() == index;
+                if lacks_reply {
                     replies.push_error(b"ERR the transaction was aborted");
                 }
             }
@@ -144,6 +153,7 @@ impl Isolated for Draft<'_, '_> {
             if let Location::Remote { bytes, .. } = self.locations.get(key)? {
                 return Some(Source { bytes: *bytes, version: None });
             }
+
             let (version, bytes) = self.workspace.describe(key, self.now)?;
             // With two such copies, each might have to commit before the other.
             let is_usable = self.log.copies_to.is_none() && !self.log.keys.contains(key);
@@ -157,16 +167,30 @@ impl<'d, 'a> Draft<'d, 'a> {
     pub(super) async fn new(workspaces: &'d Workspaces, values: &'d mut Values<'a>, seed: u64) -> Result<Self, Abort> {
         let router = values.locks.router;
         let deadline = values.locks.options.deadline;
-        let Ok(Ok(_permit)) = router.clock.timeout_at(deadline, workspaces.permits.acquire()).await else {
+        let Ok(Ok(permit)) = router.clock.timeout_at(deadline, workspaces.permits.acquire()).await else {
             return Err(TOO_LATE.into());
         };
+
         let idle = workspaces.idle.borrow_mut().pop();
         let (mut workspace, stack) = idle.unwrap_or_else(|| (Workspace::new(router.value_bytes_max.get(), seed), None));
         let keyspaces = router.view.load().keyspaces.clone();
         let rng = SmallRng::seed_from_u64(seed);
         workspace.begin(keyspaces.clone(), router.clock.wall_offset(), router.spare_bytes());
-        let (locations, copied_bytes, log, now, unit, abort) = Default::default();
-        Ok(Self { values, keyspaces, workspace, stack, _permit, locations, copied_bytes, log, rng, now, unit, abort })
+
+        Ok(Self {
+            values,
+            keyspaces,
+            workspace,
+            stack,
+            _permit: permit,
+            locations: KeyMap::default(),
+            copied_bytes: 0,
+            log: Log::default(),
+            rng,
+            now: 0,
+            unit: 0,
+            abort: None,
+        })
     }
 
     /// Gives the workspace back.
@@ -185,6 +209,7 @@ impl<'d, 'a> Draft<'d, 'a> {
         if op.act.writes() || !generic::pattern_prefixes(op).is_empty() || !keys.iter().all(is_plain) {
             return Ok(false);
         }
+
         Box::pin(self.locate(&keys)).await?;
         Ok(keys.iter().all(|key| self.locations[key] == Location::Workspace))
     }
@@ -195,22 +220,36 @@ impl<'d, 'a> Draft<'d, 'a> {
             check_copies(ROUTED_COPIES, op.value.len(), self.values.locks.router.spare_bytes())
                 .map_err(ErrorText::from)?;
         }
-        let keys: smallvec::SmallVec<[Bytes; 2]> = generic::stored_keys(&op).collect();
-        let is_in_workspace =
-            |draft: &Self| keys.iter().all(|key| draft.locations.get(key) == Some(&Location::Workspace));
-        let is_local = is_in_workspace(self) || {
+
+        let keys: OpKeys = generic::stored_keys(&op).collect();
+        let mut is_local = self.are_in_workspace(&keys);
+        if !is_local {
             Box::pin(self.locate(&keys)).await?;
-            is_in_workspace(self) || {
-                Box::pin(self.copy_if_cheaper(&keys)).await?;
-                is_in_workspace(self)
-            }
-        };
+            is_local = self.are_in_workspace(&keys);
+        }
+        if !is_local {
+            Box::pin(self.copy_if_cheaper(&keys)).await?;
+            is_local = self.are_in_workspace(&keys);
+        }
+
         let step = Step { op, now: self.now, seed: self.rng.random() };
-        let growth = match is_local {
-            true => self.workspace.execute(&step, out),
-            false => Box::pin(self.try_remote(&step, &keys, out)).await?,
+        let growth = if is_local {
+            self.workspace.execute(&step, out)
+        } else {
+            Box::pin(self.try_remote(&step, &keys, out)).await?
         };
-        let Some(growth) = growth else { return Ok(()) };
+        match growth {
+            Some(growth) => self.log_write(step, keys, growth),
+            None => Ok(()),
+        }
+    }
+
+    fn are_in_workspace(&self, keys: &[Bytes]) -> bool {
+        keys.iter().all(|key| self.locations.get(key) == Some(&Location::Workspace))
+    }
+
+    /// Logs a write whose keys have grown by `growth` bytes. Fails if the transaction cannot commit such a write.
+    fn log_write(&mut self, step: Step, keys: OpKeys, growth: i64) -> Result<(), Abort> {
         if keys.iter().any(|key| self.keyspaces.group_of(key).is_some()) {
             return Err(ErrorText::from(self.keyspaces.cross_slot(&keys)).into());
         }
@@ -218,6 +257,7 @@ impl<'d, 'a> Draft<'d, 'a> {
         if !view.supports(Feature::ExtendedCommands) && needs_extended_commands(&step.op) {
             return Err(ErrorText::from("ERR this command needs every member to be upgraded, nothing was done").into());
         }
+
         self.log.bytes += 2 * step.op.key.len() + step.op.value.len() + ITEM_BYTES;
         if local_copy::source(&step.op).is_some() {
             self.log.copies_to = Some(Partition::of(&step.op.key));
@@ -230,35 +270,45 @@ impl<'d, 'a> Draft<'d, 'a> {
 
     /// Records where each new key is, and copies its value into the workspace if possible.
     pub(super) async fn locate(&mut self, keys: &[Bytes]) -> Result<(), Abort> {
-        let new: BTreeSet<&Bytes> = keys.iter().filter(|key| !self.locations.contains_key(*key)).collect();
-        if new.iter().any(|key| is_system(key)) {
+        let new_keys: BTreeSet<&Bytes> = keys.iter().filter(|key| !self.locations.contains_key(*key)).collect();
+        if new_keys.iter().any(|key| is_system(key)) {
             return Err(ErrorText::from(RESERVED_KEY).into());
         }
+
         let unknown: Vec<Bytes> =
-            new.iter().filter(|key| !self.values.bases.contains_key(**key)).map(|key| (*key).clone()).collect();
+            new_keys.iter().filter(|key| !self.values.bases.contains_key(**key)).map(|key| (*key).clone()).collect();
         if !unknown.is_empty() {
             if self.values.locks.router.clock.is_past(self.values.locks.options.deadline) {
                 return Err(TOO_LATE.into());
             }
             self.values.load(unknown).await?;
         }
-        for key in new {
+
+        for key in new_keys {
             let base = &self.values.bases[key];
             if let Some(copy) = base.copy() {
                 self.copied_bytes += copy.bytes().min(LARGE_VALUE_BYTES);
                 self.workspace.insert(copy);
             }
             self.copied_bytes += key.len() + ITEM_BYTES;
-            let remote = Location::Remote { bytes: base.bytes.unwrap_or(0), cost: 0 };
-            self.locations.insert(key.clone(), if base.is_remote() { remote } else { Location::Workspace });
+
+            let location = if base.is_remote() {
+                Location::Remote { bytes: base.bytes.unwrap_or(0), cost: 0 }
+            } else {
+                Location::Workspace
+            };
+            self.locations.insert(key.clone(), location);
         }
+
         if self.copied_bytes > TRANSACTION_BYTES_MAX { Err(ErrorText::from(TOO_LARGE).into()) } else { Ok(()) }
     }
 
     /// The logged writes that an operation on this key must follow.
     fn earlier_writes(&self, key: &[u8]) -> Vec<Step> {
-        let steps = self.log.steps.get(&Partition::of(key)).filter(|_| self.keyspaces.group_of(key).is_none());
-        steps.cloned().unwrap_or_default()
+        match self.log.steps.get(&Partition::of(key)) {
+            Some(steps) if self.keyspaces.group_of(key).is_none() => steps.clone(),
+            _ => Vec::new(),
+        }
     }
 
     /// Copies a remote value once that is cheaper than trying further operations there, each after all earlier writes.
@@ -266,25 +316,28 @@ impl<'d, 'a> Draft<'d, 'a> {
         for key in keys {
             let Location::Remote { bytes, cost } = self.locations[key] else { continue };
             let writes = self.earlier_writes(key);
-            let cost =
-                cost + TRY_COST_BYTES + writes.iter().map(|step| step.op.value.len() + 4 * ITEM_BYTES).sum::<usize>();
-            let mut location = Location::Remote { bytes, cost };
-            if cost >= bytes && bytes <= COPIED_BYTES_MAX {
-                let ending = Ending::Read { key: key.clone(), now: Some(self.now), bytes_max: COPIED_BYTES_MAX };
-                let reply = self.values.send(vec![replay(self.values, writes, ending)], Wire::Resp2).await?;
-                ErrorText::check(&reply)?;
-                location = match found(key, &reply, 0)? {
-                    (Some(_), bytes, None) => Location::Remote { bytes, cost },
-                    (_, bytes, copy) => {
-                        self.copied_bytes += bytes;
-                        if let Some(copy) = &copy {
-                            self.workspace.insert(copy);
-                        }
-                        Location::Workspace
-                    }
-                };
+            let replay_cost: usize = writes.iter().map(|step| step.op.value.len() + 4 * ITEM_BYTES).sum();
+            let cost = cost + TRY_COST_BYTES + replay_cost;
+            if cost < bytes || bytes > COPIED_BYTES_MAX {
+                self.locations.insert(key.clone(), Location::Remote { bytes, cost });
+                continue;
             }
-            self.locations.insert(key.clone(), location);
+
+            let ending = Ending::Read { key: key.clone(), now: Some(self.now), bytes_max: COPIED_BYTES_MAX };
+            let reply = self.values.send(vec![replay(self.values, writes, ending)], Wire::Resp2).await?;
+            ErrorText::check(&reply)?;
+            let ReadValue { version, bytes, copy } = ReadValue::decode(key, &reply, 0)?;
+            let is_too_large = version.is_some() && copy.is_none();
+            if is_too_large {
+                self.locations.insert(key.clone(), Location::Remote { bytes, cost });
+                continue;
+            }
+
+            self.copied_bytes += bytes;
+            if let Some(copy) = &copy {
+                self.workspace.insert(copy);
+            }
+            self.locations.insert(key.clone(), Location::Workspace);
         }
         Ok(())
     }
@@ -295,13 +348,17 @@ impl<'d, 'a> Draft<'d, 'a> {
         let reply = self.values.send(vec![op], out.wire()).await?;
         let wrote = step.op.act.writes() && reply.kind(0) != Some(ReplyKind::Error);
         out.append_all(reply);
-        for key in keys.iter().filter(|_| wrote) {
+        if !wrote {
+            return Ok(None);
+        }
+
+        for key in keys {
             if self.locations[key] == Location::Workspace {
                 // The copy lacks this write.
                 self.workspace.remove(key);
                 self.locations.insert(key.clone(), Location::Remote { bytes: 0, cost: 0 });
             }
         }
-        Ok(wrote.then(|| estimate_growth(&step.op)))
+        Ok(Some(estimate_growth(&step.op)))
     }
 }

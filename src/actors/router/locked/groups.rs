@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 
 use tokio::sync::SetOnce;
@@ -18,9 +19,11 @@ use crate::protocol::resp::encode::ReplyBuf;
 /// A transaction with more slots runs alone.
 const SLOTS_MAX: usize = 64;
 
-/// The latest unfinished group that has each slot.
 #[derive(Default)]
-pub(super) struct Groups(RefCell<BTreeMap<Slot, Rc<Group>>>);
+pub(super) struct Groups {
+    /// The latest unfinished group that has each slot.
+    latest: RefCell<BTreeMap<Slot, Rc<Group>>>,
+}
 
 struct Group {
     options: RequestOptions,
@@ -30,6 +33,20 @@ struct Group {
 }
 
 impl Group {
+    fn new(options: RequestOptions) -> Self {
+        Self { options, open: RefCell::new(Some(Default::default())), replies: SetOnce::new() }
+    }
+
+    /// Adds a transaction. Returns the range of its replies among those of the group.
+    fn add(&self, units: Units, slots: &SlotSet) -> Range<usize> {
+        let mut open = self.open.borrow_mut();
+        let (group_units, group_slots) = open.as_mut().expect("the group has not started");
+        let start = group_units.requests.len();
+        group_units.append(units);
+        group_slots.add(slots);
+        start..group_units.requests.len()
+    }
+
     fn accepts(&self, options: &RequestOptions) -> bool {
         let settings = |options: &RequestOptions| (options.wire, options.level, options.names_level);
         settings(&self.options) == settings(options)
@@ -41,45 +58,50 @@ impl Groups {
     /// Executes the units, together with others if one of their slots is busy.
     pub(super) async fn run(&self, driver: &Driver, units: Units, options: RequestOptions) -> ReplyBuf {
         let router = &driver.router;
-        let latest = &self.0;
         let slots = slots_of(&router.view.load().keyspaces, &units.requests);
         let has_conditions = units.requests.first().and_then(as_condition).is_some();
         if slots.len() > SLOTS_MAX || has_conditions || units.mode() != LockMode::Write {
             return driver.run(units, slots, options).await;
         }
-        let busy: Vec<Rc<Group>> = slots.iter().filter_map(|slot| latest.borrow().get(&slot).cloned()).collect();
+
+        // Join an open group that has one of the slots, or lead a new one.
+        let busy: Vec<Rc<Group>> = slots.iter().filter_map(|slot| self.latest.borrow().get(&slot).cloned()).collect();
         let joined = busy.iter().find(|group| group.accepts(&options)).cloned();
         let is_leader = joined.is_none();
-        let group = joined.unwrap_or_else(|| {
-            Rc::new(Group { options, open: RefCell::new(Some(Default::default())), replies: SetOnce::new() })
-        });
-        latest.borrow_mut().extend(slots.iter().map(|slot| (slot, group.clone())));
-        let own = {
-            let mut open = group.open.borrow_mut();
-            let (all, all_slots) = open.as_mut().expect("the group has not started");
-            let start = all.requests.len();
-            all.append(units);
-            all_slots.add(&slots);
-            start..all.requests.len()
-        };
+        let group = joined.unwrap_or_else(|| Rc::new(Group::new(options)));
+        self.latest.borrow_mut().extend(slots.iter().map(|slot| (slot, group.clone())));
+        let reply_range = group.add(units, &slots);
+
         if is_leader {
+            // Other transactions join the group during this wait.
             if let Some(previous) = busy.first() {
                 let _ = router.clock.timeout_at(options.deadline, previous.replies.wait()).await;
             }
             drop(busy);
+
             let (units, slots) = group.open.take().expect("only the leader starts the group");
             let replies = driver.run(units, slots.clone(), options).await;
-            let is_own = |slot: &Slot| latest.borrow().get(slot).is_some_and(|latest| Rc::ptr_eq(latest, &group));
-            for slot in slots.iter().filter(is_own) {
-                latest.borrow_mut().remove(&slot);
-            }
-            if Rc::strong_count(&group) == 1 {
+            self.remove(&group, &slots);
+
+            let is_alone = Rc::strong_count(&group) == 1;
+            if is_alone {
                 return replies;
             }
             let _ = group.replies.set(replies);
         }
+
         let mut out = ReplyBuf::new(options.wire);
-        out.append(group.replies.wait().await, own);
+        out.append(group.replies.wait().await, reply_range);
         out
+    }
+
+    /// Removes a finished group from those of its slots that no later group has.
+    fn remove(&self, group: &Rc<Group>, slots: &SlotSet) {
+        let mut latest = self.latest.borrow_mut();
+        for slot in slots.iter() {
+            if latest.get(&slot).is_some_and(|other| Rc::ptr_eq(other, group)) {
+                latest.remove(&slot);
+            }
+        }
     }
 }

@@ -25,6 +25,7 @@ pub(super) async fn run(
 ) -> Result<(), Abort> {
     let locks = draft.values.locks;
     let cluster = Cluster { router: locks.router, options };
+
     if let ClusterOp::Wait { .. } = op {
         // Nothing has been written yet.
         out.reply(ReplyRef::Int(0));
@@ -33,7 +34,9 @@ pub(super) async fn run(
     } else if op.is_flush() {
         flush(draft, &op, cluster).await?;
         out.reply(ReplyRef::Ok);
-    } else if let Some(query) = KeyQuery::of_read(&op).filter(|_| !draft.log.keys.is_empty()) {
+    } else if let Some(query) = KeyQuery::of_read(&op)
+        && !draft.log.keys.is_empty()
+    {
         list(draft, &op, query, cluster, out).await?;
     } else {
         cluster_wide::run(locks.router, op, options, out).await;
@@ -41,6 +44,7 @@ pub(super) async fn run(
     Ok(())
 }
 
+/// Answers a read after the transaction has written. The coordinators do not have those writes yet.
 async fn list(
     draft: &mut Draft<'_, '_>,
     op: &ClusterOp,
@@ -53,18 +57,25 @@ async fn list(
         let written = keys.extract_if(.., |key| draft.log.keys.contains(key)).collect();
         keys.extend(matching(draft, written, query).await?);
         if cursor == 0 {
+            // The last page also gets the keys that the transaction has created.
             let created = draft.log.keys.iter().filter(|key| draft.values.bases[*key].version.is_none());
             keys.extend(matching(draft, created.cloned().collect(), query).await?);
         }
+
         draft.values.prefetch(&keys).await?;
         cluster_wide::page(cursor, if nothing { &[] } else { &keys }, out);
         return Ok(());
     }
+
     let keys = all_keys(draft, query, cluster).await?;
     match query.action {
         Action::Count => out.reply(ReplyRef::Int(keys.len() as i64)),
         Action::RandomKey if keys.is_empty() => out.reply(ReplyRef::Null),
-        Action::RandomKey => out.reply(ReplyRef::Bulk(split(&keys[draft.rng.random_range(..keys.len())]).1)),
+        Action::RandomKey => {
+            let chosen = draft.rng.random_range(..keys.len());
+            let (_, name) = split(&keys[chosen]);
+            out.reply(ReplyRef::Bulk(name));
+        }
         _ => cluster_wide::array(&keys, out),
     }
     Ok(())
@@ -74,34 +85,45 @@ async fn all_keys(draft: &mut Draft<'_, '_>, query: KeyQuery<'_>, cluster: Clust
     let listed = KeyQuery { action: Action::List, ..query };
     let mut keys = cluster_wide::keys(cluster, listed.encode()).await?;
     keys.retain(|key| !draft.log.keys.contains(key));
-    keys.extend(matching(draft, draft.log.keys.iter().cloned().collect(), listed).await?);
+    let written = draft.log.keys.iter().cloned().collect();
+    keys.extend(matching(draft, written, listed).await?);
     Ok(keys)
 }
 
 /// Returns those of the transaction's own keys that exist and match.
 async fn matching(draft: &mut Draft<'_, '_>, keys: Vec<Bytes>, query: KeyQuery<'_>) -> Result<Vec<Bytes>, Abort> {
-    let mut found = Vec::new();
-    for key in keys.into_iter().filter(|key| split(key).0 == query.database && glob::matches(query.glob, split(key).1))
-    {
+    let mut matched = Vec::new();
+    for key in keys {
+        let (database, name) = split(&key);
+        if database != query.database || !glob::matches(query.glob, name) {
+            continue;
+        }
+
         let mut reply = ReplyBuf::default();
         draft.apply(Op::new(key.clone(), OpKind::Type), &mut reply).await?;
-        let is =
+        // The reply is a status line, such as `+string\r\n`.
+        let has_type =
             |name: &str| reply.slices(0..1).next().is_some_and(|line| line[1..].trim_ascii_end() == name.as_bytes());
-        let matches = if let Action::ListType(name) = query.action { is(name) } else { !is("none") };
+        let matches = if let Action::ListType(name) = query.action { has_type(name) } else { !has_type("none") };
         if matches {
-            found.push(key);
+            matched.push(key);
         }
     }
-    Ok(found)
+    Ok(matched)
 }
 
 /// Deletes the keys one by one, so that the flush is part of the commit.
 async fn flush(draft: &mut Draft<'_, '_>, op: &ClusterOp, cluster: Cluster<'_>) -> Result<(), Abort> {
     let only = if let ClusterOp::Keys { pattern } = op { Some(KeyQuery::decode(pattern).database) } else { None };
-    for database in (0..DATABASES).filter(|database| only.is_none_or(|only| only == *database)) {
+    for database in 0..DATABASES {
+        if only.is_some_and(|only| only != database) {
+            continue;
+        }
+
         let mut keys = all_keys(draft, KeyQuery { database, ..KeyQuery::matching(b"*") }, cluster).await?;
         // A flush spares immutable keys.
         keys.retain(|key| draft.keyspaces.immutable(key).is_none());
+
         draft.locate(&keys).await?;
         for key in keys {
             // Unlike `DEL`, this emits no keyspace event.

@@ -51,7 +51,7 @@ pub(super) struct Observed {
 }
 
 /// The slots and keys that one node is asked for.
-struct Part {
+struct NodeShare {
     peer: PeerIx,
     slots: SlotSet,
     /// Indexes of keys.
@@ -106,6 +106,7 @@ impl<'a> Locks<'a> {
         if self.router.awaits_join() {
             return Err(NOT_JOINED.into());
         }
+
         let gives_up_at = no_response_deadline(self.router, self.options.deadline);
         let mut backoff = Backoff::until_deadline(|_| RETRY_DELAY);
         loop {
@@ -115,6 +116,7 @@ impl<'a> Locks<'a> {
                 Err(Abort::Restart) => return Err(self.refuse(Counter::NoQuorum, NO_QUORUM_BEFORE)),
                 Err(abort) => return Err(abort),
             }
+
             self.release_all();
             backoff.wait().await;
         }
@@ -122,58 +124,69 @@ impl<'a> Locks<'a> {
 
     /// Locks further keys. Waiting out of order could deadlock, so a conflict restarts the transaction.
     pub(super) async fn extend(&self, keys: Vec<Bytes>) -> Result<Vec<(Bytes, Observed)>, Abort> {
-        let observed = self.lock(&keys.iter().map(|key| Slot::of(key)).collect(), &keys, false).await?;
+        let slots = keys.iter().map(|key| Slot::of(key)).collect();
+        let observed = self.lock(&slots, &keys, false).await?;
         Ok(keys.into_iter().zip(observed).collect())
     }
 
+    /// Locks the slots on every reachable replica, and returns what the replicas have of each key.
     async fn lock(&self, slots: &SlotSet, keys: &[Bytes], waits: bool) -> Result<Vec<Observed>, Abort> {
         let view = self.router.view.load_full();
-        let parts = split(&view, slots, keys);
-        let lock = async |part: &Part, waits| self.lock_part(part, keys, waits).await;
-        let locked = lock_in_order(&parts, waits, lock, |part| self.release(part.peer));
+        let shares = split(&view, slots, keys);
+        let lock = async |share: &NodeShare, waits| self.lock_node(share, keys, waits).await;
+        let locked = lock_in_order(&shares, waits, lock, |share| self.release(share.peer));
         let locked = self.router.clock.timeout_at(self.options.deadline, locked);
-        let outcomes =
-            locked.await.map_err(|_| self.refuse(Counter::Timeout, WAITED_TOO_LONG))?.ok_or(Abort::Restart)?;
+        let outcomes = match locked.await {
+            Ok(Some(outcomes)) => outcomes,
+            Ok(None) => return Err(Abort::Restart),
+            Err(_) => return Err(self.refuse(Counter::Timeout, WAITED_TOO_LONG)),
+        };
+
         let mut observed: Vec<Observed> = keys.iter().map(|_| Observed::default()).collect();
-        let mut granted = Vec::with_capacity(parts.len());
-        for (part, outcome) in parts.iter().zip(outcomes) {
+        let mut granted = Vec::with_capacity(shares.len());
+        for (share, outcome) in shares.iter().zip(outcomes) {
             let (grant, copies) = match outcome {
                 Outcome::Granted(grant, copies) => (grant, copies),
                 Outcome::Unreachable => continue,
                 Outcome::Refused(error) => return Err(self.refuse(Counter::Busy, error)),
             };
-            granted.push(part.peer);
+            granted.push(share.peer);
+
             let mut copies = copies.into_iter();
-            for (n, state) in part.keys.iter().zip(grant.keys) {
-                let key = &mut observed[*n];
+            for (index, state) in share.keys.iter().zip(grant.keys) {
+                let key = &mut observed[*index];
                 key.latest = key.latest.max(state.latest);
                 key.has_value_somewhere |= state.is_live;
-                if self.router.coordinator(view.route(Partition::of(&keys[*n]))) == Some(part.peer) {
+                if self.router.coordinator(view.route(Partition::of(&keys[*index]))) == Some(share.peer) {
                     key.at_coordinator = Some(state);
                 }
-                if part.peer == view.me {
+                if share.peer == view.me {
                     key.is_replicated_here = true;
                     key.local_copy = copies.next().flatten();
                 }
             }
         }
+
         self.check_coverage(&view, slots, &granted)?;
         self.slots.borrow_mut().add(slots);
         Ok(observed)
     }
 
     /// Returns `None` if another transaction has one of the slots.
-    async fn lock_part(&self, part: &Part, keys: &[Bytes], waits: bool) -> Option<Outcome> {
+    async fn lock_node(&self, share: &NodeShare, keys: &[Bytes], waits: bool) -> Option<Outcome> {
         let router = self.router;
-        let peer = part.peer;
-        let keys = part.keys.iter().map(|n| keys[*n].clone()).collect();
-        let request = Acquire { holder: self.holder, mode: self.mode, slots: part.slots.clone(), keys, waits };
-        self.nodes.borrow_mut().entry(peer).or_default().slots.add(&part.slots);
+        let peer = share.peer;
+        let keys = share.keys.iter().map(|index| keys[*index].clone()).collect();
+        let request = Acquire { holder: self.holder, mode: self.mode, slots: share.slots.clone(), keys, waits };
+        // Record the slots before asking, so that they are released even if this future is dropped.
+        self.nodes.borrow_mut().entry(peer).or_default().slots.add(&share.slots);
+
         let outcome = if peer == router.me {
-            let locked = router.local.lock(&request, true).await;
-            locked
-                .map(|(grant, copies)| Outcome::Granted(grant, copies))
-                .or(waits.then_some(Outcome::Refused(STOPPING)))
+            match router.local.lock(&request, true).await {
+                Some((grant, copies)) => Some(Outcome::Granted(grant, copies)),
+                None if waits => Some(Outcome::Refused(STOPPING)),
+                None => None,
+            }
         } else {
             match self.call::<Option<Grant>>(peer, &LockRequest::Acquire(request)).await {
                 Ok(grant) => grant.map(|grant| Outcome::Granted(grant, Vec::new())),
@@ -181,15 +194,9 @@ impl<'a> Locks<'a> {
                 Err(_) => Some(Outcome::Unreachable),
             }
         };
+
         match &outcome {
-            Some(Outcome::Granted(grant, _)) => {
-                let mut nodes = self.nodes.borrow_mut();
-                let capacities = &mut nodes.entry(peer).or_default().capacities;
-                capacities.resize(grant.capacities.len(), None);
-                for (known, capacity) in capacities.iter_mut().zip(&grant.capacities) {
-                    *known = capacity.or(*known);
-                }
-            }
+            Some(Outcome::Granted(grant, _)) => self.record_capacities(peer, grant),
             Some(Outcome::Unreachable) => {
                 router.avoid(peer);
                 let had_granted = self.nodes.borrow().get(&peer).is_some_and(|held| !held.capacities.is_empty());
@@ -199,15 +206,28 @@ impl<'a> Locks<'a> {
                     return None;
                 }
             }
-            // The node has released its part.
-            None if self.slots.borrow().is_empty() => drop(self.nodes.borrow_mut().remove(&peer)),
+            // The node has released its share.
+            None if self.slots.borrow().is_empty() => {
+                self.nodes.borrow_mut().remove(&peer);
+            }
             None | Some(Outcome::Refused(_)) => {}
         }
         outcome
     }
 
+    /// Updates the capacities of a node's shards. A shard that the grant omits keeps its earlier capacity.
+    fn record_capacities(&self, peer: PeerIx, grant: &Grant) {
+        let mut nodes = self.nodes.borrow_mut();
+        let capacities = &mut nodes.entry(peer).or_default().capacities;
+        capacities.resize(grant.capacities.len(), None);
+        for (known, capacity) in capacities.iter_mut().zip(&grant.capacities) {
+            *known = capacity.or(*known);
+        }
+    }
+
     async fn call<T: serde::de::DeserializeOwned>(&self, peer: PeerIx, request: &LockRequest) -> Result<T, LinkError> {
-        match frame::decode_answer(&self.router.call(peer, Call::lock(request)).await?) {
+        let payload = self.router.call(peer, Call::lock(request)).await?;
+        match frame::decode_answer(&payload) {
             Some(Answer::Reply(bytes)) => decode_payload(bytes).map_err(|_| LinkError::Unreachable),
             Some(Answer::Failed(_)) => Err(LinkError::Busy),
             _ => Err(LinkError::Unreachable),
@@ -217,13 +237,18 @@ impl<'a> Locks<'a> {
     /// Fails unless each partition is locked on a coordinator, and on as many replicas as the level requires. Any two
     /// transactions at `quorum` therefore share a replica. Asks for a restart if more replicas should be reachable.
     fn check_coverage(&self, view: &View, slots: &SlotSet, granted: &[PeerIx]) -> Result<(), Abort> {
+        // A flush deletes what it can reach, and reports the rest.
+        if self.mode == LockMode::Flush {
+            return Ok(());
+        }
+
         let is_met = |route: &Route, counts: &dyn Fn(&PeerIx) -> bool| {
             let has_quorums = || route.required(self.options.level).is_met_by(counts);
             route.serving.iter().any(counts) && (self.options.level == Level::One || has_quorums())
         };
-        // A flush deletes what it can reach, and reports the rest.
-        let slots = slots.iter().take_while(|_| self.mode != LockMode::Flush);
-        for partition in slots.map(Slot::partition).collect::<PartitionSet>().iter() {
+
+        let partitions: PartitionSet = slots.iter().map(Slot::partition).collect();
+        for partition in partitions.iter() {
             let route = view.route(partition);
             if !is_met(route, &|peer| granted.contains(peer)) {
                 let may_be_met = is_met(route, &|peer| view.may_answer(*peer));
@@ -245,25 +270,32 @@ impl<'a> Locks<'a> {
     ) -> Result<(), Abort> {
         let view = self.router.view.load();
         let nodes = self.nodes.borrow();
+
+        // If every store has room for all the writes, there is no need to route them.
         let worst = writes.clone().fold(Growth::default(), |growth, (_, bytes)| growth.with(bytes.max(0), true));
         let mut capacities = nodes.values().flat_map(|held| held.capacities.iter().flatten());
         if capacities.all(|capacity| !capacity.has_failed_disk && capacity.fits(worst)) {
             return Ok(());
         }
+
         let mut growths: VecMap<PeerIx, (Capacity, Growth)> = VecMap::new();
         for (key, bytes) in writes {
             let partition = Partition::of(key);
             let Some(peer) = self.router.coordinator(view.route(partition)) else { continue };
-            let of_shard =
-                |Held { capacities, .. }: &Held| capacities[partition.index().checked_rem(capacities.len())?];
+            let of_shard = |held: &Held| {
+                let shard = partition.index().checked_rem(held.capacities.len())?;
+                held.capacities[shard]
+            };
             let Some(capacity) = nodes.get(&peer).and_then(of_shard) else { continue };
             let (_, growth) = growths.entry(peer).or_insert((capacity, Growth::default()));
             *growth = growth.with(bytes, view.keyspaces.protects(key));
         }
+
         for (capacity, growth) in growths.into_values() {
             if capacity.has_failed_disk {
                 return Err(Abort::Failed(READ_ONLY.into()));
-            } else if !capacity.fits(growth) {
+            }
+            if !capacity.fits(growth) {
                 return Err(if capacity.has_full_disk { Abort::Failed(DISK_FULL.into()) } else { Abort::OutOfMemory });
             }
         }
@@ -299,13 +331,16 @@ impl<'a> Locks<'a> {
             let renewals = self.renewals();
             let renewed = join_all(renewals.iter().map(|(peer, request)| self.call::<bool>(*peer, request)));
             let renewed = self.router.clock.timeout_at(self.commit_options().deadline, renewed).await;
-            if !renewed.is_ok_and(|nodes| nodes.iter().all(|is_held| *is_held == Ok(true))) {
+            let are_all_held = renewed.is_ok_and(|nodes| nodes.iter().all(|is_held| *is_held == Ok(true)));
+            if !are_all_held {
                 return Err(Abort::Restart);
             }
         }
+
         if self.router.was_frozen(&RequestOptions { holder: None, ..self.options }) {
             return Err(FROZEN.into());
         }
+
         // A process can freeze anywhere, but a simulated one only while it waits.
         #[cfg(any(test, feature = "sim"))]
         if self.router.clock.is_simulated() {
@@ -341,22 +376,25 @@ impl Drop for Locks<'_> {
 }
 
 /// Assigns slots and keys to their replicas, in the order of node IDs.
-fn split(view: &View, slots: &SlotSet, keys: &[Bytes]) -> Vec<Part> {
+fn split(view: &View, slots: &SlotSet, keys: &[Bytes]) -> Vec<NodeShare> {
     let mut nodes: VecMap<PeerIx, (Vec<Slot>, Vec<usize>)> = VecMap::new();
     let skipped = usize::from(injected_bug!(ExtraBug::SkippedLock) && slots.len() > 1);
     for slot in slots.iter().take(slots.len() - skipped) {
         for peer in view.route(slot.partition()).replicas() {
-            nodes.entry(peer).or_default().0.push(slot);
+            let (node_slots, _) = nodes.entry(peer).or_default();
+            node_slots.push(slot);
         }
     }
-    for (n, key) in keys.iter().enumerate() {
+    for (index, key) in keys.iter().enumerate() {
         for peer in view.route(Partition::of(key)).replicas() {
-            nodes.entry(peer).or_default().1.push(n);
+            let (_, node_keys) = nodes.entry(peer).or_default();
+            node_keys.push(index);
         }
     }
+
     let reachable = nodes.into_iter().filter(|(peer, _)| view.may_answer(*peer));
-    let mut parts: Vec<Part> =
-        reachable.map(|(peer, (slots, keys))| Part { peer, slots: slots.into(), keys }).collect();
-    parts.sort_by_key(|part| view.peer(part.peer).map(|peer| &peer.member.id));
-    parts
+    let mut shares: Vec<NodeShare> =
+        reachable.map(|(peer, (slots, keys))| NodeShare { peer, slots: slots.into(), keys }).collect();
+    shares.sort_by_key(|share| view.peer(share.peer).map(|peer| &peer.member.id));
+    shares
 }

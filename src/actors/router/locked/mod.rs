@@ -62,8 +62,10 @@ impl Transactions {
         let attempt = async {
             locks.acquire(&slots, Vec::new()).await?;
             let replies = read(locks.options.holder).await;
-            locks.confirm().await.map(|()| replies)
+            locks.confirm().await?;
+            Ok(replies)
         };
+
         locks.renewed_during(attempt).await.map_err(|abort| match abort {
             Abort::Failed(error) => error,
             _ => Kind::NoQuorum.not_applied("a replica failed during the read").to_string().into(),

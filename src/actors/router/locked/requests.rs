@@ -20,22 +20,28 @@ use crate::protocol::resp::encode::ReplyBuf;
 /// The time after which a pipeline commits its finished commands and releases its locks.
 const COMMIT_AFTER: Duration = Duration::from_millis(100);
 
+/// Returns the replies of the units that have run. The others did not start within [`COMMIT_AFTER`].
 pub(super) async fn run_units(draft: &mut Draft<'_, '_>, units: &Units) -> Result<ReplyBuf, Abort> {
     let locks = draft.values.locks;
     let mut out = ReplyBuf::new(locks.options.wire);
     let mut has_script = false;
     let started = locks.router.clock.monotonic();
     let mut sources = Sources::default();
+
     for (unit, range) in units.ranges().enumerate() {
-        let monotonic;
-        ((monotonic, draft.now), draft.unit) = (locks.router.clock.both(), unit);
+        let (monotonic, unix_ms) = locks.router.clock.both();
+        draft.now = unix_ms;
+        draft.unit = unit;
         if monotonic >= locks.router.clock.extend(locks.options.deadline) {
             return Err(TOO_LATE.into());
-        } else if unit > 0 && monotonic >= started + COMMIT_AFTER {
+        }
+        if unit > 0 && monotonic >= started + COMMIT_AFTER {
             break;
         }
+
         for request in &units.requests[range] {
             match request {
+                // The conditions were checked before the draft began.
                 _ if as_condition(request).is_some() => out.reply(ReplyRef::Int(1)),
                 Request::One(op) if is_script(op) => {
                     has_script = true;
@@ -50,10 +56,11 @@ pub(super) async fn run_units(draft: &mut Draft<'_, '_>, units: &Units) -> Resul
             }
         }
     }
+
     // No lock protects a strong key, so a script's writes must not depend on one.
     let is_strong = |key: &Bytes| draft.keyspaces.group_of(key).is_some();
-    if has_script && !draft.log.keys.is_empty() && draft.keyspaces.has_strong() && draft.locations.keys().any(is_strong)
-    {
+    let has_writes = !draft.log.keys.is_empty();
+    if has_script && has_writes && draft.keyspaces.has_strong() && draft.locations.keys().any(is_strong) {
         return Err(ErrorText::from(draft.keyspaces.cross_slot(draft.locations.keys())).into());
     }
     Ok(out)
@@ -61,7 +68,10 @@ pub(super) async fn run_units(draft: &mut Draft<'_, '_>, units: &Units) -> Resul
 
 /// Returns true for a new blocking pop that would take an element from a client that arrived earlier.
 fn must_queue(draft: &Draft<'_, '_>, op: &Op) -> bool {
-    let is_reserved =
-        |key: &[u8]| draft.values.bases.get(key).and_then(|base| base.version.map(|_| base.state.is_reserved));
+    let is_reserved = |key: &[u8]| {
+        let base = draft.values.bases.get(key)?;
+        let exists = base.version.is_some();
+        exists.then_some(base.state.is_reserved)
+    };
     find_in_popped_keys(op, is_reserved) == Some(true)
 }

@@ -3,6 +3,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use corosensei::stack::DefaultStack;
@@ -44,6 +45,8 @@ enum Suspension {
 
 /// The buffer of a request, or `None` if the script must stop.
 type Resumption = Option<ReplyBuf>;
+/// A running script, which returns its encoded reply.
+type Interpreter = Coroutine<Resumption, Suspension, Result<Vec<u8>, Failure>>;
 
 struct SuspendingHost<'a> {
     yielder: &'a Yielder<Resumption, Suspension>,
@@ -78,7 +81,8 @@ impl Host for SuspendingHost<'_> {
                 return Ok(());
             }
             Called::Publish { message, bytes, receivers } => {
-                self.suspend(Suspension::Publish(message, bytes)).map(|_| Value::Int(receivers))?
+                self.suspend(Suspension::Publish(message, bytes))?;
+                Value::Int(receivers)
             }
             // As in Redis, the time stands still during a script.
             Called::Time => time_reply(*self.time_us.get_or_insert(self.clock.wall_us())),
@@ -93,7 +97,10 @@ impl Host for SuspendingHost<'_> {
 
     fn check_time(&mut self) -> Result<(), ErrorText> {
         self.checks = (self.checks + 1) % CHECKS_PER_SUSPENSION;
-        if self.checks == 0 { self.suspend(Suspension::Check).map(drop) } else { Ok(()) }
+        if self.checks == 0 {
+            self.suspend(Suspension::Check)?;
+        }
+        Ok(())
     }
 
     fn now_us(&self) -> u64 {
@@ -111,49 +118,68 @@ async fn measure_wait<T>(clock: Clock, waited: &mut Duration, work: impl Future<
     let mut since = None;
     let poll = poll_fn(|cx| {
         let poll = work.as_mut().poll(cx);
-        if poll.is_pending() {
-            since.get_or_insert_with(|| clock.monotonic());
+        if poll.is_pending() && since.is_none() {
+            since = Some(clock.monotonic());
         }
         poll
     });
+
     let output = poll.await;
-    *waited += since.map_or(Duration::ZERO, |since| clock.monotonic() - since);
+    if let Some(since) = since {
+        *waited += clock.monotonic() - since;
+    }
     output
+}
+
+/// Prepares a script on the draft's stack. It starts when it is first resumed.
+fn new_interpreter(
+    draft: &mut Draft<'_, '_>,
+    op: &Op,
+    wire: Wire,
+    control: Arc<ScriptControl>,
+) -> Result<Interpreter, ErrorText> {
+    let stack = draft.stack.take().map_or_else(|| DefaultStack::new(STACK_BYTES), Ok);
+    let stack = stack.map_err(|error| ErrorText::from(format!("BUSY cannot allocate a script's stack: {error}")))?;
+
+    let router = draft.values.locks.router;
+    let context = Context { now: draft.now, value_bytes_max: router.value_bytes_max.get() };
+    let op = op.clone();
+    let clock = router.clock;
+    let rng = SmallRng::seed_from_u64(draft.rng.random());
+
+    Ok(Coroutine::with_stack(stack, move |yielder, _: Resumption| {
+        let call = Call::decode(&op).ok_or_else(|| Failure::Raised("ERR malformed operation".into()))?;
+        let calls = Calls::new(&op, &call, context);
+        let replies = ReplyBuf::default();
+        let mut host =
+            SuspendingHost { yielder, calls, control: &control, clock, rng, replies, time_us: None, checks: 0 };
+
+        let mut reply = Vec::new();
+        let result = script::execute(&call, Some(&mut host), wire, &mut reply);
+
+        host.calls.report_counts(&control);
+        if let Some(message) = host.calls.monitor_message() {
+            yielder.suspend(Suspension::Publish(message, 0));
+        }
+        result.map(|()| reply)
+    }))
 }
 
 /// Runs a script and appends its reply. A script that exceeds a limit aborts the transaction.
 pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) -> Result<(), Abort> {
     let router = draft.values.locks.router;
-    let deadline = draft.values.locks.options.deadline;
-    let stack = draft.stack.take().map_or_else(|| DefaultStack::new(STACK_BYTES), Ok);
-    let stack = stack.map_err(|error| ErrorText::from(format!("BUSY cannot allocate a script's stack: {error}")))?;
-    let context = Context { now: draft.now, value_bytes_max: router.value_bytes_max.get() };
-    let owned = op.clone();
     let clock = router.clock;
-    let wire = out.wire();
-    let rng = SmallRng::seed_from_u64(draft.rng.random());
+    let deadline = draft.values.locks.options.deadline;
     let control = router.groups.get().map(|client| client.groups.settings.scripts.clone()).unwrap_or_default();
-    let shared = control.clone();
-    let interpreter = Coroutine::with_stack(stack, move |yielder, _: Resumption| {
-        let call = Call::decode(&owned).ok_or_else(|| Failure::Raised("ERR malformed operation".into()))?;
-        let calls = Calls::new(&owned, &call, context);
-        let replies = ReplyBuf::default();
-        let mut reply = Vec::new();
-        let mut host =
-            SuspendingHost { yielder, calls, control: &shared, clock, rng, replies, time_us: None, checks: 0 };
-        let result = script::execute(&call, Some(&mut host), wire, &mut reply);
-        host.calls.report_counts(&shared);
-        if let Some(message) = host.calls.monitor_message() {
-            yielder.suspend(Suspension::Publish(message, 0));
-        }
-        result.map(|()| reply)
-    });
+
+    let interpreter = new_interpreter(draft, op, out.wire(), control.clone())?;
     let mut interpreter = scopeguard::guard(interpreter, |mut interpreter| {
         // A node that stops drops this future. Dropping a suspended coroutine unwinds it, which Lua does not allow.
         while !interpreter.done() {
             interpreter.resume(None);
         }
     });
+
     let mut resumption = None;
     let mut abort = None;
     let effect_bytes_max = draft.log.bytes + ATOMIC_BATCH_BYTES_MAX;
@@ -161,14 +187,14 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
     let mut waited = Duration::ZERO;
     let mut timer = Timer::default();
     let mut slice_ends = started + TIME_SLICE;
+
     let result = loop {
         let step = match interpreter.resume(resumption) {
             CoroutineResult::Return(result) => break result,
             CoroutineResult::Yield(_) if abort.is_some() => Ok(None),
             CoroutineResult::Yield(Suspension::Request(request, mut replies)) => {
-                measure_wait(clock, &mut waited, command::run(draft, request, &mut replies))
-                    .await
-                    .map(|()| Some(replies))
+                let result = measure_wait(clock, &mut waited, command::run(draft, request, &mut replies)).await;
+                result.map(|()| Some(replies))
             }
             CoroutineResult::Yield(Suspension::Publish(message, bytes)) => {
                 draft.log.bytes += bytes;
@@ -182,7 +208,9 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
                     tokio::task::yield_now().await;
                     slice_ends = clock.monotonic() + TIME_SLICE;
                 }
-                match timer.check(&control, op, (now - started).saturating_sub(waited)) {
+
+                let run_time = (now - started).saturating_sub(waited);
+                match timer.check(&control, op, run_time) {
                     Err(reason) => Err(Abort::Stopped { unit: draft.unit, reason }),
                     Ok(()) if now >= clock.extend(deadline) => Err(TOO_LATE.into()),
                     Ok(()) => Ok(Some(ReplyBuf::default())),
@@ -190,11 +218,17 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
             }
         };
         let step = if draft.log.bytes > effect_bytes_max { Err(ErrorText::from(MEMORY_LIMIT).into()) } else { step };
-        resumption = step.unwrap_or_else(|reason| {
-            abort.get_or_insert(reason);
-            None
-        });
+
+        // After an abort, the interpreter is resumed with `None` until it returns. The first reason counts.
+        resumption = match step {
+            Ok(resumption) => resumption,
+            Err(reason) => {
+                abort.get_or_insert(reason);
+                None
+            }
+        };
     };
+
     draft.stack = Some(scopeguard::ScopeGuard::into_inner(interpreter).into_stack());
     match (abort, result) {
         (Some(abort), _) => return Err(abort),

@@ -79,14 +79,20 @@ fn is_plain(view: &View, key: &[u8]) -> bool {
 
 impl<'a> Values<'a> {
     pub(super) fn new(locks: &'a Locks<'a>) -> Self {
-        let (bases, speculated, prefetched) = Default::default();
-        Self { locks, bases, speculated, may_speculate: true, prefetched }
+        Self {
+            locks,
+            bases: KeyMap::default(),
+            speculated: Vec::new(),
+            may_speculate: true,
+            prefetched: KeyMap::default(),
+        }
     }
 
     /// Copies keys that a script will probably use next, which saves a round trip to the store for each.
     pub(super) async fn prefetch(&mut self, keys: &[Bytes]) -> Result<(), Abort> {
         let keys = &keys[..keys.len().min(PREFETCHED_KEYS_MAX)];
-        self.prefetched = keys.iter().cloned().zip(self.copy_local(keys).await?).collect();
+        let copies = self.copy_local(keys).await?;
+        self.prefetched = keys.iter().cloned().zip(copies).collect();
         Ok(())
     }
 
@@ -120,32 +126,54 @@ impl<'a> Values<'a> {
         let router = self.locks.router;
         let options = self.locks.options;
         let view = router.view.load_full();
+        // Record the keys before anything can fail, so that a restart locks them from the beginning.
         self.bases.extend(keys.iter().map(|key| (key.clone(), Base::default())));
-        let levels = keys.iter().filter(|_| !options.names_level).filter_map(|key| view.keyspaces.level_of(key));
-        if let Some(level) = levels.filter(|level| *level as u8 > options.level as u8).max_by_key(|level| *level as u8)
-        {
-            return Err(Abort::NeedsLevel(level));
+
+        if !options.names_level {
+            let highest = keys.iter().filter_map(|key| view.keyspaces.level_of(key)).max_by_key(|level| *level as u8);
+            if let Some(level) = highest
+                && level as u8 > options.level as u8
+            {
+                return Err(Abort::NeedsLevel(level));
+            }
         }
+
         let (strong, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| view.keyspaces.group_of(key).is_some());
         self.read(strong).await?;
+
         // Locking these keys together at the end takes one round trip instead of one per key.
         let is_here = |key: &Bytes| view.route(Partition::of(key)).holders.contains(&view.me) && is_plain(&view, key);
         let speculates = self.may_speculate && (view.is_replicated() || self.bases.len() > LOCKED_ONE_BY_ONE_MAX);
-        let (local, mut others): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| speculates && is_here(key));
-        let copies = match local.iter().map(|key| self.prefetched.swap_remove(key)).collect() {
+        let (local, mut to_lock): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| speculates && is_here(key));
+
+        let copies = match self.take_prefetched(&local) {
             Some(copies) => copies,
             None => self.copy_local(&local).await?,
         };
         for (key, (state, copy)) in local.iter().zip(copies) {
             let base = Base { version: state.version(), copy, ..Base::default() };
-            let list = if base.is_remote() { &mut others } else { &mut self.speculated };
-            list.push(key.clone());
+            if base.is_remote() {
+                to_lock.push(key.clone());
+            } else {
+                self.speculated.push(key.clone());
+            }
             self.bases.insert(key.clone(), base);
         }
-        if others.is_empty() {
+
+        if to_lock.is_empty() {
             return Ok(());
         }
-        self.learn(self.locks.extend(others).await?).await
+        let observed = self.locks.extend(to_lock).await?;
+        self.learn(observed).await
+    }
+
+    /// Removes and returns the prefetched copies of the keys. Returns `None` at the first key that has none.
+    fn take_prefetched(&mut self, keys: &[Bytes]) -> Option<Vec<(KeyState, Option<ValueCopy>)>> {
+        let mut copies = Vec::new();
+        for key in keys {
+            copies.push(self.prefetched.swap_remove(key)?);
+        }
+        Some(copies)
     }
 
     /// Locks the keys that were read without a lock. Returns true if they had their current values.
@@ -154,54 +182,65 @@ impl<'a> Values<'a> {
         if keys.is_empty() {
             return Ok(true);
         }
-        let used: Vec<_> = keys.iter().map(|key| self.bases[key].version).collect();
-        self.learn(self.locks.extend(keys.clone()).await?).await?;
-        Ok(keys.iter().map(|key| self.bases[key].version).eq(used))
+
+        let used_versions: Vec<_> = keys.iter().map(|key| self.bases[key].version).collect();
+        let observed = self.locks.extend(keys.clone()).await?;
+        self.learn(observed).await?;
+        Ok(keys.iter().map(|key| self.bases[key].version).eq(used_versions))
     }
 
     /// Sets the bases of locked keys.
     pub(super) async fn learn(&mut self, observed: Vec<(Bytes, Observed)>) -> Result<(), Abort> {
         let view = self.locks.router.view.load_full();
         let needs_no_quorum = self.locks.options.level == Level::One || view.is_standalone();
+
         let mut unsure = Vec::new();
         let mut replicated_here = Vec::new();
-        let mut all = Vec::new();
-        for (key, seen) in observed {
+        let mut keys = Vec::new();
+        for (key, replicas) in observed {
+            let state = replicas.at_coordinator.unwrap_or_default();
             // If another replica knows more, an ordinary read applies the rules for failovers and evicted keys.
-            let is_current =
-                |state: &KeyState| !seen.has_value_somewhere || state.is_live && state.latest == seen.latest;
-            let state = seen.at_coordinator.unwrap_or_default();
-            let is_known = seen.at_coordinator.is_some() && is_current(&state) && !state.must_be_read;
+            let is_current = !replicas.has_value_somewhere || (state.is_live && state.latest == replicas.latest);
+            let is_known = replicas.at_coordinator.is_some() && is_current && !state.must_be_read;
             if !(needs_no_quorum && is_plain(&view, &key) && is_known) {
                 unsure.push(key.clone());
             }
-            let base = Base { version: state.version(), copy: seen.local_copy, bytes: None, state };
-            if seen.is_replicated_here {
+
+            let base = Base { version: state.version(), copy: replicas.local_copy, bytes: None, state };
+            if replicas.is_replicated_here {
                 replicated_here.push(key.clone());
             }
-            all.push(key.clone());
+            keys.push(key.clone());
             self.bases.insert(key, base);
         }
+
         self.read(unsure).await?;
         self.catch_up(replicated_here).await?;
-        all.retain(|key| self.bases[key].is_remote() && self.bases[key].bytes.is_none());
-        self.read(all).await
+
+        // Ask the coordinators for the values that are still missing, unless they have been asked already.
+        keys.retain(|key| self.bases[key].is_remote() && self.bases[key].bytes.is_none());
+        self.read(keys).await
     }
 
     /// Copies the values that were still on their way to this node's replica.
     async fn catch_up(&mut self, mut keys: Vec<Bytes>) -> Result<(), Abort> {
         let router = self.locks.router;
+        // The second pass first waits for the coordinators to deliver their writes.
         for waits in [false, true] {
             keys.retain(|key| self.bases[key].is_remote());
             if keys.is_empty() {
                 break;
-            } else if waits {
+            }
+
+            if waits {
                 let view = router.view.load_full();
                 let coordinators = keys.iter().filter_map(|key| router.coordinator(view.route(Partition::of(key))));
                 let peers: BTreeSet<_> = coordinators.filter(|peer| *peer != view.me).collect();
                 join_all(peers.into_iter().map(|peer| freshness::delivered(router, &view, peer))).await;
             }
-            for (key, (_, copy)) in keys.iter().zip(self.copy_local(&keys).await?) {
+
+            let copies = self.copy_local(&keys).await?;
+            for (key, (_, copy)) in keys.iter().zip(copies) {
                 self.bases.entry(key.clone()).or_default().copy = copy;
             }
         }
@@ -219,17 +258,19 @@ impl<'a> Values<'a> {
         if keys.is_empty() {
             return Ok(());
         }
+
         let keyspaces = self.locks.router.view.load().keyspaces.clone();
         let takes_leases = self.locks.options.level != Level::One && self.locks.mode == LockMode::Write;
         let read = |key: &Bytes| {
             let ending = Ending::Read { key: key.clone(), now: None, bytes_max: SMALL_VALUE_BYTES };
-            Replay { bases: BTreeMap::new(), writes: Vec::new(), ending }
-                .to_op(takes_leases && keyspaces.group_of(key).is_none())
+            let takes_lease = takes_leases && keyspaces.group_of(key).is_none();
+            Replay { bases: BTreeMap::new(), writes: Vec::new(), ending }.to_op(takes_lease)
         };
         let replies = self.send(keys.iter().map(read).collect(), Wire::Resp2).await?;
         ErrorText::check(&replies)?;
-        for (n, key) in keys.into_iter().enumerate() {
-            let (version, bytes, copy) = found(&key, &replies, n)?;
+
+        for (index, key) in keys.into_iter().enumerate() {
+            let ReadValue { version, bytes, copy } = ReadValue::decode(&key, &replies, index)?;
             let base = self.bases.entry(key).or_default();
             base.version = version;
             base.bytes = Some(bytes);
@@ -241,7 +282,8 @@ impl<'a> Values<'a> {
     /// Executes operations that change nothing. Fails if one could not be executed.
     pub(super) async fn send(&self, ops: Vec<Op>, wire: Wire) -> Result<ReplyBuf, Abort> {
         let replies = direct::send_all(self.locks.router, ops, RequestOptions { wire, ..self.locks.options }).await;
-        match (0..replies.replies()).filter_map(|n| replies.error(n)).find(|error| error.kind.is_transient()) {
+        let mut errors = (0..replies.replies()).filter_map(|index| replies.error(index));
+        match errors.find(|error| error.kind.is_transient()) {
             Some(error) if error.reason == Reason::LockExpired => Err(Abort::Restart),
             Some(error) => Err(RequestError { outcome: error.outcome.map(|_| Applied::No), ..error }.into()),
             None => Ok(replies),
@@ -249,13 +291,23 @@ impl<'a> Values<'a> {
     }
 }
 
-/// Decodes the version, size and value in the reply to an [`Ending::Read`].
-pub(super) fn found(
-    key: &[u8],
-    replies: &ReplyBuf,
-    n: usize,
-) -> Result<(Option<Version>, usize, Option<ValueCopy>), Abort> {
-    let Some(reply) = bulk(replies, n) else { return Ok((None, 0, None)) };
-    let Found { version, bytes, entry } = decode(&reply).ok_or(MALFORMED)?;
-    Ok((Some(version), bytes, entry.map(|entry| ValueCopy::from_entry(key, entry).ok_or(MALFORMED)).transpose()?))
+/// The reply to an [`Ending::Read`].
+pub(super) struct ReadValue {
+    /// `None` if the key is absent.
+    pub(super) version: Option<Version>,
+    pub(super) bytes: usize,
+    /// `None` if the key is absent, or its value is too large to be sent.
+    pub(super) copy: Option<ValueCopy>,
+}
+
+impl ReadValue {
+    pub(super) fn decode(key: &[u8], replies: &ReplyBuf, index: usize) -> Result<Self, Abort> {
+        let Some(reply) = bulk(replies, index) else { return Ok(Self { version: None, bytes: 0, copy: None }) };
+        let Found { version, bytes, entry } = decode(&reply).ok_or(MALFORMED)?;
+        let copy = match entry {
+            Some(entry) => Some(ValueCopy::from_entry(key, entry).ok_or(MALFORMED)?),
+            None => None,
+        };
+        Ok(Self { version: Some(version), bytes, copy })
+    }
 }

@@ -49,13 +49,16 @@ impl Executor<'_> {
     /// Like [`Self::send`], but fails if any operation does.
     pub(super) async fn try_send(&mut self, ops: Vec<Op>) -> Result<ReplyBuf, ErrorText> {
         let replies = self.send(ops).await;
-        ErrorText::check(&replies).map(|()| replies)
+        ErrorText::check(&replies)?;
+        Ok(replies)
     }
 
-    /// Returns true if the keys of all `ops` exist, or if none does, as `exist` requires.
-    pub(super) async fn check_keys(&mut self, ops: &[Op], exist: bool) -> Result<bool, ErrorText> {
+    /// Returns true if the keys of all `ops` exist, or if none does, as `must_exist` requires.
+    pub(super) async fn check_keys(&mut self, ops: &[Op], must_exist: bool) -> Result<bool, ErrorText> {
         let checks = ops.iter().map(|op| Op::new(op.key.clone(), OpKind::Absent { skip: 0 }));
         let absent = self.try_send(checks.collect()).await?;
-        Ok((0..ops.len()).all(|n| absent.kind(n) != Some(ReplyKind::Int(exist.into()))))
+        // Each check replies 1 for an absent key, and 0 for one that exists.
+        let violation = ReplyKind::Int(must_exist.into());
+        Ok((0..ops.len()).all(|index| absent.kind(index) != Some(violation)))
     }
 }

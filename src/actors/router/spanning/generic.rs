@@ -46,51 +46,67 @@ pub(super) async fn run(executor: &mut Executor<'_>, op: &Op, out: &mut ReplyBuf
         args.remove(0);
         (command, _) = dispatch::find(&args)?;
     }
+
     let (database, first_key) = database::split(&op.key);
     let keys: Vec<&[u8]> = std::iter::once(first_key).chain(generic::other_keys(&op.value)).collect();
     for key in &keys {
         generic::check_key(key)?;
     }
+
     let view = executor.router.view.load_full();
     let is_isolated = executor.draft.is_some();
     // Release 0.2.0, which lacks this feature, cannot store the result of a geo command.
     let is_known = !matches!(command.span, Span::GeoSearch | Span::GeoRadius) || view.supports(Feature::Transactions);
     let mut call = Call { executor, keyspaces: &view.keyspaces, database, command, args: &args };
-    match PerKey::parse(command, &args).filter(|split| split.keys().len() == keys.len()) {
-        Some(split) if split.kind == CollectionType::Stream => call.read_streams(&split, out).await,
-        Some(split) => call.pop_first(&split, out).await,
-        None if is_isolated && command.span == Span::SetStrings => {
-            call.set_all().await.map(|is_set| out.reply(ReplyRef::Int(is_set.into())))
+
+    if let Some(split) = PerKey::parse(command, &args)
+        && split.keys().len() == keys.len()
+    {
+        return match split.kind {
+            CollectionType::Stream => call.read_streams(&split, out).await,
+            _ => call.pop_first(&split, out).await,
+        };
+    }
+
+    match command.span {
+        Span::SetStrings if is_isolated => {
+            let is_set = call.set_all().await?;
+            out.reply(ReplyRef::Int(is_set.into()));
         }
-        None if is_isolated && command.span == Span::SetDocuments => {
-            call.set_documents().await.map(|()| out.reply(ReplyRef::Ok))
+        Span::SetDocuments if is_isolated => {
+            call.set_documents().await?;
+            out.reply(ReplyRef::Ok);
         }
-        None if command.span == Span::GetDocuments => call.get_documents(out).await,
-        None if is_known && command.span.combines() => {
-            call.combine(&keys, generic::pattern_prefixes(op).is_empty(), out).await
+        Span::GetDocuments => call.get_documents(out).await?,
+        span if is_known && span.combines() => {
+            let declares_all = generic::pattern_prefixes(op).is_empty();
+            call.combine(&keys, declares_all, out).await?;
         }
-        None => match Move::parse(command, &args)? {
-            Some(steps) if is_isolated => call.move_element(steps).await.map(|reply| out.append_all(reply)),
-            _ => Err(view.keyspaces.cross_slot(generic::stored_keys(op)).into()),
+        _ => match Move::parse(command, &args)? {
+            Some(steps) if is_isolated => out.append_all(call.move_element(steps).await?),
+            _ => return Err(view.keyspaces.cross_slot(generic::stored_keys(op)).into()),
         },
     }
+    Ok(())
 }
 
 /// Appends one aggregate for replies that are aggregates of one element.
 fn join_elements(aggregate: char, parts: &[(&ReplyBuf, usize)], out: &mut ReplyBuf) {
     const HEADER_BYTES: usize = "*1\r\n".len();
     out.write(format!("{aggregate}{}\r\n", parts.len()).as_bytes());
-    for &(replies, n) in parts {
-        match replies.whole_shared(n) {
+    for &(replies, index) in parts {
+        match replies.whole_shared(index) {
             Some(whole) => out.write_shared(whole.slice(HEADER_BYTES..)),
             None => {
-                out.write(replies.slices(n..n + 1).collect::<Vec<_>>().concat().get(HEADER_BYTES..).unwrap_or_default())
+                let whole = replies.slices(index..index + 1).collect::<Vec<_>>().concat();
+                out.write(whole.get(HEADER_BYTES..).unwrap_or_default());
             }
         }
     }
     out.close(ReplyKind::Value);
 }
 
+/// A spanning command in progress.
 struct Call<'a, 'e> {
     executor: &'a mut Executor<'e>,
     keyspaces: &'a Keyspaces,
@@ -107,12 +123,14 @@ impl Call<'_, '_> {
         self.keyspaces.scope(&database::stored_key(self.database, key))
     }
 
+    /// Builds an operation that runs `command` in this call's database. `args` omit the command's name.
     fn internal(&self, command: &Command, keys: &[&[u8]], args: &[&[u8]]) -> Op {
         generic::build(self.database, command.writes(), keys, &[&[command.name.as_bytes()], args].concat())
     }
 
-    fn for_key(&self, split: &PerKey<'_>, n: usize, id: Option<&'static [u8]>) -> Op {
-        generic::build(self.database, self.command.writes(), &[split.keys()[n]], &split.args_for(n, id))
+    /// Builds the command for its key at `index` alone. An `id` replaces the stream ID that the client gave.
+    fn for_key(&self, split: &PerKey<'_>, index: usize, id: Option<&'static [u8]>) -> Op {
+        generic::build(self.database, self.command.writes(), &[split.keys()[index]], &split.args_for(index, id))
     }
 
     /// Executes a command whose first argument is its key.
@@ -134,6 +152,7 @@ impl Call<'_, '_> {
                 if is_zero(&size) {
                     return Ok(size);
                 }
+
                 // The destination must be a set even if nothing moves.
                 self.on_key(false, &[b"scard", to]).await?;
                 let removed = self.on_key(true, &[b"srem", from, member]).await?;
@@ -154,7 +173,9 @@ impl Call<'_, '_> {
         {
             return Ok(false);
         }
-        self.executor.try_send(sets).await.map(|_| true)
+
+        self.executor.try_send(sets).await?;
+        Ok(true)
     }
 
     /// Checks the values for every key before it sets any.
@@ -165,8 +186,10 @@ impl Call<'_, '_> {
             checks.push(self.internal(&json::set::CHECK, &[key], triples.as_flattened()));
             sets.push(self.internal(self.command, &[key], triples.as_flattened()));
         }
+
         self.executor.try_send(checks).await?;
-        self.executor.try_send(sets).await.map(drop)
+        self.executor.try_send(sets).await?;
+        Ok(())
     }
 
     async fn get_documents(&mut self, out: &mut ReplyBuf) -> Result<(), ErrorText> {
@@ -174,14 +197,17 @@ impl Call<'_, '_> {
         let path = self.args[self.args.len() - 1];
         let reads = keys.iter().map(|key| self.internal(self.command, &[key], &[key, path])).collect();
         let replies = self.executor.try_send(reads).await?;
-        join_elements('*', &Vec::from_iter((0..keys.len()).map(|n| (&replies, n))), out);
+        let documents = Vec::from_iter((0..keys.len()).map(|index| (&replies, index)));
+        join_elements('*', &documents, out);
         Ok(())
     }
 
+    /// Tries the keys in order, until one has an element.
     async fn pop_first(&mut self, split: &PerKey<'_>, out: &mut ReplyBuf) -> Result<(), ErrorText> {
-        for n in 0..split.keys().len() {
-            let reply = self.executor.try_send(vec![self.for_key(split, n, None)]).await?;
-            if reply.kind(0) != Some(ReplyKind::Null) || n + 1 == split.keys().len() {
+        for index in 0..split.keys().len() {
+            let reply = self.executor.try_send(vec![self.for_key(split, index, None)]).await?;
+            let is_last = index + 1 == split.keys().len();
+            if reply.kind(0) != Some(ReplyKind::Null) || is_last {
                 out.append_all(reply);
                 break;
             }
@@ -191,77 +217,96 @@ impl Call<'_, '_> {
 
     /// Checks every stream before it takes new entries from any, so that a bad argument consumes nothing.
     async fn read_streams(&mut self, split: &PerKey<'_>, out: &mut ReplyBuf) -> Result<(), ErrorText> {
-        let all = 0..split.keys().len();
-        let consumes = |n: &usize| split.group.is_some() && split.id(*n) == Some(b">");
+        let streams = 0..split.keys().len();
+        let consumes = |index: &usize| split.group.is_some() && split.id(*index) == Some(b">");
+
+        // For a stream from which nothing is consumed, the check is also the read.
+        let check_id = |index: usize| consumes(&index).then_some(HIGHEST_ID);
+
         if let Some(group) = split.group {
             // The checks below create the consumer. This finds a missing group or a bad ID first, without a write.
             let probe = |key: &&[u8]| generic::build(self.database, false, &[key], &[b"xpending", key, group]);
             let probed = self.executor.send(split.keys().iter().map(probe).collect()).await;
-            let has_bad_id = |n: &usize| !consumes(n) && split.id(*n).is_some_and(|id| Id::parse(id).is_err());
-            if let Some(n) = all.clone().find(|n| probed.kind(*n) == Some(ReplyKind::Error) || has_bad_id(n)) {
-                self.executor.try_send(vec![self.for_key(split, n, consumes(&n).then_some(HIGHEST_ID))]).await?;
+            let has_bad_id =
+                |index: &usize| !consumes(index) && split.id(*index).is_some_and(|id| Id::parse(id).is_err());
+            let is_invalid = |index: &usize| probed.kind(*index) == Some(ReplyKind::Error) || has_bad_id(index);
+            if let Some(index) = streams.clone().find(is_invalid) {
+                // Run the command on that stream alone, to get its own error.
+                self.executor.try_send(vec![self.for_key(split, index, check_id(index))]).await?;
             }
         }
-        let checks = all.clone().map(|n| self.for_key(split, n, consumes(&n).then_some(HIGHEST_ID)));
+
+        let checks = streams.clone().map(|index| self.for_key(split, index, check_id(index)));
         let checked = self.executor.try_send(checks.collect()).await?;
-        let consuming: Vec<usize> = all.clone().filter(consumes).collect();
-        let reads = consuming.iter().map(|n| self.for_key(split, *n, None)).collect();
+
+        let consuming: Vec<usize> = streams.clone().filter(consumes).collect();
+        let reads = consuming.iter().map(|index| self.for_key(split, *index, None)).collect();
         let consumed = self.executor.send(reads).await;
-        let replies = all.map(|n| consuming.binary_search(&n).map_or((&checked, n), |at| (&consumed, at)));
-        let found: Vec<_> = replies.filter(|(replies, n)| replies.kind(*n) == Some(ReplyKind::Value)).collect();
-        if found.is_empty() {
-            return ErrorText::check(&consumed).map(|()| out.push_null_array());
+
+        let replies = streams.map(|index| match consuming.binary_search(&index) {
+            Ok(position) => (&consumed, position),
+            Err(_) => (&checked, index),
+        });
+        let with_entries: Vec<_> =
+            replies.filter(|(replies, index)| replies.kind(*index) == Some(ReplyKind::Value)).collect();
+        if with_entries.is_empty() {
+            ErrorText::check(&consumed)?;
+            out.push_null_array();
+            return Ok(());
         }
         let aggregate = if self.executor.options.wire == Wire::Resp2 { '*' } else { '%' };
-        join_elements(aggregate, &found, out);
+        join_elements(aggregate, &with_entries, out);
         Ok(())
     }
 
+    /// Runs a command in one scope, its home, on copies of the keys of other scopes. If it stores a result, the first
+    /// key is the destination. `declares_all` is false if it finds further keys through patterns, as `SORT` can.
     async fn combine(&mut self, keys: &[&[u8]], declares_all: bool, out: &mut ReplyBuf) -> Result<(), ErrorText> {
-        let stores = self.command.writes() && keys.len() > 1;
+        let has_destination = self.command.writes() && keys.len() > 1;
         let first = Bytes::copy_from_slice(keys[0]);
-        let mut inputs: BTreeSet<Bytes> =
-            keys[usize::from(stores)..].iter().map(|key| Bytes::copy_from_slice(key)).collect();
+        let input_keys = if has_destination { &keys[1..] } else { keys };
+        let mut inputs: BTreeSet<Bytes> = input_keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
         if self.command.span == Span::CombineStrings {
             inputs.insert(first.clone());
         }
+
         let mut sources = Sources::from([(first.clone(), Source::Copy(Bytes::new()))]);
-        let home = match () {
+        let home = if !declares_all {
             // Every run must see the same values, or it could keep finding new keys.
-            () if !declares_all => None,
+            None
+        } else if has_destination && inputs.contains(&first) {
             // A destination that is also an input must not lose concurrent writes.
-            () if stores && inputs.contains(&first) => Some(self.scope(&first)),
-            () => Some(self.largest_scope(&mut inputs, &mut sources).await?.unwrap_or(self.scope(&first))),
+            Some(self.scope(&first))
+        } else {
+            let largest = self.largest_scope(&mut inputs, &mut sources).await?;
+            Some(largest.unwrap_or(self.scope(&first)))
         };
-        let writes = stores && home == Some(self.scope(&first));
+
+        let stores_at_home = has_destination && home == Some(self.scope(&first));
         let (mut local, mut needed): (BTreeSet<_>, _) =
             inputs.into_iter().partition(|key| Some(self.scope(key)) == home);
-        if writes {
+        if stores_at_home {
             local.insert(first);
         }
         sources.extend(local.iter().map(|key| (key.clone(), Source::Local)));
-        let local: Vec<&[u8]> = local.iter().map(|key| &key[..]).chain(local.is_empty().then_some(keys[0])).collect();
+        let mut local: Vec<&[u8]> = local.iter().map(|key| &key[..]).collect();
+        if local.is_empty() {
+            // The operation needs a key by which it is routed.
+            local.push(keys[0]);
+        }
+
         for _ in 0..RUNS_MAX {
-            let spare_bytes = self.executor.router.spare_bytes();
-            let bytes_max = (spare_bytes / ROUTED_COPIES).clamp(HUGE_VALUE_BYTES, COPIED_BYTES_MAX);
-            let too_large = self.fetch(needed, bytes_max, &mut sources).await?;
-            for (_, bytes) in &too_large {
-                check_copies(ROUTED_COPIES, *bytes as usize, spare_bytes)?;
-            }
-            let encoded = encode(&Vec::from_iter(&sources));
-            if !too_large.is_empty() || encoded.len() > COPIED_BYTES_MAX {
-                return Err(TOO_LARGE.into());
-            }
-            let op =
-                self.internal(if writes { &UPDATE } else { &COMPUTE }, &local, &[&[&encoded[..]], self.args].concat());
+            let encoded = self.fetch_and_encode(needed, &mut sources).await?;
+            let command = if stores_at_home { &UPDATE } else { &COMPUTE };
+            let op = self.internal(command, &local, &[&[&encoded[..]], self.args].concat());
             let computed = bulk(&self.executor.try_send(vec![op]).await?, 0);
+
             match computed.and_then(|bytes| decode(&bytes)).ok_or(UNREADABLE)? {
                 Computed::Needs(keys) => needed = keys,
                 Computed::Done { reply, kind, result } => {
-                    if stores && !writes {
-                        self.executor
-                            .try_send(vec![self.internal(&STORE, &keys[..1], &[self.args[0], &result])])
-                            .await?;
+                    if has_destination && !stores_at_home {
+                        let store = self.internal(&STORE, &keys[..1], &[self.args[0], &result]);
+                        self.executor.try_send(vec![store]).await?;
                     }
                     out.push_encoded(reply, kind);
                     return Ok(());
@@ -269,6 +314,22 @@ impl Call<'_, '_> {
             }
         }
         Err(UNREADABLE.into())
+    }
+
+    /// Copies the `needed` values into `sources`, and encodes all sources. Fails if they are too large to send.
+    async fn fetch_and_encode(&mut self, needed: BTreeSet<Bytes>, sources: &mut Sources) -> Result<Vec<u8>, ErrorText> {
+        let spare_bytes = self.executor.router.spare_bytes();
+        let bytes_max = (spare_bytes / ROUTED_COPIES).clamp(HUGE_VALUE_BYTES, COPIED_BYTES_MAX);
+        let too_large = self.fetch(needed, bytes_max, sources).await?;
+        for (_, bytes) in &too_large {
+            check_copies(ROUTED_COPIES, *bytes as usize, spare_bytes)?;
+        }
+
+        let encoded = encode(&Vec::from_iter(&*sources));
+        if !too_large.is_empty() || encoded.len() > COPIED_BYTES_MAX {
+            return Err(TOO_LARGE.into());
+        }
+        Ok(encoded)
     }
 
     /// Returns the scope whose keys would cost most to copy. May move small keys from `inputs` to `sources`.
@@ -281,8 +342,10 @@ impl Call<'_, '_> {
         if inputs.iter().all(|key| Some(self.scope(key)) == first) {
             return Ok(first);
         }
+
+        let large = self.fetch(std::mem::take(inputs), SMALL_VALUE_BYTES, sources).await?;
         let mut sizes: BTreeMap<Scope, i64> = BTreeMap::new();
-        for (key, bytes) in self.fetch(std::mem::take(inputs), SMALL_VALUE_BYTES, sources).await? {
+        for (key, bytes) in large {
             *sizes.entry(self.scope(&key)).or_default() += bytes;
             inputs.insert(key);
         }
@@ -299,17 +362,17 @@ impl Call<'_, '_> {
         // A pattern can produce a key that no client could have written.
         let (keys, invalid): (Vec<_>, _) = keys.into_iter().partition(|key| generic::check_key(key).is_ok());
         sources.extend(invalid.into_iter().map(|key| (key, Source::Copy(Bytes::new()))));
+
         let limit = bytes_max.to_string();
-        let replies = self
-            .executor
-            .try_send(keys.iter().map(|key| self.internal(&FETCH, &[key], &[limit.as_bytes()])).collect())
-            .await?;
+        let fetches = keys.iter().map(|key| self.internal(&FETCH, &[key], &[limit.as_bytes()])).collect();
+        let replies = self.executor.try_send(fetches).await?;
+
         let mut large = Vec::new();
-        for (n, key) in keys.into_iter().enumerate() {
-            if let Some(ReplyKind::Int(bytes)) = replies.kind(n) {
+        for (index, key) in keys.into_iter().enumerate() {
+            if let Some(ReplyKind::Int(bytes)) = replies.kind(index) {
                 large.push((key, bytes));
             } else {
-                sources.insert(key, Source::Copy(bulk(&replies, n).unwrap_or_default()));
+                sources.insert(key, Source::Copy(bulk(&replies, index).unwrap_or_default()));
             }
         }
         Ok(large)

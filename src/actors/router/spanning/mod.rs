@@ -22,15 +22,17 @@ pub(super) async fn run(mut executor: Executor<'_>, request: Request, out: &mut 
             // The transaction undoes the writes if one fails, so the reply must not report a partial failure.
             let (ops, assembly) = match request {
                 Request::Many(gather, ops) => {
-                    let count = ops.len();
-                    (ops, Assembly(vec![(Shape::Gathered { gather, writes: false }, count)]))
+                    let shapes = vec![(Shape::Gathered { gather, writes: false }, ops.len())];
+                    (ops, Assembly { shapes })
                 }
                 lcs => assemble::split(vec![lcs]),
             };
             let replies = executor.send(ops).await;
-            return assembly.append(executor.router, replies, executor.options.deadline, out).await;
+            assembly.append(executor.router, replies, executor.options.deadline, out).await;
+            Ok(())
         }
     };
+
     if let Err(error) = result {
         send(&Err(error), out);
     }

@@ -35,12 +35,13 @@ pub(super) async fn set_all(executor: &mut Executor<'_>, sets: Vec<Op>, out: &mu
     let count = sets.len();
     let are_absent = executor.check_keys(&sets, false).await?;
     let done = executor.send(if are_absent { sets } else { Vec::new() }).await;
-    let set = (0..done.replies()).filter(|n| done.kind(*n) == Some(ReplyKind::Int(1))).count();
+
+    let stored = (0..done.replies()).filter(|index| done.kind(*index) == Some(ReplyKind::Int(1))).count();
     match failed(&done, 0..done.replies()) {
-        Some(n) if set > 0 => partial_failure(&done, n, out),
-        Some(n) => out.append(&done, n..n + 1),
-        None if set > 0 && set < count => out.reply(ReplyRef::Error(CONCURRENT_SET.into())),
-        None => out.reply(ReplyRef::Int(i64::from(set == count))),
+        Some(index) if stored > 0 => partial_failure(&done, index, out),
+        Some(index) => out.append(&done, index..index + 1),
+        None if stored > 0 && stored < count => out.reply(ReplyRef::Error(CONCURRENT_SET.into())),
+        None => out.reply(ReplyRef::Int(i64::from(stored == count))),
     }
     Ok(())
 }
@@ -53,23 +54,28 @@ pub(super) async fn run(
 ) -> Result<(), ErrorText> {
     let router = executor.router;
     let steps = steps::steps(command);
-    if steps::exceeds_bitop_limit(&executor.send(steps::bitop_lengths(command, router.value_bytes_max.get())).await) {
+    let lengths = steps::bitop_lengths(command, router.value_bytes_max.get());
+    if steps::exceeds_bitop_limit(&executor.send(lengths).await) {
         return Err(BITOP_TOO_LARGE.into());
     }
-    let mut replies = ReplyBuf::new(out.wire());
+
     let started = router.clock.monotonic();
-    let mut loaded = None::<Fetched>;
-    let mut folded = None::<Vec<u8>>;
-    let mut when = When::Always;
     if let MultiKeyCommand::Copy { from, to, .. } | MultiKeyCommand::Rename { from, to, .. } = command
         && let Some(version) = local_source(executor, from, to).await?
     {
         return copy_locally(executor, command, version, out).await;
     }
-    for (n, Op { key, act, .. }) in steps.iter().enumerate() {
+
+    // Each step gets an integer reply, from which `steps::reply` builds that of the command.
+    let mut replies = ReplyBuf::new(out.wire());
+    let mut loaded: Option<Fetched> = None;
+    let mut folded: Option<Vec<u8>> = None;
+    let mut when = When::Always;
+    for (index, Op { key, act, .. }) in steps.iter().enumerate() {
         let result = match (*act, &loaded) {
             (OpKind::Load { .. } | OpKind::Renaming(RenameStep::Load { .. }), _) => {
-                loaded = fetch(executor, key, matches!(act, OpKind::Renaming(RenameStep::Load { skip: 1.. }))).await?;
+                let moves = matches!(act, OpKind::Renaming(RenameStep::Load { skip: 1.. }));
+                loaded = fetch(executor, key, moves).await?;
                 loaded.is_some().into()
             }
             // The write that follows checks this, so that no other write can come between them.
@@ -82,14 +88,18 @@ pub(super) async fn run(
                 put(executor, key, value, when, SetReply::Moved).await?.into()
             }
             (OpKind::Renaming(RenameStep::Delete), Some(value)) => {
-                depart(executor, key, &steps[n - 1].key, value.clone()).await.map(|()| 1)?
+                let target = &steps[index - 1].key;
+                depart(executor, key, target, value.clone()).await?;
+                1
             }
             // Only two values are in memory at a time.
             (OpKind::Fold(how), _) => {
                 let value = bulk(&executor.try_send(vec![Op::new(key.clone(), OpKind::Get)]).await?, 0);
                 check_copies(ROUTED_COPIES, value.as_ref().map_or(0, Bytes::len), router.spare_bytes())?;
                 let combined = combine(how, folded.take(), &value.unwrap_or_default());
-                if folded.insert(combined).len() >= LARGE_VALUE_BYTES {
+                let is_large = combined.len() >= LARGE_VALUE_BYTES;
+                folded = Some(combined);
+                if is_large {
                     router.clock.note_progress(started);
                     tokio::task::yield_now().await;
                 }
@@ -101,18 +111,22 @@ pub(super) async fn run(
                 let set = OpKind::Set { expiry: Expiry::Clear, when, answer: SetReply::Done, flags: 0 };
                 let len = value.len() as i64;
                 let act = if value.is_empty() { OpKind::Delete } else { set };
-                executor.try_send(vec![Op { key: key.clone(), act, value }]).await.map(|_| len)?
+                executor.try_send(vec![Op { key: key.clone(), act, value }]).await?;
+                len
             }
             _ => unreachable!("no command has this step"),
         };
+
         // A step that finds nothing to do skips the others.
         if result == 0 {
             break;
         }
-        for _ in replies.replies()..=n {
+        // A preceding `Absent` step has no reply yet, and gets the same one.
+        for _ in replies.replies()..=index {
             replies.reply(ReplyRef::Int(result));
         }
     }
+
     for _ in replies.replies()..steps.len() {
         replies.reply(ReplyRef::Int(0));
     }
@@ -126,21 +140,26 @@ async fn local_source(executor: &mut Executor<'_>, from: &Bytes, to: &Bytes) -> 
     let Some(Source { bytes: bytes @ HUGE_VALUE_BYTES.., version }) = draft.describe(from).await else {
         return Ok(None);
     };
+
     let router = executor.router;
-    let view = executor.router.view.load_full();
+    let view = router.view.load_full();
     if let Some(version) = version
         && view.supports(Feature::LargeValues)
         && [from, to].into_iter().all(|key| view.keyspaces.of(key).is_none())
-        // This locks the target.
-        && executor.check_keys(&[Op::new(to.clone(), OpKind::Exists)], true).await.is_ok()
     {
-        let probe =
-            direct::send_all(router, vec![local_copy::probe(to.clone(), from, version)], executor.options).await;
-        if probe.kind(0) == Some(ReplyKind::Int(1)) {
-            return Ok(Some(version));
+        // This check is made only to lock the target.
+        let is_locked = executor.check_keys(&[Op::new(to.clone(), OpKind::Exists)], true).await.is_ok();
+        if is_locked {
+            let probe = local_copy::probe(to.clone(), from, version);
+            let reply = direct::send_all(router, vec![probe], executor.options).await;
+            if reply.kind(0) == Some(ReplyKind::Int(1)) {
+                return Ok(Some(version));
+            }
         }
     }
-    Ok(check_copies(ROUTED_COPIES, bytes, router.spare_bytes()).map(|()| None)?)
+
+    check_copies(ROUTED_COPIES, bytes, router.spare_bytes())?;
+    Ok(None)
 }
 
 /// Executes `COPY` or `RENAME` of the value that [`local_source`] has found.
@@ -155,12 +174,16 @@ async fn copy_locally(
         MultiKeyCommand::Rename { from, to, if_absent } => (from, to, !if_absent, SetReply::Moved),
         MultiKeyCommand::BitOp { .. } | MultiKeyCommand::Lcs { .. } => unreachable!("these have no single source"),
     };
-    let copy = local_copy::copy(to.clone(), from, version, if replaces { When::Always } else { When::Absent }, answer);
+
+    let is_rename = answer == SetReply::Moved;
+    let when = if replaces { When::Always } else { When::Absent };
+    let copy = local_copy::copy(to.clone(), from, version, when, answer);
     let is_stored = executor.try_send(vec![copy]).await?.kind(0) == Some(ReplyKind::Int(1));
-    if is_stored && answer == SetReply::Moved {
+    if is_stored && is_rename {
         executor.try_send(vec![Op::new(from.clone(), OpKind::Renaming(RenameStep::Depart))]).await?;
     }
-    out.reply(if replaces && answer == SetReply::Moved { ReplyRef::Ok } else { ReplyRef::Int(is_stored.into()) });
+
+    out.reply(if replaces && is_rename { ReplyRef::Ok } else { ReplyRef::Int(is_stored.into()) });
     Ok(())
 }
 
@@ -177,6 +200,7 @@ async fn fetch(executor: &mut Executor<'_>, key: &Bytes, moves: bool) -> Result<
     if moves && keyspaces.of(key).is_some_and(|rule| !rule.signers.is_empty()) {
         return Err(UNSIGNED.into());
     }
+
     let Some(bytes) = bulk(&executor.try_send(vec![Op::new(key.clone(), OpKind::Whole)]).await?, 0) else {
         return Ok(None);
     };
@@ -184,6 +208,7 @@ async fn fetch(executor: &mut Executor<'_>, key: &Bytes, moves: bool) -> Result<
         executor.router.count(Counter::ImmutableRefused, 1);
         return Err(IMMUTABLE.into());
     }
+
     let collection = bytes.strip_prefix(COLLECTION_PREFIX);
     let whole = FullValue::from_bytes(&bytes.slice_ref(collection.unwrap_or(&bytes)));
     Ok(whole.map(|whole| Fetched { whole, is_collection: collection.is_some() }))
@@ -201,10 +226,12 @@ async fn put(
     let whole = &value.whole;
     let expiry =
         router.clock.wall_offset().stored_expiry(whole.deadline, router.view.load().supports(Feature::WallTime));
-    let act = OpKind::Set { expiry, when, answer, flags: whole.flags };
-    let op = match value.is_collection {
-        true => restore::op(key.clone(), (expiry, when, answer), &whole.value),
-        false => Op { key: key.clone(), act, value: whole.value.clone() },
+
+    let op = if value.is_collection {
+        restore::op(key.clone(), (expiry, when, answer), &whole.value)
+    } else {
+        let act = OpKind::Set { expiry, when, answer, flags: whole.flags };
+        Op { key: key.clone(), act, value: whole.value.clone() }
     };
     Ok(executor.try_send(vec![op]).await?.kind(0) == Some(ReplyKind::Int(1)))
 }
@@ -214,16 +241,20 @@ async fn put(
 async fn depart(executor: &mut Executor<'_>, from: &Bytes, to: &Bytes, mut copied: Fetched) -> Result<(), ErrorText> {
     let delete = Op::new(from.clone(), OpKind::Renaming(RenameStep::Depart));
     if executor.draft.is_some() {
-        return executor.try_send(vec![delete]).await.map(drop);
+        executor.try_send(vec![delete]).await?;
+        return Ok(());
     }
+
     let partial = |error: ErrorText| partial_error(RequestError::parse(&error.0).kind);
     for _ in 0..RENAMES_MAX {
         let ops = vec![Op::new(from.clone(), OpKind::Unchanged { since: copied.whole.seen }), delete.clone()];
         let replies = transport::send(executor.router, &Ops::new(ops, true), executor.options).await;
         ErrorText::check(&replies).map_err(partial)?;
-        if replies.kind(0) != Some(ReplyKind::Int(0)) {
+        let has_changed = replies.kind(0) == Some(ReplyKind::Int(0));
+        if !has_changed {
             return Ok(());
         }
+
         let Some(newer) = fetch(executor, from, false).await.map_err(partial)? else { return Ok(()) };
         put(executor, to, &newer, When::Always, SetReply::Moved).await.map_err(partial)?;
         copied = newer;

@@ -48,6 +48,7 @@ pub(crate) fn destination(router: &RouterContext, view: &View, key: &[u8]) -> Op
     if let Some(group) = view.keyspaces.group_of(key) {
         return Some(Destination::Group(group));
     }
+
     let partition = Partition::of(key);
     Some(match router.coordinator(view.route(partition))? {
         peer if peer == view.me => Destination::Shard(router.local.shard_of(partition) as u16),
@@ -66,7 +67,7 @@ pub(super) enum Outcome {
 
 /// The positions of the operations that missed their start deadline. A transaction is late as a whole.
 pub(super) fn late(replies: &ReplyBuf) -> impl Iterator<Item = usize> {
-    (0..replies.replies()).filter(|n| replies.reason(*n) == Some(Reason::Late))
+    (0..replies.replies()).filter(|index| replies.reason(*index) == Some(Reason::Late))
 }
 
 impl Outcome {
@@ -86,6 +87,7 @@ pub(super) async fn make(
     let count = ops.ops.len();
     let wire = options.wire;
     let refuse = |error: RequestError<'_>| Outcome::Replies(errors(wire, count, error));
+
     match to {
         Destination::Shard(shard) => {
             Outcome::Replies(coordinator::run_on_shard(router, view, shard.into(), ops, options).await)
@@ -104,6 +106,7 @@ pub(super) async fn call_group(router: &RouterContext, group: GroupId, ops: Ops,
     let count = ops.ops.len();
     let wire = options.wire;
     let Some(client) = router.groups.get() else { return Outcome::Replies(errors(wire, count, STOPPING)) };
+
     let task = Task::Ops { ops: ops.ops, is_transaction: ops.atomic, wire };
     let result = if options.is_on_replica_port
         && let Some(result) = Box::pin(client.read_here(group, &task, options.deadline)).await
@@ -112,6 +115,7 @@ pub(super) async fn call_group(router: &RouterContext, group: GroupId, ops: Ops,
     } else {
         client.try_call(group, task, options.deadline).await
     };
+
     Outcome::Replies(match result.map(|replies| replies.decode(wire)) {
         Ok(Some(replies)) if replies.replies() == count => replies,
         Ok(_) => errors(wire, count, UNREADABLE),
@@ -131,11 +135,12 @@ pub(super) async fn forward(
     if router.was_frozen(&options) {
         return Outcome::Replies(errors(options.wire, ops.ops.len(), FROZEN));
     }
-    let left = router.clock.extend(options.deadline).saturating_duration_since(router.clock.monotonic());
+
+    let time_left = router.clock.extend(options.deadline).saturating_duration_since(router.clock.monotonic());
     let sequence = |request: &Option<RequestId>| request.map_or(0, |request| request.sequence);
     let mut forward = Forward {
         epoch: view.epoch,
-        timeout_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
+        timeout_ms: u32::try_from(time_left.as_millis()).unwrap_or(u32::MAX),
         level: options.level,
         wire: options.wire,
         router: ops.requests.iter().flatten().next().map_or(router.id, |request| request.router),
@@ -146,11 +151,13 @@ pub(super) async fn forward(
     };
     forward.push_holder(options.holder);
     router.count(Counter::OpsForwarded, ops.ops.len() as u64);
+
     let sent = router.clock.monotonic();
     // Preserve a relayed request's start deadline, after which its sender may try another node.
     let wait = |start_by: Instant| start_by.saturating_duration_since(router.clock.monotonic());
     let begun_before = options.start_by.map(|start_by| router.clock.uptime() + wait(start_by));
     let answer = router.call(peer, Call::forward(&forward).begun_before(begun_before));
+
     match router.clock.timeout_at(options.deadline, answer).await {
         Ok(Ok(payload)) => {
             let outcome = read(router, view, peer, &payload, ops.ops.len(), options.wire);

@@ -71,7 +71,9 @@ impl Class {
     /// The class of a batch. A mixed batch has none, and gets lanes of its own so that it stays in order.
     fn of_all(ops: &[Op]) -> Option<Self> {
         let (first, rest) = ops.split_first()?;
-        Self::of(first).filter(|class| rest.iter().all(|op| Self::of(op) == Some(*class)))
+        let class = Self::of(first)?;
+        let is_uniform = rest.iter().all(|op| Self::of(op) == Some(class));
+        is_uniform.then_some(class)
     }
 }
 
@@ -90,7 +92,10 @@ struct Lane {
 
 impl Lane {
     fn accepts(&self, to: Destination, class: Option<Class>, options: &RequestOptions) -> bool {
-        (self.to, self.class, self.options.wire, self.options.level) == (to, class, options.wire, options.level)
+        self.to == to
+            && self.class == class
+            && self.options.wire == options.wire
+            && self.options.level == options.level
             && self.options.is_on_replica_port == options.is_on_replica_port
             && !self.is_full()
             && self.deadlines.contains(&options.deadline)
@@ -109,8 +114,10 @@ impl Lane {
             }
             to => Box::pin(retry::send_to(router, to, ops, options)).await,
         };
+
         let _ = self.done.set(done);
-        self.waiters.take();
+        // Dropping the senders wakes the batches.
+        drop(self.waiters.take());
     }
 }
 
@@ -141,14 +148,17 @@ impl Part {
     /// Returns true if another batch in the lane may have made this one fail.
     fn needs_own_lane(&self) -> bool {
         let (ops, replies) = self.done();
-        ops.len() > self.range.len() && may_succeed_alone(self.to, self.lane.class, replies, self.range.clone())
+        let is_shared = ops.len() > self.range.len();
+        is_shared && may_succeed_alone(self.to, self.lane.class, replies, self.range.clone())
     }
 
     async fn repeat_alone(&mut self, lanes: &Rc<Lanes>) {
         let lane = lanes.lane_for(self.to, None, self.lane.options);
         let (waiter, finished) = oneshot::channel();
-        lane.queued.replace(self.done().0[self.range.clone()].to_vec());
+        let (ops, _) = self.done();
+        lane.queued.replace(ops[self.range.clone()].to_vec());
         lane.waiters.borrow_mut().push(Rc::new(waiter));
+
         let _ = finished.await;
         self.lane = lane;
         self.range = 0..self.range.len();
@@ -158,17 +168,20 @@ impl Part {
 /// Returns true if the operations failed for a reason that applies to a whole lane, and are safe to repeat.
 fn may_succeed_alone(to: Destination, class: Option<Class>, replies: &ReplyBuf, mut range: Range<usize>) -> bool {
     let is_read = matches!(class, Some(Class::Read | Class::CollectionRead));
-    let is_refused = |n| {
-        replies.error(n).is_some_and(|error| match to {
+    let is_refused = |index| {
+        replies.error(index).is_some_and(|error| match to {
             // A group's quorum is the same for all its keys.
             Destination::Group(_) => {
                 is_read && matches!(error.reason, Reason::RepliesTooLarge | Reason::RepliesDropped)
             }
             Destination::Shard(_) | Destination::Peer(_) => {
-                error.kind == Kind::NoQuorum && error.applied() == Applied::No || error.reason == Reason::ReadTooLarge
+                let lacked_quorum = error.kind == Kind::NoQuorum && error.applied() == Applied::No;
+                lacked_quorum || error.reason == Reason::ReadTooLarge
             }
         })
     };
+
+    // The whole range is repeated, so none of its writes may have been applied.
     if is_read { range.any(is_refused) } else { range.all(is_refused) }
 }
 
@@ -189,30 +202,42 @@ impl Lanes {
         let class = if self.are_shared { Class::of_all(&ops) } else { None };
         let (waiter, finished) = oneshot::channel();
         let waiter = Rc::new(waiter);
+
         let mut parts = SmallVec::<[Part; 3]>::new();
+        // For each operation, its index in `parts`.
         let mut part_of = SmallVec::<[u16; 32]>::with_capacity(ops.len());
         for (op, &to) in ops.into_iter().zip(destinations) {
-            let at = parts.iter().position(|part| part.to == to).unwrap_or_else(|| {
-                let lane = self.lane_for(to, class, options);
-                let start = lane.queued.borrow().len();
-                lane.waiters.borrow_mut().push(waiter.clone());
-                parts.push(Part { to, lane, range: start..start });
-                parts.len() - 1
-            });
-            let part = &mut parts[at];
+            let part_index = match parts.iter().position(|part| part.to == to) {
+                Some(index) => index,
+                None => {
+                    let lane = self.lane_for(to, class, options);
+                    let start = lane.queued.borrow().len();
+                    lane.waiters.borrow_mut().push(waiter.clone());
+                    parts.push(Part { to, lane, range: start..start });
+                    parts.len() - 1
+                }
+            };
+            let part = &mut parts[part_index];
             part.lane.queued.borrow_mut().push(op);
             part.range.end += 1;
-            part_of.push(at as u16);
+            part_of.push(part_index as u16);
         }
+
+        // Nothing is sent on the channel. It closes when the last lane drops its clone of the sender.
         drop(waiter);
         let _ = finished.await;
-        for part in parts.iter_mut().filter(|part| part.needs_own_lane()) {
-            Box::pin(part.repeat_alone(self)).await;
+        for part in &mut parts {
+            if part.needs_own_lane() {
+                Box::pin(part.repeat_alone(self)).await;
+            }
         }
+
+        // Restore the order of the batch, with one copy for each run of operations that shared a lane.
         let mut out = ReplyBuf::with_room(options.wire, part_of.len());
         for run in part_of.chunk_by(u16::eq) {
             let part = &mut parts[usize::from(run[0])];
-            out.append(&part.done().1, part.range.start..part.range.start + run.len());
+            let (_, replies) = part.done();
+            out.append(replies, part.range.start..part.range.start + run.len());
             part.range.start += run.len();
         }
         out
@@ -224,11 +249,15 @@ impl Lanes {
         if let Some(lane) = open.iter().rev().find(|lane| lane.accepts(to, class, &options)) {
             return lane.clone();
         }
-        let queued = RefCell::new(Vec::with_capacity(LANE_OPS_USUAL + class.map_or(0, |_| self.last_len.get())));
+
+        let expected_ops = if class.is_some() { self.last_len.get() } else { 0 };
+        let queued = RefCell::new(Vec::with_capacity(LANE_OPS_USUAL + expected_ops));
         let deadlines = options.deadline - DEADLINE_SLACK..options.deadline + DEADLINE_SLACK;
         let lane =
             Rc::new(Lane { to, class, options, deadlines, queued, done: OnceCell::new(), waiters: RefCell::default() });
+
         if class.is_none() {
+            // No other batch can join this lane, so it does not stay open.
             let router = self.router.clone();
             let lane = lane.clone();
             spawn(async move { lane.run(&router).await });
@@ -241,18 +270,22 @@ impl Lanes {
         lane
     }
 
-    /// Keeps the shared lanes open for as long as each turn brings new batches, and then runs them. A single client never
-    /// waits.
+    /// Keeps the shared lanes open for as long as each turn brings new batches, and then runs them. A single client
+    /// never waits.
     async fn run_open(self: Rc<Self>, mut batches_seen: u64) {
         for _ in 0..TURNS_MAX {
-            let is_quiet = std::mem::replace(&mut batches_seen, self.batches.get()) == self.batches.get();
+            let is_quiet = self.batches.get() == batches_seen;
             if is_quiet || self.open.borrow().iter().any(|lane| lane.is_full()) {
                 break;
             }
+            batches_seen = self.batches.get();
             tokio::task::yield_now().await;
         }
+
         let open = self.open.take();
-        self.last_len.set(open.iter().map(|lane| lane.queued.borrow().len()).max().unwrap_or(0));
+        let longest = open.iter().map(|lane| lane.queued.borrow().len()).max();
+        self.last_len.set(longest.unwrap_or(0));
+
         let mut running: FuturesUnordered<_> = open.into_iter().map(|lane| lane.run(&self.router)).collect();
         while running.next().await.is_some() {}
     }

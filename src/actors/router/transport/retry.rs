@@ -45,7 +45,10 @@ impl Attempts {
 
     /// Waits for the next attempt. Returns false if there is none.
     pub(crate) async fn wait(&mut self, router: &RouterContext, deadline: Instant) -> bool {
-        !router.clock.is_due_within(deadline, RETRY_DELAY) && self.0.wait().await
+        if router.clock.is_due_within(deadline, RETRY_DELAY) {
+            return false;
+        }
+        self.0.wait().await
     }
 }
 
@@ -54,19 +57,21 @@ pub(crate) async fn send(router: &Rc<RouterContext>, ops: &Ops, options: Request
     if router.awaits_join() {
         return errors(options.wire, ops.ops.len(), NOT_JOINED);
     }
+
     // A relayed request has begun elsewhere.
     let begun_ms = if options.start_by.is_some() { ops.begun_ms } else { router.clock.unix_ms() };
     let deliver = |indexes| Delivery::new(router, ops, begun_ms, options).run(indexes, None);
     let mut indexes = Vec::from_iter(0..ops.ops.len());
+
     let view = router.view.load_full();
     let mut done = InOrder::default();
     if ops.atomic || view.keyspaces.is_empty() || view.keyspaces.has_only_main_shard() {
         done = deliver(indexes).await;
     } else {
         // A Raft group without a leader must not delay the failover of other keys.
-        let strong = indexes.extract_if(.., |n| view.keyspaces.group_of(&ops.ops[*n].key).is_some()).collect();
-        for part in join_all([indexes, strong].map(deliver)).await {
-            done.0.extend(part.0);
+        let strong = indexes.extract_if(.., |index| view.keyspaces.group_of(&ops.ops[*index].key).is_some()).collect();
+        for delivered in join_all([indexes, strong].map(deliver)).await {
+            done.parts.extend(delivered.parts);
         }
     }
     done.finish(ops.ops.len(), options.wire)
@@ -81,6 +86,8 @@ pub(super) async fn send_to(
 ) -> (Vec<Op>, ReplyBuf) {
     let view = router.view.load_full();
     let mut ops = Ops { ops, begun_ms: router.clock.unix_ms(), ..Ops::default() };
+
+    // The first attempt needs no routing, unless the operations must be split into several calls.
     let first = match to {
         Destination::Shard(shard) => {
             Some(Outcome::Replies(coordinator::run_on_shard(router, &view, shard.into(), ops.clone(), options).await))
@@ -94,6 +101,7 @@ pub(super) async fn send_to(
             Some(attempt::forward(router, &view, peer, &ops, options).await)
         }
     };
+
     let replies = match first {
         Some(Outcome::Replies(replies)) if late(&replies).next().is_none() => replies,
         first => Box::pin(resume(router, &ops, first, options)).await,
@@ -110,6 +118,7 @@ pub(super) async fn send_to_store(
 ) -> (Vec<Op>, ReplyBuf) {
     let count = ops.len();
     let batch = Execute::at_one(ops, false, options.wire, options.deadline);
+
     match coordinator::send_at_one(router, shard, batch).await {
         None => (Vec::new(), errors(options.wire, count, STOPPING)),
         Some((ops, replies)) if late(&replies).next().is_none() => (ops, replies),
@@ -121,8 +130,10 @@ pub(super) async fn send_to_store(
     }
 }
 
+/// Delivers the operations that the `first` attempt, if there was one, has left without a final reply.
 async fn resume(router: &Rc<RouterContext>, ops: &Ops, first: Option<Outcome>, options: RequestOptions) -> ReplyBuf {
-    let done = Delivery::new(router, ops, ops.begun_ms, options).run(Vec::from_iter(0..ops.ops.len()), first).await;
+    let pending = Vec::from_iter(0..ops.ops.len());
+    let done = Delivery::new(router, ops, ops.begun_ms, options).run(pending, first).await;
     done.finish(ops.ops.len(), options.wire)
 }
 
@@ -131,6 +142,9 @@ async fn resume(router: &Rc<RouterContext>, ops: &Ops, first: Option<Outcome>, o
 fn needs_id(op: &Op, all_writes: bool) -> bool {
     if all_writes { op.act.writes() } else { !op.act.repeats_safely() }
 }
+
+/// The indexes of the operations for each destination. `None` has those without an available replica.
+type Parts = VecMap<Option<Destination>, Vec<usize>>;
 
 /// The attempts to deliver some operations, which are known by their indexes.
 struct Delivery<'a> {
@@ -147,7 +161,7 @@ struct Delivery<'a> {
 
 impl<'a> Delivery<'a> {
     fn new(router: &'a Rc<RouterContext>, ops: &'a Ops, begun_ms: UnixMs, options: RequestOptions) -> Self {
-        let requests = (0..ops.ops.len()).map(|n| ops.requests.get(n).copied().flatten()).collect();
+        let requests = (0..ops.ops.len()).map(|index| ops.request_id(index)).collect();
         Self { router, ops, begun_ms, options, requests, unknown: vec![false; ops.ops.len()], had_rule: false }
     }
 
@@ -156,37 +170,45 @@ impl<'a> Delivery<'a> {
         let router = self.router;
         let mut done = InOrder::default();
         let mut attempts = Attempts::FIRST;
+
         loop {
-            let outcomes = match (first.take(), std::mem::take(&mut pending)) {
-                (Some(outcome), indexes) => vec![vec![(outcome, indexes)]],
-                (None, indexes) => self.attempt(indexes).await,
+            let indexes = std::mem::take(&mut pending);
+            let outcomes = match first.take() {
+                Some(outcome) => vec![vec![(outcome, indexes)]],
+                None => self.attempt(indexes).await,
             };
+
             let mut unanswered = Vec::new();
             let mut begins_until = None;
             for (outcome, indexes) in outcomes.into_iter().flatten() {
                 match outcome {
                     // Late operations stay with their coordinator, because load does not justify a failover.
                     Outcome::Replies(replies) => {
-                        pending.extend(late(&replies).map(|n| indexes[n]));
-                        done.add(mark_unknown(replies, &|n| self.unknown[indexes[n]]), indexes);
+                        pending.extend(late(&replies).map(|position| indexes[position]));
+                        let replies = mark_unknown(replies, &|position| self.unknown[indexes[position]]);
+                        done.add(replies, indexes);
                     }
                     Outcome::NotApplied => unanswered.extend(indexes),
                     Outcome::Unknown { until } => {
                         begins_until = begins_until.max(Some(until));
-                        for n in &indexes {
-                            self.unknown[*n] = true;
+                        for index in &indexes {
+                            self.unknown[*index] = true;
                         }
                         unanswered.extend(indexes);
                     }
                 }
             }
+
             pending.extend(&unanswered);
             if pending.is_empty() || !attempts.wait(router, self.options.deadline).await {
+                // A late operation already has its error in `done`.
                 if !unanswered.is_empty() {
                     done.add(self.give_up(&unanswered), unanswered);
                 }
                 return done;
             }
+
+            // Restore the client's order, which grouping by destination has changed.
             pending.sort_unstable();
             router.count(Counter::OpsRetried, pending.len() as u64);
             if self.options.level != Level::One
@@ -204,37 +226,64 @@ impl<'a> Delivery<'a> {
         let router = self.router;
         let ops = self.ops;
         let wire = self.options.wire;
-        let refuse = |error, all: Vec<usize>| vec![vec![(Outcome::Replies(errors(wire, all.len(), error)), all)]];
+        let refuse =
+            |error, indexes: Vec<usize>| vec![vec![(Outcome::Replies(errors(wire, indexes.len(), error)), indexes)]];
+
+        // Wait while the keyspace of some key is being created or dropped.
         let mut view = router.view.load_full();
         self.had_rule |= view.keyspaces.select_any(&ops.ops);
-        let is_pending = |view: &View, n: usize| view.keyspaces.of(&ops.ops[n].key).is_some_and(|rule| !rule.is_active);
-        while self.had_rule && pending.iter().any(|n| is_pending(&view, *n)) {
+        let is_changing =
+            |view: &View, index: usize| view.keyspaces.of(&ops.ops[index].key).is_some_and(|rule| !rule.is_active);
+        while self.had_rule && pending.iter().any(|index| is_changing(&view, *index)) {
             if router.clock.is_due_within(self.options.deadline, PENDING_POLL_INTERVAL) {
                 return refuse(PENDING, pending);
             }
             sleep(PENDING_POLL_INTERVAL).await;
             view = router.view.load_full();
         }
+
         self.options = coordinator::raise_level(&view, &ops.ops, self.options);
-        let all_writes = self.options.level != Level::One || ops.depends_on_reads();
-        let mut parts = VecMap::<Option<Destination>, Vec<usize>>::new();
-        for &n in &pending {
-            let to = destination(router, &view, &ops.ops[n].key);
-            if matches!(to, Some(Destination::Peer(_))) && needs_id(&ops.ops[n], all_writes) {
-                self.requests[n].get_or_insert_with(|| router.request_id());
-            }
-            parts.entry(to).or_insert_with(|| Vec::with_capacity(pending.len())).push(n);
+        let parts = self.route(&view, &pending);
+        if let Some(error) = self.atomic_refusal(&parts) {
+            return refuse(error, pending);
         }
-        if ops.atomic {
-            // Only a Raft group can find a script by its hash.
-            let has_group = parts.keys().any(|to| matches!(to, Some(Destination::Group(_))));
-            if has_group && parts.len() > 1 || !has_group && self.had_rule && ops.ops.iter().any(lacks_source) {
-                return refuse(RULES_CHANGED, pending);
-            } else if parts.len() > 1 && ops.depends_on_reads() {
-                return refuse(JOINED, pending);
-            }
-        }
+
         join_all(parts.into_iter().map(|(to, indexes)| self.send_part(&view, to, indexes))).await
+    }
+
+    /// Groups operations by destination, and gives request IDs to the forwarded ones that need them.
+    fn route(&mut self, view: &View, pending: &[usize]) -> Parts {
+        let all_writes = self.options.level != Level::One || self.ops.depends_on_reads();
+        let mut parts = Parts::new();
+        for &index in pending {
+            let op = &self.ops.ops[index];
+            let to = destination(self.router, view, &op.key);
+            let is_forwarded = matches!(to, Some(Destination::Peer(_)));
+            if is_forwarded && needs_id(op, all_writes) && self.requests[index].is_none() {
+                self.requests[index] = Some(self.router.request_id());
+            }
+            parts.entry(to).or_insert_with(|| Vec::with_capacity(pending.len())).push(index);
+        }
+        parts
+    }
+
+    /// The error for an atomic batch that cannot run at these destinations.
+    fn atomic_refusal(&self, parts: &Parts) -> Option<RequestError<'static>> {
+        if !self.ops.atomic {
+            return None;
+        }
+
+        let is_split = parts.len() > 1;
+        let has_group = parts.keys().any(|to| matches!(to, Some(Destination::Group(_))));
+        // Only a Raft group can find a script by its hash.
+        let lacks_script = !has_group && self.had_rule && self.ops.ops.iter().any(lacks_source);
+        if (has_group && is_split) || lacks_script {
+            Some(RULES_CHANGED)
+        } else if is_split && self.ops.depends_on_reads() {
+            Some(JOINED)
+        } else {
+            None
+        }
     }
 
     /// The receiver handles calls concurrently, so each is answered before the next is sent.
@@ -247,20 +296,25 @@ impl<'a> Delivery<'a> {
         let mut outcomes = Vec::with_capacity(1);
         // A local store takes any number of operations at once.
         let is_whole = self.ops.atomic || matches!(to, Some(Destination::Shard(_)));
+
         for indexes in self.ops.calls(&part, is_whole) {
             let call = Ops {
-                ops: indexes.iter().map(|n| self.ops.ops[*n].clone()).collect(),
-                requests: indexes.iter().map(|n| self.requests[*n]).collect(),
+                ops: indexes.iter().map(|index| self.ops.ops[*index].clone()).collect(),
+                requests: indexes.iter().map(|index| self.requests[*index]).collect(),
                 atomic: self.ops.atomic,
                 // A relayed request may have been attempted elsewhere. Its client tracks that uncertainty itself.
-                retry: self.ops.retry || indexes.iter().any(|n| self.unknown[*n]),
+                retry: self.ops.retry || indexes.iter().any(|index| self.unknown[*index]),
                 begun_ms: self.begun_ms,
             };
+
             let outcome = match to {
                 Some(to) => attempt::make(self.router, view, to, call, self.options).await,
                 None => Outcome::NotApplied,
             };
-            to = if outcome.is_final() { to } else { None };
+            if !outcome.is_final() {
+                // Later calls must not overtake this one, so they wait for the next attempt too.
+                to = None;
+            }
             outcomes.push((outcome, indexes.to_vec()));
         }
         outcomes
@@ -272,31 +326,34 @@ impl<'a> Delivery<'a> {
         let (kind, counter) =
             if is_late { (Kind::Timeout, Counter::Timeout) } else { (Kind::NoQuorum, Counter::NoQuorum) };
         self.router.count(counter, indexes.len() as u64);
+
         let mut replies = ReplyBuf::new(self.options.wire);
-        for &n in indexes {
-            let applied = if self.unknown[n] && self.ops.ops[n].act.writes() { Applied::Unknown } else { Applied::No };
-            replies.reply(ReplyRef::Error(
-                kind.error("no replica of the key could be reached").with_outcome(applied).into(),
-            ));
+        for &index in indexes {
+            let may_be_applied = self.unknown[index] && self.ops.ops[index].act.writes();
+            let applied = if may_be_applied { Applied::Unknown } else { Applied::No };
+            let error = kind.error("no replica of the key could be reached").with_outcome(applied);
+            replies.reply(ReplyRef::Error(error.into()));
         }
         replies
     }
 }
 
 /// Changes a rejection to `applied: unknown` if an earlier attempt may have been applied.
-fn mark_unknown(replies: ReplyBuf, doubtful: &dyn Fn(usize) -> bool) -> ReplyBuf {
+fn mark_unknown(replies: ReplyBuf, is_in_doubt: &dyn Fn(usize) -> bool) -> ReplyBuf {
     // A retried RESTORE may find the key that its first attempt wrote.
-    let refused =
-        |n| replies.error(n).is_some_and(|error| error.kind.is_transient() || error.kind == Kind::Command("BUSYKEY"));
-    if !(0..replies.replies()).any(|n| doubtful(n) && refused(n)) {
+    let is_refused = |index| {
+        replies.error(index).is_some_and(|error| error.kind.is_transient() || error.kind == Kind::Command("BUSYKEY"))
+    };
+    if !(0..replies.replies()).any(|index| is_in_doubt(index) && is_refused(index)) {
         return replies;
     }
+
     let mut out = ReplyBuf::new(replies.wire());
-    for n in 0..replies.replies() {
-        if doubtful(n) && refused(n) {
+    for index in 0..replies.replies() {
+        if is_in_doubt(index) && is_refused(index) {
             out.reply(ReplyRef::Error(IN_DOUBT.into()));
         } else {
-            out.append(&replies, n..n + 1);
+            out.append(&replies, index..index + 1);
         }
     }
     out
