@@ -7,7 +7,7 @@
 mod redis_conf;
 // The parser belongs to `trellis-cli`, which is not a library.
 #[allow(dead_code)]
-#[path = "../../src/bin/trellis-cli/redis_files.rs"]
+#[path = "../../src/bin/trellis-cli/formats/redis_files.rs"]
 mod redis_files;
 mod seeds;
 
@@ -18,10 +18,12 @@ use std::{env, process};
 use trellis::fuzzing::{TARGETS, Target};
 
 /// The part of the error type of `trellis-cli` that `redis_files` uses.
-#[derive(Debug)]
-#[allow(dead_code)]
-enum Failure {
-    Usage(String),
+mod failure {
+    #[derive(Debug)]
+    #[allow(dead_code)]
+    pub(crate) enum Failure {
+        Usage(String),
+    }
 }
 
 fn targets() -> impl Iterator<Item = Target> {

@@ -55,9 +55,9 @@ fn seeds(target: &str) -> Seeds {
             lines.map(|line| line.into_iter().map(|byte| if byte == b'\t' { b'\n' } else { byte }).collect()).collect()
         }
         "redis_conf" => literals(&[
-            "src/bin/trellis-cli/import_config/tests.rs",
-            "src/bin/trellis-cli/redis_files.rs",
-            "src/bin/trellis-cli/users.rs",
+            "src/bin/trellis-cli/commands/setup/import_config/tests.rs",
+            "src/bin/trellis-cli/formats/redis_files.rs",
+            "src/bin/trellis-cli/formats/acl.rs",
         ]),
         "data_files" => data_files(),
         "replay" => fixtures().iter().flat_map(|path| changes(&read(path))).collect(),

@@ -58,7 +58,8 @@ pub(crate) fn imports_go_down(source: &Source) -> Vec<Violation> {
             violations.push(violation(line, format!("`{own}` may not import `{target}`: imports go to lower layers")));
         }
     };
-    let crate_names: &[&str] = if own == "bin" { &["trellis", "crate"] } else { &["crate"] };
+    // In a program, `crate` is the program itself.
+    let crate_names: &[&str] = if own == "bin" { &["trellis"] } else { &["crate"] };
     for (line, path) in source.imports() {
         let mut segments = path.split("::");
         if crate_names.contains(&segments.next().unwrap_or_default()) {
