@@ -38,7 +38,19 @@ impl<'a> Args<'a> {
 
     /// Takes the next argument if it is this keyword.
     pub(super) fn take_if(&mut self, word: &str) -> bool {
-        self.0.first().is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes())) && self.take().is_some()
+        let is_next = self.0.first().is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
+        if is_next {
+            self.take();
+        }
+        is_next
+    }
+
+    /// Takes an optional `ASC` or `DESC`, and returns true for `DESC`.
+    pub(super) fn take_descending(&mut self) -> bool {
+        if self.take_if("ASC") {
+            return false;
+        }
+        self.take_if("DESC")
     }
 
     pub(super) fn value(&mut self, option: &str) -> Result<&'a Bytes, ErrorText> {
@@ -62,14 +74,16 @@ impl<'a> Args<'a> {
 
     /// The offset and the count after `LIMIT`.
     pub(super) fn limit(&mut self) -> Result<(usize, usize), ErrorText> {
-        match (self.count("LIMIT")?, self.count("LIMIT")?) {
-            (1.., 0) => Err("The `offset` of the LIMIT must be 0 when `num` is 0".into()),
-            limit => Ok(limit),
+        let offset = self.count("LIMIT")?;
+        let count = self.count("LIMIT")?;
+        if offset > 0 && count == 0 {
+            return Err("The `offset` of the LIMIT must be 0 when `num` is 0".into());
         }
+        Ok((offset, count))
     }
 
     /// The name after an optional `AS`.
     pub(super) fn alias(&mut self) -> Result<Option<&'a Bytes>, ErrorText> {
-        self.take_if("AS").then(|| self.value("AS")).transpose()
+        if self.take_if("AS") { self.value("AS").map(Some) } else { Ok(None) }
     }
 }

@@ -13,9 +13,9 @@ const LOOKUP_WORK: usize = 4;
 
 pub(crate) struct Context<'a> {
     pub(crate) index: &'a Index,
-    /// The parts to search. `None` is all.
+    /// The partitions to search. `None` is all.
     pub(crate) includes: Option<&'a dyn Fn(usize) -> bool>,
-    /// The value of a key in a part. If it is not in memory, the store discards the reply and runs the query again.
+    /// The value of a key in a partition. If it is not in memory, the store discards the reply and repeats the query.
     pub(crate) value: &'a dyn Fn(usize, &[u8]) -> Option<CollectionRef<'a>>,
     pub(crate) now: UnixMs,
     pub(crate) budget: &'a Budget<'a>,
@@ -26,12 +26,12 @@ impl<'a> Context<'a> {
     #[inline]
     pub(super) fn is_wanted(&self, plan: &Plan, record: &Record) -> bool {
         record.deadline > self.now
-            && self.includes.is_none_or(|includes| includes(record.part.into()))
+            && self.includes.is_none_or(|includes| includes(record.partition.into()))
             && plan.keys.as_ref().is_none_or(|keys| keys.contains(record.key()))
     }
 
     pub(super) fn source(&self, record: &'a Record) -> Result<Option<Source<'a>>, ErrorText> {
-        let value = (self.value)(record.part.into(), record.key());
+        let value = (self.value)(record.partition.into(), record.key());
         self.budget.spend(LOOKUP_WORK)?;
         Ok(value.map(|value| Source { key: record.key(), value, now: self.now }))
     }

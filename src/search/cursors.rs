@@ -38,13 +38,16 @@ impl CursorCommand {
     /// `args` start with `READ` or `DEL`, the index and the cursor.
     pub(crate) fn parse(index: u64, args: &[Bytes]) -> Result<Self, ErrorText> {
         let mut verb = Args(args);
-        let mut rest = Args(&args[3..]);
         let deletes = verb.take_if("DEL");
         if !deletes && !verb.take_if("READ") {
             return Err("Unknown subcommand".into());
         }
+
         let cursor = number::integer(&args[2]).ok_or("Bad cursor ID")?.cast_unsigned();
-        let rows = rest.take_if("COUNT").then(|| rest.count("COUNT")).transpose()?.filter(|rows| *rows > 0);
+
+        let mut rest = Args(&args[3..]);
+        let count = if rest.take_if("COUNT") { rest.count("COUNT")? } else { 0 };
+        let rows = (count > 0).then_some(count);
         if rest.0.is_empty() { Ok(Self { index, cursor, rows, deletes }) } else { Err("ERR syntax error".into()) }
     }
 
@@ -75,22 +78,28 @@ impl Cursors {
     pub(crate) fn open(
         &mut self,
         index: u64,
-        all: Page,
+        result: Page,
         options: CursorOptions,
         limits: CursorLimits,
     ) -> Result<Page, ErrorText> {
-        if all.rows.len() <= options.rows {
-            return Ok(all);
+        if result.rows.len() <= options.rows {
+            return Ok(result);
         }
-        let bytes = all.rows.iter().map(|row| size_of::<Fields>() + fields_bytes(row)).sum();
-        if self.0.len() >= CURSORS_MAX || self.0.values().fold(bytes, |sum, it| sum + it.bytes) > limits.bytes_max {
+
+        let bytes: usize = result.rows.iter().map(|row| size_of::<Fields>() + fields_bytes(row)).sum();
+        let open_bytes: usize = self.0.values().map(|cursor| cursor.bytes).sum();
+        if self.0.len() >= CURSORS_MAX || open_bytes + bytes > limits.bytes_max {
             return Err("OOM too many open cursors, or they use too much memory; close some with FT.CURSOR DEL".into());
         }
-        // Clients in JavaScript read at most 53 bits.
-        let cursor = limits.draw >> 12 | 1;
-        self.0
-            .insert(cursor, Cursor { index, total: all.total, rows: all.rows.into_iter(), options, expires: 0, bytes });
-        Ok(self.execute(CursorCommand { index, cursor, rows: None, deletes: false }, limits.now).unwrap_or_default())
+
+        // Clients in JavaScript read at most 53 bits. The lowest bit is set because 0 means that no rows are left.
+        let id = limits.draw >> 12 | 1;
+        let cursor = Cursor { index, total: result.total, rows: result.rows.into_iter(), options, expires: 0, bytes };
+        self.0.insert(id, cursor);
+
+        // The first read sets the expiry time.
+        let first_read = CursorCommand { index, cursor: id, rows: None, deletes: false };
+        Ok(self.execute(first_read, limits.now).unwrap_or_default())
     }
 
     /// Returns `None` if this node lacks the cursor.
@@ -98,8 +107,11 @@ impl Cursors {
         let cursor = self.0.get_mut(&command.cursor).filter(|cursor| cursor.index == command.index)?;
         cursor.options.rows = command.rows.unwrap_or(cursor.options.rows);
         cursor.expires = now + cursor.options.idle_ms;
-        let rows = Vec::from_iter(cursor.rows.by_ref().take(if command.deletes { 0 } else { cursor.options.rows }));
+
+        let count = if command.deletes { 0 } else { cursor.options.rows };
+        let rows = Vec::from_iter(cursor.rows.by_ref().take(count));
         cursor.bytes -= rows.iter().map(fields_bytes).sum::<usize>();
+
         let total = cursor.total;
         let is_done = command.deletes || cursor.rows.len() == 0;
         if is_done {
@@ -113,8 +125,9 @@ impl Cursors {
         let expires = self.0.get(&cursor)?.expires;
         if expires <= now {
             self.0.remove(&cursor);
+            return None;
         }
-        (expires > now).then_some(expires)
+        Some(expires)
     }
 }
 

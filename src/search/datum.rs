@@ -67,12 +67,12 @@ impl Datum {
 
     /// The memory that it takes.
     pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>()
-            + match self {
-                Self::Text(text) => text.len(),
-                Self::List(list) => list.iter().map(Self::bytes).sum(),
-                _ => 0,
-            }
+        let heap_bytes = match self {
+            Self::Text(text) => text.len(),
+            Self::List(list) => list.iter().map(Self::bytes).sum(),
+            _ => 0,
+        };
+        size_of::<Self>() + heap_bytes
     }
 
     /// The order of `SORTBY`, in which missing values come last in both directions.
@@ -133,9 +133,9 @@ impl Eq for Datum {}
 
 /// Parses `longitude,latitude`.
 pub(super) fn parse_point(text: &[u8]) -> Option<Point> {
-    let (longitude, latitude) = text.split_at(text.iter().position(|byte| b", ".contains(byte))?);
-    let longitude = double::parse(longitude)?;
-    let latitude = double::parse(latitude[1..].trim_ascii())?;
+    let separator = text.iter().position(|byte| b", ".contains(byte))?;
+    let longitude = double::parse(&text[..separator])?;
+    let latitude = double::parse(text[separator + 1..].trim_ascii())?;
     Some(Point { longitude, latitude }).filter(|point| point.is_valid())
 }
 
@@ -144,12 +144,16 @@ pub(super) fn format_number(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < i64::MAX as f64 {
         return (number as i64).to_string();
     }
+
     let scientific = format!("{number:.0$e}", DIGITS - 1);
-    let Some((digits, Ok(exponent))) = scientific.split_once('e').map(|(digits, it)| (digits, it.parse::<i32>()))
-    else {
+    let parts = scientific.split_once('e').map(|(digits, exponent)| (digits, exponent.parse::<i32>()));
+    let Some((digits, Ok(exponent))) = parts else {
+        // Infinity, or not a number.
         return scientific.to_ascii_lowercase();
     };
+
     if (-4..DIGITS as i32).contains(&exponent) {
+        // Parsing the text again gives the rounded number, which prints without an exponent.
         scientific.parse().unwrap_or(number).to_string()
     } else {
         format!("{}e{exponent:+03}", digits.trim_end_matches('0').trim_end_matches('.'))

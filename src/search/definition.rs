@@ -56,6 +56,17 @@ pub(super) struct Filter {
     pub(super) names: Vec<Bytes>,
 }
 
+impl Filter {
+    fn parse(text: Bytes) -> Result<Self, ErrorText> {
+        let mut names = Vec::new();
+        let expression = Expression::parse(&text, &mut |name| {
+            names.push(name);
+            Ok(names.len() - 1)
+        })?;
+        Ok(Self { text, expression, names })
+    }
+}
+
 /// The name of a hash's field, or a path in a JSON document.
 #[derive(Clone, Debug)]
 pub(super) struct Path {
@@ -77,6 +88,7 @@ pub(super) struct Field {
     /// Its name in queries.
     pub(super) name: Bytes,
     pub(super) kind: Kind,
+    /// A bit for each [`Flag`].
     flags: u8,
 }
 
@@ -139,13 +151,26 @@ impl Field {
         self.flags & 1 << flag as u8 != 0
     }
 
+    fn set(&mut self, flag: Flag) {
+        self.flags |= 1 << flag as u8;
+    }
+
     pub(super) fn flag_names(&self) -> Vec<&'static str> {
         FLAGS.iter().filter(|(flag, ..)| self.has(*flag)).map(|(_, name, _)| *name).collect()
     }
 
+    /// Takes the next argument if it is a flag that this type of field can have.
+    fn take_flag(&self, args: &mut Args<'_>) -> Option<Flag> {
+        for (flag, name, kinds) in FLAGS {
+            if kinds.contains(self.kind.name()) && args.take_if(name) {
+                return Some(flag);
+            }
+        }
+        None
+    }
+
     fn parse_options(&mut self, args: &mut Args<'_>) -> Result<(), ErrorText> {
         loop {
-            let kind_name = self.kind.name();
             match &mut self.kind {
                 Kind::Text { weight, .. } if args.take_if("WEIGHT") => *weight = args.number("WEIGHT")?,
                 Kind::Text { .. } if args.take_if("PHONETIC") => return Err(unsupported("PHONETIC")),
@@ -153,8 +178,8 @@ impl Field {
                     [byte] => *separator = Some(byte).filter(|byte| *byte != 0),
                     _ => return Err("Tag separator must be a single character".into()),
                 },
-                _ => match FLAGS.iter().find(|(_, name, kinds)| kinds.contains(kind_name) && args.take_if(name)) {
-                    Some((flag, ..)) => self.flags |= 1 << *flag as u8,
+                _ => match self.take_flag(args) {
+                    Some(flag) => self.set(flag),
                     None => return Ok(()),
                 },
             }
@@ -179,16 +204,20 @@ impl Definition {
             options: Vec::new(),
             fields: Vec::new(),
         };
+
         for (position, command) in commands.iter().enumerate() {
             let args = &mut Args(command);
             if position == 0 {
                 definition.parse_options(args)?;
             }
-            definition.add_field(args.take().ok_or("Fields arguments are missing")?, args)?;
+
+            let first_path = args.take().ok_or("Fields arguments are missing")?;
+            definition.add_field(first_path, args)?;
             while let Some(path) = args.take() {
                 definition.add_field(path, args)?;
             }
         }
+
         if definition.prefixes.is_empty() {
             definition.prefixes.push(Bytes::new());
         }
@@ -206,19 +235,14 @@ impl Definition {
                 "ON" if args.take_if("JSON") => self.key_type = CollectionType::Json,
                 "ON" => return Err("Invalid rule type: expected HASH or JSON".into()),
                 "PREFIX" => self.prefixes = args.list("PREFIX")?.to_vec(),
-                "FILTER" => {
-                    let text = args.value("FILTER")?.clone();
-                    let mut names = Vec::new();
-                    let expression = Expression::parse(&text, &mut |name| {
-                        names.push(name);
-                        Ok(names.len() - 1)
-                    })?;
-                    self.filter = Some(Filter { text, expression, names });
-                }
+                "FILTER" => self.filter = Some(Filter::parse(args.value("FILTER")?.clone())?),
                 "LANGUAGE" => self.language = Language::parse(args.value("LANGUAGE")?)?,
                 "SCORE" => self.score = args.number("SCORE")?,
                 "SCORE_FIELD" => score_field = Some(args.value("SCORE_FIELD")?),
-                "STOPWORDS" => self.stop_words = StopWords::new(&mut args.list("STOPWORDS")?.iter().map(|it| &it[..])),
+                "STOPWORDS" => {
+                    let words = args.list("STOPWORDS")?;
+                    self.stop_words = StopWords::new(&mut words.iter().map(|word| &word[..]));
+                }
                 "INDEXALL" if args.take_if("DISABLE") => {}
                 word if let Some(option) = OPTIONS.iter().find(|option| **option == word) => self.options.push(option),
                 word @ ("LANGUAGE_FIELD" | "PAYLOAD_FIELD" | "TEMPORARY" | "NOFIELDS" | "SKIPINITIALSCAN"
@@ -226,28 +250,33 @@ impl Definition {
                 _ => return Err(format!("Unknown argument `{}`", shown(arg)).into()),
             }
         }
+
         if !(0.0..=1.0).contains(&self.score) {
             return Err("Invalid score: it must be between 0 and 1".into());
-        } else if self.prefixes.len() > PREFIXES_MAX {
+        }
+        if self.prefixes.len() > PREFIXES_MAX {
             return Err(bad("PREFIX", &format!("an index may have at most {PREFIXES_MAX} prefixes")));
         }
+
+        // The syntax of the path depends on `ON`, which may come after it.
         self.score_field = score_field.map(|text| Path::parse(self.key_type, text)).transpose()?;
         Ok(())
     }
 
     fn add_field(&mut self, path: &Bytes, args: &mut Args<'_>) -> Result<(), ErrorText> {
         let name = args.alias()?.unwrap_or(path).clone();
-        let is_json = self.key_type == CollectionType::Json;
-        let texts = self.fields.iter().filter(|field| matches!(field.kind, Kind::Text { .. })).count();
         let kind = args.take().ok_or_else(|| format!("Field `{}` does not have a type", shown(&name)))?;
+        if self.fields.len() == FIELDS_MAX {
+            return Err(format!("Schema is limited to {FIELDS_MAX} fields").into());
+        }
+
+        let is_json = self.key_type == CollectionType::Json;
+        let text_fields = self.fields.iter().filter(|field| matches!(field.kind, Kind::Text { .. })).count();
         let kind = match &*keyword(kind) {
-            _ if self.fields.len() == FIELDS_MAX => {
-                return Err(format!("Schema is limited to {FIELDS_MAX} fields").into());
-            }
-            "TEXT" if texts == TEXT_FIELDS_MAX => {
+            "TEXT" if text_fields == TEXT_FIELDS_MAX => {
                 return Err(format!("Schema is limited to {TEXT_FIELDS_MAX} TEXT fields").into());
             }
-            "TEXT" => Kind::Text { weight: 1.0, ordinal: texts as u32 },
+            "TEXT" => Kind::Text { weight: 1.0, ordinal: text_fields as u32 },
             "TAG" => Kind::Tag { separator: (!is_json).then_some(b',') },
             "NUMERIC" => Kind::Numeric,
             "GEO" => Kind::Geo,
@@ -258,10 +287,11 @@ impl Definition {
         if self.field(&name).is_some() {
             return Err(format!("Duplicate field in schema - {}", shown(&name)).into());
         }
+
         let mut field = Field { path: Path::parse(self.key_type, path)?, name, kind, flags: 0 };
         field.parse_options(args)?;
         if field.has(Flag::Sortable) && (is_json || kind == Kind::Numeric || field.has(Flag::CaseSensitive)) {
-            field.flags |= 1 << Flag::Unnormalized as u8;
+            field.set(Flag::Unnormalized);
         }
         self.fields.push(field);
         Ok(())

@@ -29,22 +29,23 @@ pub(crate) struct Definitions {
 impl Definitions {
     /// The definitions in `catalog`. Those that have not changed are shared with `self`.
     pub(crate) fn updated(&self, catalog: &Catalog) -> Self {
-        let mut all = Self { revision: catalog.revision(Section::Indexes), ..Self::default() };
+        let mut updated = Self { revision: catalog.revision(Section::Indexes), ..Self::default() };
         for (name, value) in catalog.iter(Section::Indexes) {
             let parse = |stored: Stored| match self.by_name.get(name) {
                 Some(known) if known.stored == stored => Some(known.clone()),
                 _ => Definition::new(name, stored).ok().map(Arc::new),
             };
             let Some(definition) = record::decode(value).and_then(parse) else {
-                all.unreadable.push(name.to_owned());
+                updated.unreadable.push(name.to_owned());
                 continue;
             };
+
             for alias in &definition.stored.aliases {
-                all.by_alias.insert(alias.clone(), definition.clone());
+                updated.by_alias.insert(alias.clone(), definition.clone());
             }
-            all.by_name.insert(name.to_owned(), definition);
+            updated.by_name.insert(name.to_owned(), definition);
         }
-        all
+        updated
     }
 
     /// One index named `index`, from the arguments of `FT.CREATE` and of each `FT.ALTER`, split at spaces.
@@ -107,7 +108,11 @@ fn owned(args: &[Bytes]) -> Vec<Bytes> {
 }
 
 fn change(name: &str, stored: Option<&Stored>) -> Change {
-    Change { section: Section::Indexes, name: name.to_owned(), value: stored.map(|it| record::encode(it).into()) }
+    Change {
+        section: Section::Indexes,
+        name: name.to_owned(),
+        value: stored.map(|stored| record::encode(stored).into()),
+    }
 }
 
 impl Edit {
@@ -115,6 +120,7 @@ impl Edit {
     pub(crate) fn parse(command: &str, args: &[Bytes], id: u64) -> Result<Self, ErrorText> {
         let first = &args[0];
         let mut rest = Args(&args[1..]);
+
         Ok(match command {
             "ft.create" => {
                 let stored = Stored { id, commands: vec![owned(rest.0)], aliases: Vec::new() };
@@ -139,9 +145,10 @@ impl Edit {
         current: &Definitions,
         authorize: &dyn Fn(&Definition) -> Result<(), ErrorText>,
     ) -> Result<Vec<Change>, ErrorText> {
-        let find = |command, name: &[u8]| {
-            let found = current.get(name).ok_or_else(|| Definitions::not_found(command, name))?;
-            authorize(found).map(|()| (&found.name, found.stored.clone()))
+        let find = |command, name: &[u8]| -> Result<_, ErrorText> {
+            let definition = current.get(name).ok_or_else(|| Definitions::not_found(command, name))?;
+            authorize(definition)?;
+            Ok((&definition.name, definition.stored.clone()))
         };
         let without_alias = |alias: &str| -> Result<Change, ErrorText> {
             let owner = current.by_alias.get(alias).ok_or("Alias does not exist")?;
@@ -149,36 +156,48 @@ impl Edit {
             stored.aliases.retain(|other| other != alias);
             Ok(change(name, Some(&stored)))
         };
+
         Ok(match self {
-            Self::Create(new) => match current.get(new.name.as_bytes()) {
-                // An earlier attempt has succeeded.
-                Some(known) if known.id() == new.id() => Vec::new(),
-                None if current.by_name.len() >= INDEXES_MAX => {
+            Self::Create(new) => {
+                let existing = current.get(new.name.as_bytes());
+                if existing.is_some_and(|existing| existing.id() == new.id()) {
+                    // An earlier attempt has succeeded.
+                    return Ok(Vec::new());
+                }
+                if existing.is_none() && current.by_name.len() >= INDEXES_MAX {
                     return Err(format!("ERR a cluster may have at most {INDEXES_MAX} indexes").into());
                 }
-                None if !current.unreadable.contains(&new.name) => {
-                    authorize(new)?;
-                    vec![change(&new.name, Some(&new.stored))]
+                if existing.is_some() || current.unreadable.contains(&new.name) {
+                    return Err("Index already exists".into());
                 }
-                _ => return Err("Index already exists".into()),
-            },
+
+                authorize(new)?;
+                vec![change(&new.name, Some(&new.stored))]
+            }
             Self::Alter { index, fields } => {
                 let (name, mut stored) = find("ft.alter", index)?;
                 stored.commands.push(fields.clone());
-                vec![change(name, Some(&Definition::new(name, stored)?.stored))]
+                let validated = Definition::new(name, stored)?;
+                vec![change(name, Some(&validated.stored))]
             }
-            Self::Drop(index) => vec![change(find("ft.dropindex", index)?.0, None)],
+            Self::Drop(index) => {
+                let (name, _) = find("ft.dropindex", index)?;
+                vec![change(name, None)]
+            }
             Self::DropAll => current.by_name.keys().map(|name| change(name, None)).collect(),
             Self::SetAlias { alias, index, may_move } => {
                 let (name, mut stored) = find("ft.aliasadd", index)?;
                 let is_taken = current.by_alias.contains_key(alias);
-                if is_taken && !may_move || current.by_name.contains_key(alias) {
+                if (is_taken && !may_move) || current.by_name.contains_key(alias) {
                     return Err("Alias already exists".into());
-                } else if !stored.aliases.contains(alias) {
+                }
+
+                if !stored.aliases.contains(alias) {
                     stored.aliases.push(alias.clone());
                 }
-                let removal = is_taken.then(|| without_alias(alias)).transpose()?;
-                removal.into_iter().chain([change(name, Some(&stored))]).collect()
+                let addition = change(name, Some(&stored));
+                // The removal comes first, because both changes may be to the same index.
+                if is_taken { vec![without_alias(alias)?, addition] } else { vec![addition] }
             }
             Self::DeleteAlias(alias) => vec![without_alias(alias)?],
         })

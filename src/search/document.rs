@@ -64,10 +64,13 @@ impl Column {
         match definition.field(name) {
             _ if name == "__key" => Self::Key,
             Some((_, field)) => {
-                Self::Value(field.path.clone(), if field.kind == Kind::Numeric { Form::Number } else { Form::Stored })
+                let form = if field.kind == Kind::Numeric { Form::Number } else { Form::Stored };
+                Self::Value(field.path.clone(), form)
             }
             None if definition.key_type == CollectionType::Json && !name.starts_with(b"$") => Self::Nothing,
-            None => Path::parse(definition.key_type, name).map_or(Self::Nothing, |it| Self::Value(it, Form::Stored)),
+            None => {
+                Path::parse(definition.key_type, name).map_or(Self::Nothing, |path| Self::Value(path, Form::Stored))
+            }
         }
     }
 
@@ -97,37 +100,45 @@ impl<'a> Source<'a> {
 
     /// The JSON values at a path, in stored form.
     fn select(self, path: &Path) -> Result<Vec<&'a [u8]>, ErrorText> {
-        let found = Selector::with_base(Document(self.value), PATH_WORK_BASE).values(&path.steps)?;
-        Ok(found.iter().map(|found| found.value).collect())
+        let matched = Selector::with_base(Document(self.value), PATH_WORK_BASE).values(&path.steps)?;
+        Ok(matched.iter().map(|matched| matched.value).collect())
     }
 
     pub(super) fn load(self, column: &Column) -> Result<Datum, ErrorText> {
-        let (path, form) = match column {
-            Column::Key => return Ok(Datum::text(self.key)),
-            Column::Nothing => return Ok(Datum::Missing),
-            Column::Value(path, form) => (path, *form),
-        };
-        if !self.is_json() {
-            return Ok(self.field(path).map_or(Datum::Missing, |value| match form {
-                Form::Number if let Some(number) = double::parse(value) => Datum::Number(number),
-                Form::Lowercase => Datum::Text(lowercase(value).into()),
-                _ => Datum::text(value),
-            }));
+        match column {
+            Column::Key => Ok(Datum::text(self.key)),
+            Column::Nothing => Ok(Datum::Missing),
+            Column::Value(path, form) if self.is_json() => self.load_from_json(path, *form),
+            Column::Value(path, form) => Ok(self.load_from_hash(path, *form)),
         }
+    }
+
+    fn load_from_hash(self, path: &Path, form: Form) -> Datum {
+        let Some(value) = self.field(path) else { return Datum::Missing };
+        match form {
+            Form::Number if let Some(number) = double::parse(value) => Datum::Number(number),
+            Form::Lowercase => Datum::Text(lowercase(value).into()),
+            _ => Datum::text(value),
+        }
+    }
+
+    fn load_from_json(self, path: &Path, form: Form) -> Result<Datum, ErrorText> {
         let document = Document(self.value);
-        let found = self.select(path)?;
-        let Some(&first) = found.first() else { return Ok(Datum::Missing) };
+        let selected = self.select(path)?;
+        let Some(&first) = selected.first() else { return Ok(Datum::Missing) };
+
         if form == Form::Array {
             let mut array = vec![b'['];
-            for value in found {
+            for value in selected {
                 document.write(value, &mut array);
                 array.push(b',');
             }
             text::close(&mut array, false);
             return Ok(Datum::Text(array.into()));
         }
+
         // A float would lose digits of a long integer.
-        let is_long_integer = form == Form::Stored && first.len() > 15 && !first.contains(&b'.');
+        let is_long_integer = form == Form::Stored && first.len() > f64::DIGITS as usize && !first.contains(&b'.');
         Ok(match JsonKind::of(first) {
             JsonKind::Null => Datum::Null,
             JsonKind::Boolean => Datum::Number(f64::from(first == b"true")),
@@ -144,8 +155,9 @@ impl<'a> Source<'a> {
             let pairs = hash::Fields::of(self.value, self.now).iter();
             return Ok(pairs.map(|pair| (Bytes::copy_from_slice(pair.key), Datum::text(pair.value))).collect());
         }
+
         let document = Document(self.value);
-        let mut json = Vec::from_iter(in_array.then_some(b'['));
+        let mut json = if in_array { vec![b'['] } else { Vec::new() };
         document.write(document.root(), &mut json);
         if in_array {
             json.push(b']');
@@ -163,21 +175,24 @@ impl<'a> Source<'a> {
     }
 
     pub(super) fn score(self, definition: &Definition) -> f64 {
-        let own = |path: &Path| self.load(&Column::Value(path.clone(), Form::Number)).ok()?.to_number();
-        definition.score_field.as_ref().and_then(own).filter(|score| score.is_finite()).unwrap_or(definition.score)
+        let load_score = |path: &Path| self.load(&Column::Value(path.clone(), Form::Number)).ok()?.to_number();
+        let stored = definition.score_field.as_ref().and_then(load_score);
+        stored.filter(|score| score.is_finite()).unwrap_or(definition.score)
     }
 
     /// The values of the fields that the document has, with the position of each field. An error explains why the
     /// document cannot be indexed.
     pub(super) fn values(self, definition: &Definition) -> Result<Vec<(usize, Values<'a>)>, String> {
-        let mut all = Vec::with_capacity(definition.fields.len());
+        let mut by_field = Vec::with_capacity(definition.fields.len());
         let mut bytes = 0;
         for (position, field) in definition.fields.iter().enumerate() {
             let values = self.field_values(field, &mut bytes);
             let values = values.map_err(|reason| format!("{reason} (field `{}`)", shown(&field.name)))?;
-            all.extend(values.map(|values| (position, values)));
+            if let Some(values) = values {
+                by_field.push((position, values));
+            }
         }
-        Ok(all)
+        Ok(by_field)
     }
 
     /// The vectors of an indexed document.
@@ -193,6 +208,7 @@ impl<'a> Source<'a> {
         if JsonKind::of(array) != JsonKind::Array {
             return Err(format!("Invalid JSON type: {:?} type cannot represent a VECTOR field", JsonKind::of(array)));
         }
+
         let mut vector = Vec::with_capacity(spec.dimensions);
         for value in Document(self.value).members(array).map(|member| member.value) {
             count_bytes(bytes, value)?;
@@ -200,15 +216,17 @@ impl<'a> Source<'a> {
             let number = number.ok_or_else(|| format!("Invalid vector element at index {}", vector.len()))?;
             vector.push(spec.round(number.to_float()));
         }
-        match vector.len() {
-            length if length == spec.dimensions => Ok(vector),
-            length => Err(format!("Invalid vector length. Expected {}, got {length}", spec.dimensions)),
+
+        if vector.len() != spec.dimensions {
+            return Err(format!("Invalid vector length. Expected {}, got {}", spec.dimensions, vector.len()));
         }
+        Ok(vector)
     }
 
     fn hash_values(self, field: &Field, bytes: &mut usize) -> Result<Option<Values<'a>>, String> {
         let Some(value) = self.field(&field.path) else { return Ok(None) };
         count_bytes(bytes, value)?;
+
         Ok(Some(match field.kind {
             Kind::Text { .. } | Kind::Tag { .. } => Values::Strings(vec![value.into()]),
             Kind::Numeric => match double::parse(value) {
@@ -216,55 +234,75 @@ impl<'a> Source<'a> {
                 None => return Err(format!("Invalid numeric value: '{}'", shown(value))),
             },
             Kind::Geo => Values::Numbers(vec![position_of(value)?]),
-            Kind::Vector(spec) => Values::Vectors(vec![spec.decode(value).ok_or_else(|| {
-                format!("Could not add vector with blob size {} (expected size {})", value.len(), spec.blob_bytes())
-            })?]),
+            Kind::Vector(spec) => {
+                let vector = spec.decode(value).ok_or_else(|| {
+                    format!("Could not add vector with blob size {} (expected size {})", value.len(), spec.blob_bytes())
+                })?;
+                Values::Vectors(vec![vector])
+            }
         }))
     }
 
     fn json_values(self, field: &Field, bytes: &mut usize) -> Result<Option<Values<'a>>, String> {
-        let found = self.select(&field.path).map_err(|_| "The path takes too long for this document")?;
-        if let (Kind::Vector(spec), [_, ..]) = (field.kind, &found[..]) {
-            let mut vectors = Vec::new();
-            for array in found.into_iter().filter(|value| JsonKind::of(value) != JsonKind::Null) {
+        let selected = self.select(&field.path).map_err(|_| "The path takes too long for this document")?;
+        if selected.is_empty() {
+            return Ok(None);
+        }
+
+        let Kind::Vector(spec) = field.kind else { return self.json_scalars(field, &selected, bytes).map(Some) };
+        let mut vectors = Vec::new();
+        for array in selected {
+            if JsonKind::of(array) != JsonKind::Null {
                 vectors.push(self.json_vector(spec, array, bytes)?);
             }
-            return Ok(Some(Values::Vectors(vectors)));
         }
+        Ok(Some(Values::Vectors(vectors)))
+    }
+
+    /// The strings or numbers among the values that a field's path selects.
+    fn json_scalars(self, field: &Field, selected: &[&'a [u8]], bytes: &mut usize) -> Result<Values<'a>, String> {
         let mut strings = Vec::new();
         let mut numbers = Vec::new();
         let mut add = |value: &'a [u8]| {
             count_bytes(bytes, value)?;
             match (JsonKind::of(value), field.kind) {
                 (JsonKind::Null, _) => {}
-                (JsonKind::Number, Kind::Numeric) => numbers.extend(Number::of(value).map(Number::to_float)),
+                (JsonKind::Number, Kind::Numeric) => {
+                    if let Some(number) = Number::of(value) {
+                        numbers.push(number.to_float());
+                    }
+                }
                 (JsonKind::Boolean, Kind::Tag { .. }) => strings.push(value.into()),
                 (JsonKind::String, Kind::Text { .. } | Kind::Tag { .. }) => {
-                    strings.extend(text::string(value).map(into_bytes))
+                    if let Some(string) = text::string(value) {
+                        strings.push(into_bytes(string));
+                    }
                 }
                 (JsonKind::String, Kind::Geo) => {
-                    numbers.push(position_of(text::string(value).unwrap_or_default().as_bytes())?)
+                    let coordinates = text::string(value).unwrap_or_default();
+                    numbers.push(position_of(coordinates.as_bytes())?);
                 }
-                (found, kind) => {
-                    return Err(format!("Invalid JSON type: {found:?} type cannot represent a {} field", kind.name()));
+                (actual, kind) => {
+                    return Err(format!("Invalid JSON type: {actual:?} type cannot represent a {} field", kind.name()));
                 }
             }
             Ok(())
         };
-        match found[..] {
-            [] => return Ok(None),
-            [array] if JsonKind::of(array) == JsonKind::Array => {
-                for member in Document(self.value).members(array) {
-                    add(member.value)?;
-                }
+
+        // A single array stands for its elements.
+        if let [array] = *selected
+            && JsonKind::of(array) == JsonKind::Array
+        {
+            for member in Document(self.value).members(array) {
+                add(member.value)?;
             }
-            _ => {
-                for item in found {
-                    add(item)?;
-                }
+        } else {
+            for &value in selected {
+                add(value)?;
             }
         }
-        Ok(Some(if numbers.is_empty() { Values::Strings(strings) } else { Values::Numbers(numbers) }))
+
+        Ok(if numbers.is_empty() { Values::Strings(strings) } else { Values::Numbers(numbers) })
     }
 }
 

@@ -140,9 +140,12 @@ impl Status {
 
     /// The share that is indexed, unless that is all. Graphs count if they are far behind, although queries work.
     pub(crate) fn share_done(&self) -> Option<f64> {
-        let linked =
-            (self.waiting_vectors > BACKLOG_MIN).then(|| 1.0 - self.waiting_vectors as f64 / self.vectors as f64);
-        self.progress.into_iter().chain(linked).reduce(|keys, vectors| keys * vectors)
+        if self.waiting_vectors <= BACKLOG_MIN {
+            return self.progress;
+        }
+
+        let linked_share = 1.0 - self.waiting_vectors as f64 / self.vectors as f64;
+        Some(self.progress.unwrap_or(1.0) * linked_share)
     }
 
     pub(crate) fn add(&mut self, other: Self) {
@@ -151,11 +154,13 @@ impl Status {
         // Stores have mostly the same terms.
         self.terms = self.terms.max(other.terms);
         self.postings += other.postings;
+
         self.bytes += other.bytes;
         self.document_bytes += other.document_bytes;
         self.vector_bytes += other.vector_bytes;
         self.vectors += other.vectors;
         self.waiting_vectors += other.waiting_vectors;
+
         self.failures += other.failures;
         self.last_failure = self.last_failure.take().max(other.last_failure);
         self.progress = self.progress.into_iter().chain(other.progress).reduce(f64::min);

@@ -24,12 +24,17 @@ fn rule(definition: &Definition) -> Value {
     let key_type = if definition.key_type == CollectionType::Json { "JSON" } else { "HASH" };
     let prefixes = Value::Array(definition.prefixes.iter().map(|prefix| text(prefix)).collect());
     let mut entries = vec![("key_type", Value::simple(key_type)), ("prefixes", prefixes)];
-    entries.extend(definition.filter.as_ref().map(|filter| ("filter", text(&filter.text))));
+
+    if let Some(filter) = &definition.filter {
+        entries.push(("filter", text(&filter.text)));
+    }
     if definition.language != Language::default() {
         entries.push(("default_language", Value::simple(definition.language.name())));
     }
     entries.push(("default_score", Value::Double(definition.score)));
-    entries.extend(definition.score_field.as_ref().map(|path| ("score_field", text(&path.text))));
+    if let Some(path) = &definition.score_field {
+        entries.push(("score_field", text(&path.text)));
+    }
     entries.push(("indexes_all", Value::simple("false")));
     map(entries)
 }
@@ -40,26 +45,27 @@ fn attribute(field: &Field, wire: Wire) -> Value {
         ("attribute", text(&field.name)),
         ("type", Value::simple(field.kind.name())),
     ];
+
     match field.kind {
         Kind::Text { weight, .. } => entries.push(("WEIGHT", Value::Double(weight))),
         Kind::Tag { separator } => entries.push(("SEPARATOR", text(separator.as_slice()))),
         Kind::Vector(spec) => {
             let [algorithm, element, metric] = spec.names().map(Value::simple);
-            let int = |n: usize| Value::Int(n as i64);
+            let int = |number: usize| Value::Int(number as i64);
             entries.extend([("algorithm", algorithm), ("data_type", element), ("dim", int(spec.dimensions))]);
             entries.push(("distance_metric", metric));
             if let Some(graph) = spec.graph {
-                entries.extend([("M", int(graph.degree)), ("ef_construction", int(graph.build_width))]);
-                entries.push(("ef_runtime", int(graph.search_width)));
+                entries.extend([("M", int(graph.degree)), ("ef_construction", int(graph.ef_construction))]);
+                entries.push(("ef_runtime", int(graph.ef_runtime)));
             }
         }
         Kind::Numeric | Kind::Geo => {}
     }
+
     let flags = words(&field.flag_names());
     if wire == Wire::Resp2 {
-        return Value::Array(
-            entries.into_iter().flat_map(|(name, it)| [Value::simple(name), it]).chain(flags).collect(),
-        );
+        let pairs = entries.into_iter().flat_map(|(name, value)| [Value::simple(name), value]);
+        return Value::Array(pairs.chain(flags).collect());
     }
     entries.push(("flags", Value::Array(flags)));
     map(entries)
@@ -70,7 +76,7 @@ pub(crate) fn describe(definition: &Definition, status: &Status, wire: Wire) -> 
     let ratio = |part: u64, whole: u64| Value::Double(part as f64 / whole.max(1) as f64);
     let megabytes = |bytes: u64| Value::Double(bytes as f64 / MIB);
     let term_bytes = status.bytes - status.document_bytes - status.vector_bytes;
-    let failure = status.last_failure.as_ref();
+
     let mut entries = vec![
         ("index_name", text(definition.name.as_bytes())),
         ("index_options", Value::Array(words(&definition.options))),
@@ -92,13 +98,18 @@ pub(crate) fn describe(definition: &Definition, status: &Status, wire: Wire) -> 
         ("percent_indexed", Value::Double(status.share_done().unwrap_or(1.0))),
         ("vectors_waiting", count(status.waiting_vectors)),
     ];
+
     // Libraries expect these, but they describe structures that only Redis has.
     let absent = "offset_vectors_sz_mb sortable_values_size_mb key_table_size_mb \
                   offsets_per_term_avg offset_bits_per_record_avg";
     entries.extend(absent.split_ascii_whitespace().map(|name| (name, Value::Double(0.0))));
+
     if !definition.stop_words.are_default {
-        entries.push(("stopwords_list", Value::Array(definition.stop_words.words.iter().map(|it| text(it)).collect())));
+        let stop_words = definition.stop_words.words.iter().map(|word| text(word));
+        entries.push(("stopwords_list", Value::Array(stop_words.collect())));
     }
+
+    let failure = status.last_failure.as_ref();
     let errors = vec![
         ("indexing failures", count(status.failures)),
         ("last indexing error", text(failure.map_or("N/A", |failure| &failure.reason).as_bytes())),

@@ -22,7 +22,7 @@ pub(super) const HITS_MAX: usize = 1_000_000;
 /// `DIM`, `M` and `EF_CONSTRUCTION`.
 pub(super) const DIMENSIONS_MAX: usize = 32_768;
 pub(super) const DEGREE_MAX: usize = 512;
-pub(super) const BUILD_WIDTH_MAX: usize = 4_096;
+pub(super) const EF_CONSTRUCTION_MAX: usize = 4_096;
 /// The vector clauses of a query.
 pub(super) const CLAUSES_MAX: usize = 256;
 pub(super) const TIMEOUT_MS_DEFAULT: u64 = 2_000;

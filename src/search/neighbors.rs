@@ -16,9 +16,9 @@ impl Context<'_> {
     /// Not a number if the value is on disk, in which case the query is repeated.
     fn distance(&self, query: &VectorQuery, id: DocumentId) -> Result<f64, ErrorText> {
         let field = &self.index.definition.fields[query.field];
-        let (Kind::Vector(spec), Some(source)) = (field.kind, self.source(self.index.record(id))?) else {
-            return Ok(f64::NAN);
-        };
+        let source = self.source(self.index.record(id))?;
+        let (Kind::Vector(spec), Some(source)) = (field.kind, source) else { return Ok(f64::NAN) };
+
         let vectors = source.vectors(field);
         self.budget.spend(vectors.len() * spec.dimensions / DIMENSIONS_PER_UNIT)?;
         Ok(spec.distance(&query.target, &vectors))
@@ -31,31 +31,36 @@ impl Context<'_> {
 
     /// The documents within each `VECTOR_RANGE`, ascending.
     pub(super) fn ranges(&self, plan: &Plan) -> Result<Vec<Vec<DocumentId>>, ErrorText> {
-        let mut all = Vec::new();
+        let mut ranges = Vec::new();
         let accepts = |id| self.is_wanted(plan, self.index.record(id));
+
         for query in &plan.vectors {
-            let (Goal::Within(radius), mut within) = (query.goal, Vec::new()) else { break };
+            let Goal::Within(radius) = query.goal else { break };
             let filter = Filter { estimate: None, accepts: &accepts, slots: &|| Ok(Vec::new()) };
-            for (id, highest) in self.shortlist(query, &filter)? {
-                if highest < radius || self.distance(query, id)? <= radius {
+
+            let mut within = Vec::new();
+            for (id, upper_bound) in self.shortlist(query, &filter)? {
+                // Only a document near the edge of the range needs its exact distance.
+                if upper_bound < radius || self.distance(query, id)? <= radius {
                     within.push(id);
                 }
             }
-            all.push(within);
+            ranges.push(within);
         }
-        Ok(all)
+        Ok(ranges)
     }
 
     /// The result of the plan's `KNN`, which is its last clause, with the distances.
     pub(super) fn nearest(
         &self,
         plan: &Plan,
-        count: usize,
+        k: usize,
         matcher: &Matcher<'_>,
         scope: &Scope<'_>,
     ) -> Result<Vec<(DocumentId, f64)>, ErrorText> {
         let query = &plan.vectors[plan.vectors.len() - 1];
         let record = |id| self.index.record(id);
+
         let slots = || {
             let mut slots = Vec::new();
             let mut add = |id| {
@@ -65,20 +70,26 @@ impl Context<'_> {
                 Ok(())
             };
             matcher.for_each_match(scope, &mut add)?;
+
             slots.sort_unstable();
             slots.dedup();
             Ok(slots)
         };
         let accepts = |id| matcher.matches(id, scope) && self.is_wanted(plan, record(id));
-        let mut found =
-            self.shortlist(query, &Filter { estimate: matcher.estimate(), accepts: &accepts, slots: &slots })?;
-        for (id, distance) in &mut found {
+        let filter = Filter { estimate: matcher.estimate(), accepts: &accepts, slots: &slots };
+
+        // Rescore the shortlist with exact distances.
+        let mut neighbors = self.shortlist(query, &filter)?;
+        for (id, distance) in &mut neighbors {
             *distance = self.distance(query, *id)?;
         }
+
         let age = |id| (record(id).time, record(id).key());
-        found.sort_unstable_by(|a, b| a.1.total_cmp(&b.1).then_with(|| age(a.0).cmp(&age(b.0))));
-        found.truncate(count);
-        Ok(found)
+        neighbors.sort_unstable_by(|(a, a_distance), (b, b_distance)| {
+            a_distance.total_cmp(b_distance).then_with(|| age(*a).cmp(&age(*b)))
+        });
+        neighbors.truncate(k);
+        Ok(neighbors)
     }
 
     /// A match's distance for each range that has a name and contains it.

@@ -51,6 +51,27 @@ pub(crate) struct CursorOptions {
     pub(crate) idle_ms: u64,
 }
 
+impl CursorOptions {
+    /// Reads what follows `WITHCURSOR`. A value of 0 selects the default.
+    fn parse(args: &mut Args<'_>) -> Result<Self, ErrorText> {
+        let mut rows = 0;
+        let mut idle_ms = 0;
+        loop {
+            if args.take_if("COUNT") {
+                rows = args.count("COUNT")?;
+            } else if args.take_if("MAXIDLE") {
+                idle_ms = args.count("MAXIDLE")?;
+            } else {
+                break;
+            }
+        }
+
+        let rows = if rows == 0 { CURSOR_ROWS_DEFAULT } else { rows };
+        let idle_ms = if idle_ms == 0 { CURSOR_IDLE_MS_MAX } else { idle_ms.min(CURSOR_IDLE_MS_MAX) };
+        Ok(Self { rows, idle_ms: idle_ms as u64 })
+    }
+}
+
 /// What `FT.SEARCH` returns.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
@@ -86,6 +107,7 @@ impl Listing {
             Some(_) => a.sort_key.sort_order(&b.sort_key, self.descends),
             None => b.score.total_cmp(&a.score),
         };
+
         ranked.then_with(|| {
             let older = a.time.cmp(&b.time).then_with(|| {
                 let (a, b) = keys();
@@ -104,6 +126,8 @@ struct Parser<'a> {
     listing: Listing,
     /// `FILTER` and `GEOFILTER`.
     filters: Vec<Node>,
+    /// The steps of `FT.AGGREGATE`.
+    builder: Builder<'a>,
     cursor: Option<CursorOptions>,
 }
 
@@ -113,58 +137,19 @@ impl Plan {
         if args.iter().map(|arg| 1 + arg.len()).sum::<usize>() > QUERY_BYTES_MAX {
             return Err(format!("ERR a query and its options may have at most {QUERY_BYTES_MAX} bytes").into());
         }
-        let plan = Self {
-            query: Node::NOTHING,
-            vectors: Vec::new(),
-            fields_needed: 1,
-            timeout_ms: TIMEOUT_MS_DEFAULT,
-            language: definition.language,
-            scorer: Scorer::default(),
-            in_arrays: false,
-            keys: None,
-            output: Output::Hits(Listing::default()),
-        };
-        let listing = Listing { count: HITS_DEFAULT, ..Listing::default() };
-        let mut parser =
-            Parser { definition, plan, syntax: Syntax::default(), listing, filters: Vec::new(), cursor: None };
+
+        let mut parser = Parser::new(definition);
         let mut rest = Args(args);
-        let mut builder = Builder::new(definition);
         let text = rest.value("the query")?;
         while let Some(arg) = rest.take() {
             let option = keyword(arg);
             let position = args.len() - rest.0.len() - 1;
-            let is_known = match verb {
-                Verb::Search => parser.search_option(&option, &mut rest)?,
-                Verb::Aggregate => builder.add(&option, &mut rest)? || parser.cursor_option(&option, &mut rest)?,
-            };
-            if !is_known && !parser.query_option(&option, &mut rest)? {
+            if !parser.option(verb, &option, &mut rest)? {
                 return Err(format!("Unknown argument `{}` at position {position} for <main>", shown(arg)).into());
             }
         }
-        let Parser { mut plan, syntax, mut listing, mut filters, cursor, .. } = parser;
-        let Query { root: query, fields_named, vectors } = query::parse(text, definition, &syntax)?;
-        plan.fields_needed = plan.fields_needed.max(fields_named);
-        plan.vectors = vectors;
-        listing.sort = listing.sorted_by.as_mut().map(|name| plan.sort_key(definition, name)).transpose()?;
-        plan.in_arrays = syntax.dialect > 2 && definition.key_type == CollectionType::Json;
-        plan.query = if filters.is_empty() {
-            query
-        } else {
-            filters.insert(0, query);
-            Node::And(filters, Proximity::default())
-        };
-        for (_, column) in listing.returned.iter_mut().flatten() {
-            *column = std::mem::replace(column, Column::Nothing).in_form(if plan.in_arrays {
-                Form::Array
-            } else {
-                Form::Stored
-            });
-        }
-        plan.output = match verb {
-            Verb::Search => Output::Hits(listing),
-            Verb::Aggregate => Output::Rows(builder.finish(plan.in_arrays, &plan.vectors)?, cursor),
-        };
-        Ok(plan)
+
+        parser.finish(verb, text)
     }
 
     /// Removes any `@` before the name.
@@ -172,10 +157,11 @@ impl Plan {
         if name.starts_with(b"@") && definition.field(name).is_none() {
             *name = name.slice(1..);
         }
+
         match definition.field(name) {
-            Some((at, field)) if field.kind == Kind::Numeric => {
-                self.fields_needed = self.fields_needed.max(at + 1);
-                Ok(SortKey::Number(at))
+            Some((position, field)) if field.kind == Kind::Numeric => {
+                self.fields_needed = self.fields_needed.max(position + 1);
+                Ok(SortKey::Number(position))
             }
             Some((_, field)) => Ok(SortKey::Stored(Column::sortable(definition, field))),
             None if let Some(clause) = self.clause_named(name) => Ok(SortKey::Distance(clause)),
@@ -203,7 +189,75 @@ impl Plan {
 }
 
 /// Each method for options returns false if it does not know the option.
-impl Parser<'_> {
+impl<'a> Parser<'a> {
+    fn new(definition: &'a Definition) -> Self {
+        let plan = Plan {
+            query: Node::NOTHING,
+            vectors: Vec::new(),
+            fields_needed: 1,
+            timeout_ms: TIMEOUT_MS_DEFAULT,
+            language: definition.language,
+            scorer: Scorer::default(),
+            in_arrays: false,
+            keys: None,
+            output: Output::Hits(Listing::default()),
+        };
+
+        Self {
+            definition,
+            plan,
+            syntax: Syntax::default(),
+            listing: Listing { count: HITS_DEFAULT, ..Listing::default() },
+            filters: Vec::new(),
+            builder: Builder::new(definition),
+            cursor: None,
+        }
+    }
+
+    /// Parses the query, whose meaning depends on the options, and then resolves the options that depend on the query.
+    fn finish(self, verb: Verb, text: &[u8]) -> Result<Plan, ErrorText> {
+        let Self { definition, mut plan, syntax, mut listing, mut filters, builder, cursor } = self;
+        let Query { root, fields_named, vectors } = query::parse(text, definition, &syntax)?;
+        plan.fields_needed = plan.fields_needed.max(fields_named);
+        plan.vectors = vectors;
+        plan.query = if filters.is_empty() {
+            root
+        } else {
+            filters.insert(0, root);
+            Node::And(filters, Proximity::default())
+        };
+
+        if let Some(name) = &mut listing.sorted_by {
+            listing.sort = Some(plan.sort_key(definition, name)?);
+        }
+
+        plan.in_arrays = syntax.dialect > 2 && definition.key_type == CollectionType::Json;
+        for (_, column) in listing.returned.iter_mut().flatten() {
+            if let Column::Value(_, form) = column {
+                *form = if plan.in_arrays { Form::Array } else { Form::Stored };
+            }
+        }
+
+        plan.output = match verb {
+            Verb::Search => Output::Hits(listing),
+            Verb::Aggregate => Output::Rows(builder.finish(plan.in_arrays, &plan.vectors)?, cursor),
+        };
+        Ok(plan)
+    }
+
+    fn option(&mut self, verb: Verb, option: &str, args: &mut Args<'_>) -> Result<bool, ErrorText> {
+        let is_known = match verb {
+            Verb::Search => self.search_option(option, args)?,
+            Verb::Aggregate if option == "WITHCURSOR" => {
+                self.cursor = Some(CursorOptions::parse(args)?);
+                true
+            }
+            Verb::Aggregate => self.builder.add(option, args)?,
+        };
+        if is_known { Ok(true) } else { self.query_option(option, args) }
+    }
+
+    /// The options that both commands have.
     fn query_option(&mut self, option: &str, args: &mut Args<'_>) -> Result<bool, ErrorText> {
         let Self { plan, syntax, .. } = self;
         match option {
@@ -221,7 +275,10 @@ impl Parser<'_> {
             }
             "VERBATIM" => syntax.is_verbatim = true,
             "NOSTOPWORDS" => syntax.keeps_stop_words = true,
-            "SLOP" => syntax.proximity.slop = Some(args.number(option)?).filter(|it| *it >= 0.0).map(|it| it as usize),
+            "SLOP" => {
+                let slop = args.number(option)?;
+                syntax.proximity.slop = (slop >= 0.0).then_some(slop as usize);
+            }
             "INORDER" => syntax.proximity.is_in_order = true,
             "LANGUAGE" => plan.language = Language::parse(args.value(option)?)?,
             "SCORER" => plan.scorer = Scorer::parse(args.value(option)?)?,
@@ -235,50 +292,44 @@ impl Parser<'_> {
         Ok(true)
     }
 
-    fn cursor_option(&mut self, option: &str, args: &mut Args<'_>) -> Result<bool, ErrorText> {
-        if option == "WITHCURSOR" {
-            let mut rows = 0;
-            let mut idle_ms = 0;
-            while let Some((name, value)) =
-                [("COUNT", &mut rows), ("MAXIDLE", &mut idle_ms)].into_iter().find(|(name, _)| args.take_if(name))
-            {
-                *value = args.count(name)?;
-            }
-            let idle_ms = if idle_ms == 0 { CURSOR_IDLE_MS_MAX } else { idle_ms.min(CURSOR_IDLE_MS_MAX) } as u64;
-            self.cursor = Some(CursorOptions { rows: if rows == 0 { CURSOR_ROWS_DEFAULT } else { rows }, idle_ms });
-        }
-        Ok(option == "WITHCURSOR")
-    }
-
     fn search_option(&mut self, option: &str, args: &mut Args<'_>) -> Result<bool, ErrorText> {
         let definition = self.definition;
         let listing = &mut self.listing;
+
         match option {
             "NOCONTENT" => listing.omits_content = true,
             "WITHSCORES" => listing.has_scores = true,
             "WITHPAYLOADS" => listing.has_payloads = true,
             "WITHSORTKEYS" => listing.has_sort_keys = true,
-            "LIMIT" => match args.limit()? {
-                limit @ (..=HITS_MAX, ..=HITS_MAX) => (listing.offset, listing.count) = limit,
-                _ => return Err(format!("LIMIT exceeds maximum of {HITS_MAX}").into()),
-            },
+            "LIMIT" => {
+                (listing.offset, listing.count) = args.limit()?;
+                if listing.offset > HITS_MAX || listing.count > HITS_MAX {
+                    return Err(format!("LIMIT exceeds maximum of {HITS_MAX}").into());
+                }
+            }
             "RETURN" => {
                 let names = &mut Args(args.list(option)?);
                 listing.omits_content |= names.0.is_empty();
                 while let Some(name) = names.take() {
                     let column = Column::named(definition, name);
-                    listing.returned.get_or_insert_default().push((names.alias()?.unwrap_or(name).clone(), column));
+                    let alias = names.alias()?.unwrap_or(name).clone();
+                    listing.returned.get_or_insert_default().push((alias, column));
                 }
             }
             "SORTBY" => {
                 listing.sorted_by = Some(args.value(option)?.clone());
-                listing.descends = !args.take_if("ASC") && args.take_if("DESC");
+                listing.descends = args.take_descending();
             }
             "INKEYS" => self.plan.keys = Some(args.list(option)?.iter().cloned().collect()),
             "INFIELDS" => {
-                let kinds = args.list(option)?.iter().filter_map(|name| Some(definition.field(name)?.1.kind));
-                let bit = |kind| if let Kind::Text { ordinal, .. } = kind { 1 << ordinal } else { 0 };
-                self.syntax.fields = kinds.fold(0, |fields, kind| fields | bit(kind));
+                self.syntax.fields = 0;
+                for name in args.list(option)? {
+                    if let Some((_, field)) = definition.field(name)
+                        && let Kind::Text { ordinal, .. } = field.kind
+                    {
+                        self.syntax.fields |= 1 << ordinal;
+                    }
+                }
             }
             "FILTER" | "GEOFILTER" => self.filter(option, args)?,
             _ => return Ok(false),
@@ -288,16 +339,21 @@ impl Parser<'_> {
 
     fn filter(&mut self, option: &str, args: &mut Args<'_>) -> Result<(), ErrorText> {
         let kind = if option == "FILTER" { Kind::Numeric } else { Kind::Geo };
-        let field =
-            self.definition.field(args.value(option)?).filter(|(_, it)| it.kind == kind && !it.has(Flag::NoIndex));
-        let field = field.map(|(at, _)| at);
+        let field = match self.definition.field(args.value(option)?) {
+            Some((position, field)) if field.kind == kind && !field.has(Flag::NoIndex) => Some(position),
+            _ => None,
+        };
+
         let mut next = || args.value(option).map(|arg| &arg[..]);
         let node = match kind {
             Kind::Numeric => query::range(field, next()?, next()?),
             _ => query::circle(field, [next()?, next()?, next()?, next()?]),
         };
         self.filters.push(node.ok_or_else(|| bad(option, "Could not convert argument to expected type"))?);
-        self.plan.fields_needed = self.plan.fields_needed.max(field.map_or(0, |at| at + 1));
+
+        if let Some(position) = field {
+            self.plan.fields_needed = self.plan.fields_needed.max(position + 1);
+        }
         Ok(())
     }
 }

@@ -37,9 +37,12 @@ impl Plan {
                 Ok(Merged::Reply(hits_reply(listing, total, hits, wire)))
             }
             Output::Rows(pipeline, cursor) => {
-                let partials =
-                    replies.into_iter().filter_map(|it| if let Reply::Rows(rows) = it { Some(rows) } else { None });
+                let partials = replies.into_iter().filter_map(|reply| match reply {
+                    Reply::Rows(partial) => Some(partial),
+                    _ => None,
+                });
                 let (total, rows) = pipeline.finish(partials.collect(), budget)?;
+
                 Ok(match cursor {
                     Some(options) => Merged::Cursor(Page { total, rows, cursor: 0 }, *options),
                     None => Merged::Reply(rows_reply(total, rows, wire)),
@@ -56,25 +59,30 @@ pub(crate) fn keys_in(replies: Vec<Reply>) -> (u64, Vec<Bytes>) {
 }
 
 fn merge_hits(listing: &Listing, nearest: Option<usize>, replies: Vec<Reply>) -> (u64, Vec<Hit>) {
-    let mut all = 0;
+    let mut matches = 0;
     let mut top = Top::default();
     let mut offset = listing.offset;
     for reply in replies {
         if let Reply::Hits { total, skipped, mut hits } = reply {
-            all += total;
+            matches += total;
             offset = offset.saturating_sub(skipped);
             top.items.append(&mut hits);
         }
     }
-    if let Some(count) = nearest.filter(|count| all > *count as u64) {
-        let place = |hit: &Hit| (hit.rank.distances.last().cloned(), hit.rank.time, hit.key.clone());
-        all = count as u64;
-        top.items = std::mem::take(&mut top).into_sorted(count, &|a, b| place(a).cmp(&place(b)));
+
+    // Each store has sent its own nearest documents. Only the `k` nearest of all are matches.
+    if let Some(k) = nearest
+        && matches > k as u64
+    {
+        let knn_rank = |hit: &Hit| (hit.rank.distances.last().cloned(), hit.rank.time, hit.key.clone());
+        matches = k as u64;
+        top.items = std::mem::take(&mut top).into_sorted(k, &|a, b| knn_rank(a).cmp(&knn_rank(b)));
     }
+
     let order = |a: &Hit, b: &Hit| listing.order(&a.rank, &b.rank, || (&a.key, &b.key));
     let mut hits = top.into_sorted(offset + listing.count, &order);
     hits.drain(..offset.min(hits.len()));
-    (all, hits)
+    (matches, hits)
 }
 
 /// A map with fixed names.
@@ -89,11 +97,12 @@ fn fields_value(fields: Fields) -> Value {
 /// In RESP3 each result is one value, and in RESP2 several.
 fn results(total: u64, mut results: Vec<Value>, wire: Wire) -> Value {
     let total = Value::Int(total as i64);
-    let empty = || Value::Array(Vec::new());
     if wire == Wire::Resp2 {
         results.insert(0, total);
         return Value::Array(results);
     }
+
+    let empty = || Value::Array(Vec::new());
     map(vec![
         ("attributes", empty()),
         ("format", Value::simple("STRING")),
@@ -124,19 +133,24 @@ fn hits_reply(listing: &Listing, total: u64, hits: Vec<Hit>, wire: Wire) -> Valu
             parts.push(("payload", Value::Null));
         }
         if listing.has_sort_keys {
-            let sort_key = match rank.sort_key {
-                Datum::Number(number) => Value::Bulk(format!("#{}", format_number(number)).into()),
-                Datum::Text(text) => Value::Bulk([b"$", &text[..]].concat().into()),
-                _ => Value::Null,
-            };
-            parts.push(("sortkey", sort_key));
+            parts.push(("sortkey", sort_key_value(rank.sort_key)));
         }
         if !listing.omits_content {
             parts.push(("extra_attributes", fields_value(fields)));
         }
+
         push_result(parts, wire, &mut out);
     }
+
     results(total, out, wire)
+}
+
+fn sort_key_value(sort_key: Datum) -> Value {
+    match sort_key {
+        Datum::Number(number) => Value::Bulk(format!("#{}", format_number(number)).into()),
+        Datum::Text(text) => Value::Bulk([b"$", &text[..]].concat().into()),
+        _ => Value::Null,
+    }
 }
 
 fn rows_reply(total: u64, rows: Vec<Fields>, wire: Wire) -> Value {

@@ -4,8 +4,9 @@ use super::args::{keyword, shown, unsupported};
 use super::index::Record;
 use crate::base::error::ErrorText;
 
-// Redis has these as 32-bit floats, which shows in the eighth digit of a score.
+/// BM25's saturation of the term frequency. Redis has it as a 32-bit float, which shows in the eighth digit of a score.
 const K1: f64 = 1.2_f32 as f64;
+/// The strength of BM25's length normalization.
 const B: f64 = 0.75;
 const B_OF_LEGACY_BM25: f64 = 0.5;
 const TANH_FACTOR: f64 = 4.0;
@@ -60,37 +61,39 @@ pub(super) struct Scoring {
 
 impl Scoring {
     /// The inverse document frequency of a term that this many documents have.
-    pub(super) fn rarity(&self, documents: u64) -> f64 {
-        let all = self.documents;
-        let some = documents as f64;
+    pub(super) fn idf(&self, documents: u64) -> f64 {
+        let doc_count = self.documents;
+        let doc_freq = documents as f64;
         if self.scorer.is_standard() {
-            (1.0 + (all.max(some) - some + 0.5) / (some + 0.5)).ln()
+            (1.0 + (doc_count.max(doc_freq) - doc_freq + 0.5) / (doc_freq + 0.5)).ln()
         } else {
-            (1.0 + (all + 1.0) / some.max(1.0)).log2().floor()
+            (1.0 + (doc_count + 1.0) / doc_freq.max(1.0)).log2().floor()
         }
     }
 
-    /// What one term adds.
+    /// One term's contribution to a document's score.
     #[inline]
-    pub(super) fn term(&self, rarity: f64, frequency: u16, record: &Record) -> f64 {
-        let frequency = if self.ignores_frequencies { 1.0 } else { f64::from(frequency) };
+    pub(super) fn term(&self, idf: f64, frequency: u16, record: &Record) -> f64 {
+        let tf = if self.ignores_frequencies { 1.0 } else { f64::from(frequency) };
+
         match self.scorer {
             Scorer::Bm25Standard | Scorer::Bm25Tanh => {
                 // An index without text has no lengths.
-                let length =
+                let relative_length =
                     if self.average_length > 0.0 { f64::from(record.length) / self.average_length } else { 1.0 };
-                rarity * frequency * (K1 + 1.0) / (frequency + K1 * (1.0 - B + B * length))
+                let norm = K1 * (1.0 - B + B * relative_length);
+                idf * tf * (K1 + 1.0) / (tf + norm)
             }
             Scorer::Bm25 => {
-                rarity * frequency
-                    / (frequency + K1 * (1.0 - B_OF_LEGACY_BM25 + B_OF_LEGACY_BM25 * self.average_length))
+                let norm = K1 * (1.0 - B_OF_LEGACY_BM25 + B_OF_LEGACY_BM25 * self.average_length);
+                idf * tf / (tf + norm)
             }
-            Scorer::TfIdf | Scorer::TfIdfByLength => rarity * frequency,
-            Scorer::DisMax | Scorer::DocumentScore => frequency,
+            Scorer::TfIdf | Scorer::TfIdfByLength => idf * tf,
+            Scorer::DisMax | Scorer::DocumentScore => tf,
         }
     }
 
-    /// What a number or a position adds.
+    /// The contribution of a numeric or geographic match.
     pub(super) fn number(&self, record: &Record) -> f64 {
         if self.scorer.is_standard() { 0.0 } else { self.term(1.0, 1, record) }
     }
@@ -104,16 +107,17 @@ impl Scoring {
     /// A document's score, given the sum over its terms and the distance between them.
     #[inline]
     pub(super) fn total(&self, sum: f64, distance: f64, record: &Record) -> f64 {
-        let own = f64::from(record.score);
-        let divided = |by: f64| if by > 0.0 { own * sum / by / distance } else { 0.0 };
+        let document_score = f64::from(record.score);
+        let normalized = |norm: f64| if norm > 0.0 { document_score * sum / norm / distance } else { 0.0 };
+
         match self.scorer {
-            Scorer::Bm25Standard => own * sum,
-            Scorer::Bm25Tanh => (own * sum / TANH_FACTOR).tanh(),
-            Scorer::Bm25 => divided(1.0),
-            Scorer::TfIdf => divided(record.frequency_max.into()),
-            Scorer::TfIdfByLength => divided(record.length.into()),
+            Scorer::Bm25Standard => document_score * sum,
+            Scorer::Bm25Tanh => (document_score * sum / TANH_FACTOR).tanh(),
+            Scorer::Bm25 => normalized(1.0),
+            Scorer::TfIdf => normalized(record.frequency_max.into()),
+            Scorer::TfIdfByLength => normalized(record.length.into()),
             Scorer::DisMax => sum,
-            Scorer::DocumentScore => own,
+            Scorer::DocumentScore => document_score,
         }
     }
 }

@@ -36,6 +36,7 @@ impl<T> Slab<T> {
             self.pages[id as usize / PAGE_ENTRIES].push(None);
             self.end += 1;
         }
+
         *self.slot(id) = Some(value);
         id
     }

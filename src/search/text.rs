@@ -44,17 +44,21 @@ pub(super) struct Language(usize);
 
 impl Language {
     pub(super) fn parse(name: &[u8]) -> Result<Self, ErrorText> {
-        let found = LANGUAGES.iter().position(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
-        found.map(Self).ok_or_else(|| unsupported(&format!("the language `{}`", shown(name))))
+        let position = LANGUAGES.iter().position(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
+        position.map(Self).ok_or_else(|| unsupported(&format!("the language `{}`", shown(name))))
     }
 
     pub(super) fn name(self) -> &'static str {
-        LANGUAGES[self.0].0
+        let (name, _) = LANGUAGES[self.0];
+        name
     }
 
     pub(super) fn stem(self, word: &[u8]) -> Cow<'_, [u8]> {
-        let text = str::from_utf8(word).ok().filter(|text| text.len() <= STEMMED_BYTES_MAX);
-        text.map_or(word.into(), |text| into_bytes(Stemmer::create(LANGUAGES[self.0].1).stem(text)))
+        let (_, algorithm) = LANGUAGES[self.0];
+        match str::from_utf8(word) {
+            Ok(text) if text.len() <= STEMMED_BYTES_MAX => into_bytes(Stemmer::create(algorithm).stem(text)),
+            _ => word.into(),
+        }
     }
 }
 
@@ -117,17 +121,23 @@ pub(super) fn is_separator(byte: u8) -> bool {
 pub(super) fn for_each_word(text: &[u8], visit: &mut dyn FnMut(&[u8])) {
     let mut word = Vec::with_capacity(32);
     let mut rest = text.iter().copied().take_while(|byte| *byte != 0);
+
     loop {
         let byte = rest.next();
         match byte {
             Some(b'\\') => {
-                word.extend(rest.next().filter(|byte| !byte.is_ascii_control()).map(|it| it.to_ascii_lowercase()))
+                if let Some(escaped) = rest.next()
+                    && !escaped.is_ascii_control()
+                {
+                    word.push(escaped.to_ascii_lowercase());
+                }
             }
             Some(byte) if !is_separator(byte) => {
                 if !byte.is_ascii_control() {
                     word.push(byte.to_ascii_lowercase());
                 }
             }
+            // A separator, or the end of the text.
             _ => {
                 if !word.is_ascii() {
                     visit(&lowercase(&word));
@@ -135,6 +145,7 @@ pub(super) fn for_each_word(text: &[u8], visit: &mut dyn FnMut(&[u8])) {
                     visit(&word);
                 }
                 word.clear();
+
                 if byte.is_none() {
                     return;
                 }
@@ -145,7 +156,11 @@ pub(super) fn for_each_word(text: &[u8], visit: &mut dyn FnMut(&[u8])) {
 
 /// Visits the tags of a value, including empty ones.
 pub(super) fn for_each_tag(text: &[u8], separator: Option<u8>, visit: &mut dyn FnMut(&[u8])) {
-    let Some(separator) = separator else { return visit(text) };
+    let Some(separator) = separator else {
+        visit(text);
+        return;
+    };
+
     for tag in text.split(|byte| *byte == separator).map(<[u8]>::trim_ascii) {
         visit(&tag[..tag.len().min(TAG_BYTES_MAX)]);
     }
@@ -191,9 +206,24 @@ impl Pattern {
 
 /// Returns true if the Levenshtein distance is at most `edits`, which must be small.
 fn is_within(a: &str, b: &str, edits: usize) -> bool {
-    let common: usize = a.chars().zip(b.chars()).take_while(|(a, b)| a == b).map(|(it, _)| it.len_utf8()).sum();
-    let a = &a[common..];
-    let b = &b[common..];
-    let [rest_a, rest_b] = [a, b].map(|text| &text[text.chars().next().map_or(0, char::len_utf8)..]);
-    a == b || edits > 0 && [(rest_a, rest_b), (rest_a, b), (a, rest_b)].iter().any(|(a, b)| is_within(a, b, edits - 1))
+    let equal_pairs = a.chars().zip(b.chars()).take_while(|(a, b)| a == b);
+    let prefix_bytes: usize = equal_pairs.map(|(character, _)| character.len_utf8()).sum();
+    let a = &a[prefix_bytes..];
+    let b = &b[prefix_bytes..];
+    if a == b {
+        return true;
+    }
+    if edits == 0 {
+        return false;
+    }
+
+    // The first difference takes a substitution, a deletion or an insertion.
+    let rest_a = without_first_char(a);
+    let rest_b = without_first_char(b);
+    is_within(rest_a, rest_b, edits - 1) || is_within(rest_a, b, edits - 1) || is_within(a, rest_b, edits - 1)
+}
+
+fn without_first_char(text: &str) -> &str {
+    let first_bytes = text.chars().next().map_or(0, char::len_utf8);
+    &text[first_bytes..]
 }

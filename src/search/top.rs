@@ -10,7 +10,7 @@ const SLACK_MIN: usize = 32;
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Top<T> {
     pub(super) items: Vec<T>,
-    /// The items have been cut, so that no later one after the last wanted position can matter.
+    /// The items have been cut, so `items[count - 1]` is the threshold that a new item must sort before.
     has_threshold: bool,
 }
 
@@ -27,10 +27,13 @@ impl<T> Top<T> {
         if count == 0 || self.has_threshold && order(&item, &self.items[count - 1]).is_ge() {
             return Offer::Refused;
         }
+
+        // Surplus items accumulate, so that one linear-time selection drops many of them.
         self.items.push(item);
         if self.items.len() < count.saturating_add(count.max(SLACK_MIN)) {
             return Offer::Added;
         }
+
         self.items.select_nth_unstable_by(count - 1, order);
         self.items.truncate(count);
         self.has_threshold = true;

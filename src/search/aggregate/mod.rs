@@ -8,6 +8,7 @@ mod reducer;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -65,6 +66,7 @@ struct Stage {
 
 #[derive(Debug)]
 enum Step {
+    /// With the position of the result in the row.
     Apply(Expression, usize),
     Filter(Expression),
 }
@@ -72,9 +74,11 @@ enum Step {
 #[derive(Debug)]
 enum End {
     Arrange(Arrangement),
+    /// With the positions of the values to group by.
     Group(Vec<usize>, Vec<Reducer>),
 }
 
+/// `SORTBY` and `LIMIT`.
 #[derive(Debug, Default)]
 struct Arrangement {
     /// Each position, and whether it descends.
@@ -87,20 +91,26 @@ impl Arrangement {
     /// Without a limit, Redis keeps this many sorted rows.
     const SORTED_DEFAULT: usize = 10;
 
-    fn window(&self) -> (usize, usize) {
-        let (offset, count) =
-            self.limit.unwrap_or((0, if self.keys.is_empty() { usize::MAX } else { Self::SORTED_DEFAULT }));
-        (offset, offset.saturating_add(count))
+    /// The sorted rows that are kept.
+    fn window(&self) -> Range<usize> {
+        match self.limit {
+            Some((offset, count)) => offset..offset.saturating_add(count),
+            None if self.keys.is_empty() => 0..usize::MAX,
+            None => 0..Self::SORTED_DEFAULT,
+        }
     }
 
     fn order(&self, a: &Row, b: &Row) -> Ordering {
-        let mut orders = self.keys.iter().map(|(at, descends)| a.values[*at].sort_order(&b.values[*at], *descends));
+        for &(position, descends) in &self.keys {
+            let order = a.values[position].sort_order(&b.values[position], descends);
+            if order.is_ne() {
+                return order;
+            }
+        }
+
+        // Ties follow the direction of the last key.
         let descends = self.keys.last().is_some_and(|(_, descends)| *descends);
-        orders.find(|order| order.is_ne()).unwrap_or(if descends {
-            b.order.cmp(&a.order)
-        } else {
-            a.order.cmp(&b.order)
-        })
+        if descends { b.order.cmp(&a.order) } else { a.order.cmp(&b.order) }
     }
 }
 
@@ -110,6 +120,7 @@ pub(crate) struct Partial {
     /// The number of rows that have passed the steps.
     pub(super) count: u64,
     rows: Top<Row>,
+    /// By key: the order of the group's first row, and the state of each reducer.
     groups: BTreeMap<Vec<Datum>, (Order, Vec<State>)>,
     bytes: usize,
 }
@@ -125,80 +136,102 @@ fn row_bytes(values: &[Datum]) -> usize {
 }
 
 impl Stage {
-    fn push(&self, mut row: Row, into: &mut Partial, budget: &Budget<'_>) -> Result<(), ErrorText> {
+    fn push(&self, mut row: Row, partial: &mut Partial, budget: &Budget<'_>) -> Result<(), ErrorText> {
         row.values.resize(self.width, Datum::Missing);
         for step in &self.steps {
             match step {
-                Step::Apply(expression, at) => row.values[*at] = expression.evaluate(&row.values, budget)?,
-                Step::Filter(condition) if condition.evaluate(&row.values, budget)?.is_true() => {}
-                Step::Filter(_) => return Ok(()),
-            }
-        }
-        into.count += 1;
-        match &self.end {
-            End::Arrange(arrangement) => Self::offer(arrangement, row, into),
-            End::Group(keys, reducers) => {
-                // A row with a list is in the group of each element.
-                let alternatives = Vec::from_iter(keys.iter().map(|at| match &row.values[*at] {
-                    Datum::List(list) if !list.is_empty() => &list[..],
-                    Datum::List(_) | Datum::Missing => &[Datum::Null],
-                    value => std::slice::from_ref(value),
-                }));
-                for mut number in 0..alternatives.iter().fold(1, |count: usize, it| count.saturating_mul(it.len())) {
-                    let pick = |values: &&[Datum]| {
-                        let value = values[number % values.len()].clone();
-                        number /= values.len();
-                        value
-                    };
-                    Self::add_to_group(alternatives.iter().map(pick).collect(), reducers, &row, into);
-                    budget.spend(1 + reducers.len())?;
-                    budget.allow_bytes(into.bytes)?;
+                Step::Apply(expression, position) => {
+                    row.values[*position] = expression.evaluate(&row.values, budget)?
+                }
+                Step::Filter(condition) => {
+                    if !condition.evaluate(&row.values, budget)?.is_true() {
+                        return Ok(());
+                    }
                 }
             }
         }
+
+        partial.count += 1;
+        match &self.end {
+            End::Arrange(arrangement) => Self::offer(arrangement, row, partial),
+            End::Group(keys, reducers) => Self::add_to_groups(keys, reducers, &row, partial, budget)?,
+        }
+
         budget.spend(self.width)?;
-        budget.allow_bytes(into.bytes)
+        budget.allow_bytes(partial.bytes)
     }
 
-    fn offer(arrangement: &Arrangement, row: Row, into: &mut Partial) {
+    fn offer(arrangement: &Arrangement, row: Row, partial: &mut Partial) {
         let bytes = row_bytes(&row.values);
-        match into.rows.offer(row, arrangement.window().1, &|a, b| arrangement.order(a, b)) {
+        match partial.rows.offer(row, arrangement.window().end, &|a, b| arrangement.order(a, b)) {
             Offer::Refused => {}
-            Offer::Added => into.bytes += bytes,
-            Offer::Cut => into.bytes = into.rows.items.iter().map(|row| row_bytes(&row.values)).sum(),
+            Offer::Added => partial.bytes += bytes,
+            Offer::Cut => partial.bytes = partial.rows.items.iter().map(|row| row_bytes(&row.values)).sum(),
         }
     }
 
-    fn add_to_group(key: Vec<Datum>, reducers: &[Reducer], row: &Row, into: &mut Partial) {
+    /// A row with a list is in the group of each element. With several lists, it is in that of each combination.
+    fn add_to_groups(
+        keys: &[usize],
+        reducers: &[Reducer],
+        row: &Row,
+        partial: &mut Partial,
+        budget: &Budget<'_>,
+    ) -> Result<(), ErrorText> {
+        let alternatives = Vec::from_iter(keys.iter().map(|position| match &row.values[*position] {
+            Datum::List(list) if !list.is_empty() => &list[..],
+            Datum::List(_) | Datum::Missing => &[Datum::Null],
+            value => std::slice::from_ref(value),
+        }));
+        let combinations = alternatives.iter().fold(1, |count: usize, values| count.saturating_mul(values.len()));
+
+        for combination in 0..combinations {
+            // Read as a mixed-radix number, it has a digit for each key, which picks one of that key's values.
+            let mut digits = combination;
+            let mut key = Vec::with_capacity(alternatives.len());
+            for values in &alternatives {
+                key.push(values[digits % values.len()].clone());
+                digits /= values.len();
+            }
+
+            Self::add_to_group(key, reducers, row, partial);
+            budget.spend(1 + reducers.len())?;
+            budget.allow_bytes(partial.bytes)?;
+        }
+        Ok(())
+    }
+
+    fn add_to_group(key: Vec<Datum>, reducers: &[Reducer], row: &Row, partial: &mut Partial) {
         let bytes = row_bytes(&key) + reducers.len() * size_of::<State>();
-        let (order, states) = into.groups.entry(key).or_insert_with(|| {
-            into.bytes += bytes;
+        let (order, states) = partial.groups.entry(key).or_insert_with(|| {
+            partial.bytes += bytes;
             (row.order, reducers.iter().map(Reducer::start).collect())
         });
+
         *order = row.order.min(*order);
         for (reducer, state) in reducers.iter().zip(states) {
-            into.bytes += reducer.add(state, row);
+            partial.bytes += reducer.add(state, row);
         }
     }
 
-    fn merge(&self, into: &mut Partial, other: Partial) {
-        into.count += other.count;
+    fn merge(&self, partial: &mut Partial, other: Partial) {
+        partial.count += other.count;
+
         match &self.end {
             End::Arrange(arrangement) => {
                 for row in other.rows.items {
-                    Self::offer(arrangement, row, into);
+                    Self::offer(arrangement, row, partial);
                 }
             }
             End::Group(_, reducers) => {
-                into.bytes += other.bytes;
-                for (key, (order, states)) in other.groups {
-                    let own = into
-                        .groups
-                        .entry(key)
-                        .or_insert_with(|| (order, reducers.iter().map(Reducer::start).collect()));
-                    own.0 = order.min(own.0);
-                    for ((reducer, own), other) in reducers.iter().zip(&mut own.1).zip(states) {
-                        reducer.merge(own, other);
+                partial.bytes += other.bytes;
+                for (key, (other_order, other_states)) in other.groups {
+                    let new_group = || (other_order, reducers.iter().map(Reducer::start).collect());
+                    let (order, states) = partial.groups.entry(key).or_insert_with(new_group);
+
+                    *order = other_order.min(*order);
+                    for ((reducer, state), other_state) in reducers.iter().zip(states).zip(other_states) {
+                        reducer.merge(state, other_state);
                     }
                 }
             }
@@ -208,17 +241,21 @@ impl Stage {
     fn finish(&self, partial: Partial) -> Vec<Row> {
         match &self.end {
             End::Arrange(arrangement) => {
-                let (offset, end) = arrangement.window();
-                let rows = partial.rows.into_sorted(end, &|a, b| arrangement.order(a, b)).into_iter().skip(offset);
+                let window = arrangement.window();
+                let sorted = partial.rows.into_sorted(window.end, &|a, b| arrangement.order(a, b));
+                let rows = sorted.into_iter().skip(window.start);
                 (0..).zip(rows).map(|(position, row)| Row { order: (position, 0), ..row }).collect()
             }
             End::Group(_, reducers) => {
-                let groups = (0..).zip(partial.groups).map(|(position, (mut values, (order, states)))| {
+                let mut rows = Vec::with_capacity(partial.groups.len());
+                for (position, (mut values, (order, states))) in (0..).zip(partial.groups) {
                     values.extend(reducers.iter().zip(states).map(|(reducer, state)| reducer.finish(state)));
-                    // One document may be the first of several groups.
-                    Row { order: (order.0, position), values }
-                });
-                groups.collect()
+
+                    // One document may be the first of several groups, so the group's position breaks ties.
+                    let (first_row, _) = order;
+                    rows.push(Row { order: (first_row, position), values });
+                }
+                rows
             }
         }
     }
@@ -234,12 +271,13 @@ impl Pipeline {
     pub(super) fn documents_needed(&self) -> Option<usize> {
         let Stage { steps, end: End::Arrange(arrangement), .. } = &self.stages[0] else { return None };
         let keeps_all = steps.iter().all(|step| matches!(step, Step::Apply(..)));
-        (keeps_all && arrangement.keys.is_empty() && arrangement.limit.is_some()).then(|| arrangement.window().1)
+        let only_limits = arrangement.keys.is_empty() && arrangement.limit.is_some();
+        (keeps_all && only_limits).then(|| arrangement.window().end)
     }
 
     /// Passes a document's row through the first stage.
-    pub(super) fn push(&self, row: Row, into: &mut Partial, budget: &Budget<'_>) -> Result<(), ErrorText> {
-        self.stages[0].push(row, into, budget)
+    pub(super) fn push(&self, row: Row, partial: &mut Partial, budget: &Budget<'_>) -> Result<(), ErrorText> {
+        self.stages[0].push(row, partial, budget)
     }
 
     /// Merges the stores' results and runs the other stages. Returns the rows, and their number before the last limit.
@@ -249,23 +287,29 @@ impl Pipeline {
         budget: &Budget<'_>,
     ) -> Result<(u64, Vec<Fields>), ErrorText> {
         let mut partial = partials.pop().unwrap_or_default();
-        let mut total = 0;
         for other in partials {
             self.stages[0].merge(&mut partial, other);
             budget.allow_bytes(partial.bytes)?;
         }
-        partial.count = self.nearest.map_or(partial.count, |count| partial.count.min(count as u64));
+        if let Some(k) = self.nearest {
+            partial.count = partial.count.min(k as u64);
+        }
+
+        // The first stage has its rows in `partial` already. Each later one takes those of the stage before it.
+        let mut total = 0;
         let mut rows = Vec::new();
         for (position, stage) in self.stages.iter().enumerate() {
             for row in rows {
                 stage.push(row, &mut partial, budget)?;
             }
+
             let follows_limit = position > 0 && matches!(self.stages[position - 1].end, End::Arrange(_));
             if !follows_limit || !stage.steps.is_empty() {
                 total = partial.count;
             }
             rows = stage.finish(std::mem::take(&mut partial));
         }
+
         Ok((total, rows.into_iter().map(|row| self.named(row)).collect()))
     }
 
@@ -275,16 +319,21 @@ impl Pipeline {
             match (name, value) {
                 (_, Datum::Missing) => {}
                 (Some(name), value) => fields.push((name.clone(), value)),
-                (None, all) => {
-                    let mut all = if let Datum::List(all) = all { all } else { Vec::new() }.into_iter();
-                    while let (Some(Datum::Text(name)), Some(value)) = (all.next(), all.next()) {
-                        if !self.names.iter().flatten().any(|other| *other == name) {
-                            fields.push((name, value));
-                        }
-                    }
-                }
+                (None, Datum::List(document)) => self.add_document_fields(document, &mut fields),
+                (None, _) => {}
             }
         }
         fields
+    }
+
+    /// Adds the fields of `LOAD *`, except those whose name the row has as a property.
+    fn add_document_fields(&self, names_and_values: Vec<Datum>, fields: &mut Fields) {
+        let mut rest = names_and_values.into_iter();
+        while let (Some(Datum::Text(name)), Some(value)) = (rest.next(), rest.next()) {
+            let is_property = self.names.iter().flatten().any(|other| *other == name);
+            if !is_property {
+                fields.push((name, value));
+            }
+        }
     }
 }

@@ -65,35 +65,37 @@ impl Reducer {
 
     /// Returns the memory that the state has gained.
     pub(super) fn add(&self, state: &mut State, row: &Row) -> usize {
-        let value = self.input.map_or(&Datum::Number(0.0), |at| &row.values[at]);
+        // `COUNT` has no argument, and counts a number for each row.
+        let value = self.input.map_or(&Datum::Number(0.0), |position| &row.values[position]);
+
         match (&mut *state, self.function) {
-            (State::Distinct(set), _) => {
-                let values = if let Datum::List(list) = value { list } else { std::slice::from_ref(value) };
-                let new = values.iter().filter(|value| !value.is_absent() && set.insert((*value).clone()));
-                return new.map(|value| SET_ENTRY_BYTES + value.bytes()).sum();
-            }
+            (State::Distinct(set), _) => add_distinct(set, value),
             (_, Function::First(by)) => {
                 let is_new = matches!(state, State::First(None));
-                let key = by.map_or(Datum::Missing, |(at, _)| row.values[at].clone());
+                let key = by.map_or(Datum::Missing, |(position, _)| row.values[position].clone());
                 self.merge(state, State::First(Some((key, row.order, value.clone()))));
-                return if is_new { value.bytes() } else { 0 };
+                if is_new { value.bytes() } else { 0 }
             }
             (State::Sample(sample), Function::Sample(size)) if !value.is_absent() => {
-                let hash = xxh3_64_with_seed(&row.order.1.to_le_bytes(), row.order.0);
+                let (time, key_hash) = row.order;
+                let hash = xxh3_64_with_seed(&key_hash.to_le_bytes(), time);
                 let bytes = if sample.len() < size { SET_ENTRY_BYTES + value.bytes() } else { 0 };
                 self.merge(state, State::Sample([(hash, value.clone())].into()));
-                return bytes;
+                bytes
             }
             (State::Numbers(numbers), _) => {
-                numbers.extend(value.to_number());
-                return size_of::<f64>();
+                if let Some(number) = value.to_number() {
+                    numbers.push(number);
+                }
+                size_of::<f64>()
             }
-            _ => {}
+            _ => {
+                if let Some(number) = value.to_number() {
+                    self.merge(state, State::Totals { count: 1, sum: number, min: number, max: number });
+                }
+                0
+            }
         }
-        if let Some(number) = value.to_number() {
-            self.merge(state, State::Totals { count: 1, sum: number, min: number, max: number });
-        }
-        0
     }
 
     pub(super) fn merge(&self, state: &mut State, other: State) {
@@ -117,8 +119,11 @@ impl Reducer {
             }
             (State::First(first), State::First(Some(other))) => {
                 let descends = matches!(self.function, Function::First(Some((_, true))));
-                if first.as_ref().is_none_or(|it| other.0.sort_order(&it.0, descends).then(other.1.cmp(&it.1)).is_lt())
-                {
+                let (other_key, other_order, _) = &other;
+                let comes_first = first.as_ref().is_none_or(|(key, order, _)| {
+                    other_key.sort_order(key, descends).then(other_order.cmp(order)).is_lt()
+                });
+                if comes_first {
                     *first = Some(other);
                 }
             }
@@ -127,30 +132,54 @@ impl Reducer {
     }
 
     pub(super) fn finish(&self, state: State) -> Datum {
-        Datum::Number(match (state, self.function) {
-            (State::Totals { count, .. }, Function::Count) => count as f64,
-            (State::Totals { min, .. }, Function::Min) => min,
-            (State::Totals { max, .. }, Function::Max) => max,
-            (State::Totals { count: 0, .. }, _) => f64::NAN,
-            (State::Totals { count, sum, .. }, Function::Average) => sum / count as f64,
-            (State::Totals { sum, .. }, _) => sum,
-            (State::Numbers(mut numbers), function) => {
-                // The order of a sum must not depend on the stores.
+        match state {
+            State::Totals { count, sum, min, max } => Datum::Number(match self.function {
+                Function::Count => count as f64,
+                Function::Min => min,
+                Function::Max => max,
+                _ if count == 0 => f64::NAN,
+                Function::Average => sum / count as f64,
+                _ => sum,
+            }),
+            State::Numbers(mut numbers) => {
+                // The deviation needs this too: the order of a sum must not depend on the stores.
                 numbers.sort_unstable_by(f64::total_cmp);
-                let count = numbers.len() as f64;
-                if let Function::Quantile(share) = function {
-                    numbers.get(((share * count).ceil() as usize).saturating_sub(1)).copied().unwrap_or(f64::NAN)
-                } else {
-                    let mean = numbers.iter().sum::<f64>() / count;
-                    (numbers.iter().map(|number| (number - mean).powi(2)).sum::<f64>() / (count - 1.0).max(1.0)).sqrt()
-                }
+                Datum::Number(match self.function {
+                    Function::Quantile(share) => quantile(&numbers, share),
+                    _ => sample_deviation(&numbers),
+                })
             }
-            (State::Distinct(set), Function::ToList) => return Datum::List(set.into_iter().collect()),
-            (State::Distinct(set), _) => set.len() as f64,
-            (State::Sample(sample), _) => return Datum::List(sample.into_iter().map(|(_, value)| value).collect()),
-            (State::First(first), _) => {
-                return first.map(|it| it.2).filter(|it| !it.is_absent()).unwrap_or(Datum::Null);
-            }
-        })
+            State::Distinct(set) if matches!(self.function, Function::ToList) => Datum::List(set.into_iter().collect()),
+            State::Distinct(set) => Datum::Number(set.len() as f64),
+            State::Sample(sample) => Datum::List(sample.into_iter().map(|(_, value)| value).collect()),
+            State::First(Some((_, _, value))) if !value.is_absent() => value,
+            State::First(_) => Datum::Null,
+        }
     }
+}
+
+/// Adds a value, or the elements of a list. Returns the memory that the set has gained.
+fn add_distinct(set: &mut BTreeSet<Datum>, value: &Datum) -> usize {
+    let values = if let Datum::List(list) = value { list } else { std::slice::from_ref(value) };
+
+    let mut bytes = 0;
+    for value in values.iter().filter(|value| !value.is_absent()) {
+        if set.insert(value.clone()) {
+            bytes += SET_ENTRY_BYTES + value.bytes();
+        }
+    }
+    bytes
+}
+
+/// By the nearest-rank method.
+fn quantile(sorted: &[f64], share: f64) -> f64 {
+    let rank = (share * sorted.len() as f64).ceil() as usize;
+    sorted.get(rank.saturating_sub(1)).copied().unwrap_or(f64::NAN)
+}
+
+fn sample_deviation(numbers: &[f64]) -> f64 {
+    let count = numbers.len() as f64;
+    let mean = numbers.iter().sum::<f64>() / count;
+    let squares: f64 = numbers.iter().map(|number| (number - mean).powi(2)).sum();
+    (squares / (count - 1.0).max(1.0)).sqrt()
 }

@@ -33,6 +33,7 @@ const LEVELS: [&[(&str, Operator)]; 6] = {
         &[("^", Power)],
     ]
 };
+/// The position of the comparisons in [`LEVELS`].
 const COMPARISONS: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +77,7 @@ impl Expression {
 
     pub(super) fn evaluate(&self, row: &[Datum], budget: &Budget<'_>) -> Result<Datum, ErrorText> {
         budget.spend(1)?;
+
         match self {
             Self::Literal(value) => Ok(value.clone()),
             Self::Property(position) => Ok(row[*position].clone()),
@@ -102,17 +104,22 @@ impl Expression {
     }
 }
 
+/// Compares as numbers if either value is one. An absent value equals another, and has no order with the rest.
+fn compare(a: &Datum, b: &Datum) -> Option<Ordering> {
+    match (a, b) {
+        _ if a.is_absent() || b.is_absent() => (a.is_absent() == b.is_absent()).then_some(Ordering::Equal),
+        (Datum::Number(_), _) | (_, Datum::Number(_)) => a.to_number()?.partial_cmp(&b.to_number()?),
+        _ => Some(a.cmp(b)),
+    }
+}
+
 impl Operator {
+    /// `||` and `&&` never get here, because [`Expression::evaluate`] short-circuits them.
     fn apply(self, a: &Datum, b: &Datum) -> Result<Datum, ErrorText> {
-        let order = || match (a, b) {
-            _ if a.is_absent() || b.is_absent() => (a.is_absent() == b.is_absent()).then_some(Ordering::Equal),
-            (Datum::Number(_), _) | (_, Datum::Number(_)) => a.to_number()?.partial_cmp(&b.to_number()?),
-            _ => Some(a.cmp(b)),
-        };
         let compute: fn(f64, f64) -> f64 = match self {
-            Self::Is(wanted) => return Ok(truth(order() == Some(wanted))),
-            Self::IsNot(Ordering::Equal) => return Ok(truth(order() != Some(Ordering::Equal))),
-            Self::IsNot(unwanted) => return Ok(truth(order().is_some_and(|order| order != unwanted))),
+            Self::Is(wanted) => return Ok(truth(compare(a, b) == Some(wanted))),
+            Self::IsNot(Ordering::Equal) => return Ok(truth(compare(a, b) != Some(Ordering::Equal))),
+            Self::IsNot(unwanted) => return Ok(truth(compare(a, b).is_some_and(|order| order != unwanted))),
             _ if a.is_absent() || b.is_absent() => return Ok(Datum::Missing),
             Self::Or | Self::And | Self::Add => |a, b| a + b,
             Self::Subtract => |a, b| a - b,
@@ -121,6 +128,7 @@ impl Operator {
             Self::Remainder => |a, b| a % b,
             Self::Power => f64::powf,
         };
+
         let (a, b) = a.to_number().zip(b.to_number()).ok_or("Could not convert value to a number")?;
         Ok(Datum::Number(compute(a, b)))
     }
@@ -140,7 +148,18 @@ impl<'a> Parser<'a> {
     }
 
     fn take(&mut self, token: &str) -> bool {
-        self.rest.trim_ascii_start().strip_prefix(token.as_bytes()).map(|rest| self.rest = rest).is_some()
+        let Some(rest) = self.rest.trim_ascii_start().strip_prefix(token.as_bytes()) else { return false };
+        self.rest = rest;
+        true
+    }
+
+    fn take_operator(&mut self, level: usize) -> Option<Operator> {
+        for &(token, operator) in LEVELS[level] {
+            if self.take(token) {
+                return Some(operator);
+            }
+        }
+        None
     }
 
     fn expect(&mut self, token: &str) -> Result<(), ErrorText> {
@@ -150,14 +169,15 @@ impl<'a> Parser<'a> {
     /// Takes the leading bytes that `belongs` accepts, and any that follow a backslash.
     fn take_while(&mut self, belongs: &dyn Fn(u8) -> bool) -> Vec<u8> {
         let mut taken = Vec::new();
-        while let Some((byte, rest)) = match self.rest {
-            [b'\\', byte, rest @ ..] if byte.is_ascii_punctuation() || *byte == b' ' => Some((byte, rest)),
-            text => text.split_first().filter(|(byte, _)| belongs(**byte)),
-        } {
+        loop {
+            let (byte, rest) = match self.rest {
+                [b'\\', byte, rest @ ..] if byte.is_ascii_punctuation() || *byte == b' ' => (byte, rest),
+                [byte, rest @ ..] if belongs(*byte) => (byte, rest),
+                _ => return taken,
+            };
             taken.push(*byte);
             self.rest = rest;
         }
-        taken
     }
 
     fn name(&mut self) -> Vec<u8> {
@@ -170,17 +190,20 @@ impl<'a> Parser<'a> {
         if self.nesting > NESTING_MAX {
             return Err(format!("Syntax error: an expression may have at most {NESTING_MAX} levels").into());
         }
+
         let mut expression = self.operand()?;
         for level in (level_min..LEVELS.len()).rev() {
             let mut rest = Vec::new();
-            while let Some((_, operator)) = LEVELS[level].iter().find(|(token, _)| self.take(token)) {
+            while let Some(operator) = self.take_operator(level) {
                 // Powers group from the right.
-                rest.push((*operator, self.chain(level + usize::from(*operator != Operator::Power))?));
+                let operand_level = if operator == Operator::Power { level } else { level + 1 };
+                rest.push((operator, self.chain(operand_level)?));
             }
             if !rest.is_empty() {
                 expression = Expression::Chain(Box::new(expression), rest);
             }
         }
+
         self.nesting -= 1;
         Ok(expression)
     }
@@ -188,27 +211,53 @@ impl<'a> Parser<'a> {
     fn operand(&mut self) -> Result<Expression, ErrorText> {
         if self.take("(") {
             let inner = self.chain(0)?;
-            return self.expect(")").map(|()| inner);
+            self.expect(")")?;
+            Ok(inner)
         } else if self.take("!") {
-            return Ok(Expression::Not(Box::new(self.chain(COMPARISONS)?)));
+            Ok(Expression::Not(Box::new(self.chain(COMPARISONS)?)))
         } else if self.take("-") {
-            let negated = vec![(Operator::Subtract, self.chain(LEVELS.len())?)];
-            return Ok(Expression::Chain(Box::new(Expression::Literal(Datum::Number(0.0))), negated));
+            let zero = Expression::Literal(Datum::Number(0.0));
+            let operand = self.chain(LEVELS.len())?;
+            Ok(Expression::Chain(Box::new(zero), vec![(Operator::Subtract, operand)]))
         } else if self.take("@") {
-            let name = Some(self.name()).filter(|name| !name.is_empty()).ok_or_else(|| self.error())?;
-            return Ok(Expression::Property((self.resolve)(name.into())?));
-        } else if let Some(quote) = ["\"", "'"].into_iter().find(|quote| self.take(quote)) {
-            let text = self.take_while(&|byte| byte != quote.as_bytes()[0]);
-            return self.expect(quote).map(|()| Expression::Literal(Datum::Text(text.into())));
+            self.property()
+        } else if self.take("\"") {
+            self.string("\"")
+        } else if self.take("'") {
+            self.string("'")
+        } else {
+            self.literal_or_call()
         }
+    }
+
+    /// What follows `@`.
+    fn property(&mut self) -> Result<Expression, ErrorText> {
+        let name = self.name();
+        if name.is_empty() {
+            return Err(self.error());
+        }
+        (self.resolve)(name.into()).map(Expression::Property)
+    }
+
+    /// What follows an opening quote.
+    fn string(&mut self, quote: &str) -> Result<Expression, ErrorText> {
+        let text = self.take_while(&|byte| byte != quote.as_bytes()[0]);
+        self.expect(quote)?;
+        Ok(Expression::Literal(Datum::Text(text.into())))
+    }
+
+    fn literal_or_call(&mut self) -> Result<Expression, ErrorText> {
         self.take("+");
         let start = self.rest.trim_ascii_start();
         self.rest = start;
         let mut word = self.take_while(&|byte| byte.is_ascii_alphanumeric() || b"_.".contains(&byte));
+
+        // The sign of an exponent, as in `1e-3`, belongs to the number.
         if let ([b'0'..=b'9', .., b'e' | b'E'], [sign @ (b'-' | b'+'), rest @ ..]) = (&word[..], self.rest) {
             self.rest = rest;
             word = [word, vec![*sign], self.name()].concat();
         }
+
         if let Some(number) = double::parse(&word) {
             Ok(Expression::Literal(Datum::Number(number)))
         } else if word.eq_ignore_ascii_case(b"null") {

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::{Dictionary, DocumentId, FieldIndex, Index, Position};
+use super::{Dictionary, DocumentId, FieldIndex, Index, Position, Totals};
 use crate::base::hlc::UnixMs;
 
 impl Index {
     /// What the index has for each key that is live at `now`. Panics if its structures disagree.
     pub(crate) fn contents(&self, now: UnixMs) -> BTreeMap<Vec<u8>, Vec<String>> {
-        let mut all: BTreeMap<DocumentId, Vec<String>> = self.ids().map(|id| (id, self.describe(id))).collect();
-        let mut add = |id, line| all.get_mut(&id).expect("a posting has a document").push(line);
+        let mut descriptions: BTreeMap<DocumentId, Vec<String>> =
+            self.ids().map(|id| (id, self.describe(id))).collect();
+        let mut add = |id, line| descriptions.get_mut(&id).expect("a posting has a document").push(line);
         list_postings(&self.text, &mut add);
         for field in &self.fields {
             match field {
@@ -23,20 +24,26 @@ impl Index {
                 }
             }
         }
+
         let status = self.status(&|_| true);
-        assert_eq!((status.documents, status.length), self.totals(None));
+        assert_eq!(Totals { documents: status.documents, length: status.length }, self.totals(None));
         assert_eq!(self.length, self.ids().map(|id| u64::from(self.record(id).length)).sum::<u64>());
-        let live = all.into_iter().map(|(id, lines)| (self.record(id), lines)).filter(|(it, _)| it.deadline > now);
+
+        let records = descriptions.into_iter().map(|(id, lines)| (self.record(id), lines));
+        let live = records.filter(|(record, _)| record.deadline > now);
         live.map(|(record, lines)| (record.key().to_vec(), lines)).collect()
     }
 
     fn describe(&self, id: DocumentId) -> Vec<String> {
         let record = self.record(id);
-        assert!(self.contains(record.part.into(), record.key()));
-        let numbers = (record.part, record.time, record.deadline, record.score, record.length, record.frequency_max);
+        assert!(self.contains(record.partition.into(), record.key()));
+        let numbers =
+            (record.partition, record.time, record.deadline, record.score, record.length, record.frequency_max);
         let mut lines = vec![format!("{numbers:?} {:?}", self.field_expiry_of.get(&id))];
+
         for run in record.runs() {
-            let words = |of: &Dictionary| Vec::from_iter(run.terms().map(|it| of.term(it).text.clone()));
+            let words =
+                |dictionary: &Dictionary| Vec::from_iter(run.terms().map(|term| dictionary.term(term).text.clone()));
             lines.push(match &self.fields[run.field] {
                 FieldIndex::Text => format!("{} {:?}", run.field, words(&self.text)),
                 // The order of tags is that of their numbers.
@@ -55,8 +62,9 @@ fn list_postings(dictionary: &Dictionary, add: &mut dyn FnMut(DocumentId, String
         let postings = Vec::from_iter(term.postings.slices_from(Position::default()).flatten());
         assert!(dictionary.find(&term.text) == Some(id) && postings.len() == term.documents as usize);
         assert!(postings.is_sorted_by(|a, b| a.document < b.document));
-        for it in postings {
-            add(it.document, format!("{} {} {}", term.text.escape_ascii(), it.frequency, it.fields));
+
+        for posting in postings {
+            add(posting.document, format!("{} {} {}", term.text.escape_ascii(), posting.frequency, posting.fields));
         }
     }
 }

@@ -82,7 +82,8 @@ impl Dictionary {
 
     pub(in crate::search) fn find(&self, text: &[u8]) -> Option<TermId> {
         let hash = self.hash(text);
-        self.by_hash.find(widened(hash), |it| it.0 == hash && *self.terms[it.1].text == *text).map(|it| it.1)
+        let is_equal = |&(other_hash, id): &(u32, TermId)| other_hash == hash && *self.terms[id].text == *text;
+        self.by_hash.find(widened(hash), is_equal).map(|(_, id)| *id)
     }
 
     fn position(&self, text: &[u8]) -> Position {
@@ -100,33 +101,47 @@ impl Dictionary {
         if let Some(id) = self.find(text) {
             return id;
         }
-        let at = self.position(text);
+
+        let position = self.position(text);
         let hash = self.hash(text);
         let postings = SortedList::default();
         let id = self.terms.insert(Term { text: text.into(), postings, documents: 0, forms: 0, stem: Stem::Unknown });
-        self.by_hash.insert_unique(widened(hash), (hash, id), |it| widened(it.0));
-        self.in_order.insert(at, id, &mut self.bytes);
+
+        self.by_hash.insert_unique(widened(hash), (hash, id), |(hash, _)| widened(*hash));
+        self.in_order.insert(position, id, &mut self.bytes);
         self.bytes += text.len().next_multiple_of(8);
         id
     }
 
     /// Finds or adds the term for a word's stem, if that differs from the word.
     pub(super) fn intern_stem(&mut self, word: TermId, language: Language) -> Option<TermId> {
-        let term = &self.terms[word];
-        if term.stem == Stem::Unknown {
-            let stem = (term.text.len() >= STEMMED_BYTES_MIN).then(|| language.stem(&term.text));
-            let stem = stem.filter(|stem| **stem != *term.text).map(|stem| stem_term(&stem));
-            self.terms[word].stem = stem.map_or(Stem::Same, |stem| {
-                let id = self.intern(&stem);
-                self.terms[id].forms += 1;
-                Stem::Term(id)
-            });
+        if self.terms[word].stem == Stem::Unknown {
+            self.terms[word].stem = self.compute_stem(word, language);
         }
         self.terms[word].stem()
     }
 
+    /// Runs the stemmer, and counts the word as a form of its stem.
+    fn compute_stem(&mut self, word: TermId, language: Language) -> Stem {
+        let text = &self.terms[word].text;
+        if text.len() < STEMMED_BYTES_MIN {
+            return Stem::Same;
+        }
+
+        let stem = language.stem(text);
+        if *stem == **text {
+            return Stem::Same;
+        }
+
+        let marked = stem_term(&stem);
+        let id = self.intern(&marked);
+        self.terms[id].forms += 1;
+        Stem::Term(id)
+    }
+
     /// Prepares to add or remove a document's postings. The terms then wait for memory together, and not in turn.
     pub(super) fn prefetch(&self, ids: &[TermId], document: DocumentId) {
+        // Each pass reads the memory that the pass before it has prefetched.
         for id in ids {
             prefetch_all(&self.terms[*id]);
         }
@@ -140,8 +155,8 @@ impl Dictionary {
 
     pub(super) fn add(&mut self, id: TermId, posting: Posting) {
         let term = &mut self.terms[id];
-        let at = term.postings.find(|other| other.document < posting.document);
-        term.postings.insert(at, posting, &mut self.bytes);
+        let position = term.postings.find(|other| other.document < posting.document);
+        term.postings.insert(position, posting, &mut self.bytes);
         term.documents += 1;
     }
 
@@ -149,30 +164,34 @@ impl Dictionary {
     pub(super) fn remove(&mut self, id: TermId, document: DocumentId) -> bool {
         // The removal of its last form may have freed a stem.
         let Some(term) = self.terms.get(id) else { return false };
-        let at = term.postings.find(|other| other.document < document);
-        let is_found = term.postings.get(at).is_some_and(|posting| posting.document == document);
+        let position = term.postings.find(|other| other.document < document);
+        let is_found = term.postings.get(position).is_some_and(|posting| posting.document == document);
+
         if is_found {
-            self.terms[id].postings.remove(at, &mut self.bytes);
+            self.terms[id].postings.remove(position, &mut self.bytes);
             self.terms[id].documents -= 1;
             self.release(id);
         }
         is_found
     }
 
+    /// Frees a term if no document has it and it is the stem of no other.
     fn release(&mut self, id: TermId) {
         let term = &self.terms[id];
         if term.documents > 0 || term.forms > 0 {
             return;
         }
-        let at = self.position(&term.text);
+
+        let position = self.position(&term.text);
         let hash = self.hash(&term.text);
-        self.in_order.remove(at, &mut self.bytes);
-        if let Ok(entry) = self.by_hash.find_entry(widened(hash), |it| it.1 == id) {
+        self.in_order.remove(position, &mut self.bytes);
+        if let Ok(entry) = self.by_hash.find_entry(widened(hash), |(_, other)| *other == id) {
             entry.remove();
         }
         if self.by_hash.len() <= self.by_hash.capacity() / 8 {
-            self.by_hash.shrink_to_fit(|it| widened(it.0));
+            self.by_hash.shrink_to_fit(|(hash, _)| widened(*hash));
         }
+
         let term = self.terms.remove(id);
         self.bytes -= term.text.len().next_multiple_of(8);
         if let Some(stem) = term.stem() {

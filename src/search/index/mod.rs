@@ -1,6 +1,6 @@
 //! One store's index for one definition. A change takes effect at once and leaves no garbage.
 //!
-//! The store groups its keys into *parts*, one for each partition. A query may ask for only some of them.
+//! Documents are grouped by partition, because a query may ask for only some partitions.
 
 #[cfg(any(test, feature = "sim"))]
 mod contents;
@@ -8,6 +8,7 @@ mod dictionary;
 mod record;
 mod sorted_list;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -46,8 +47,15 @@ pub(crate) struct Stamp {
     pub(crate) field_expiry: Option<UnixMs>,
 }
 
+/// A number of documents, and the sum of their lengths.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Totals {
+    pub(super) documents: u64,
+    pub(super) length: u64,
+}
+
 #[derive(Default)]
-struct Part {
+struct Partition {
     documents: HashTable<DocumentId>,
     /// The sum of their lengths.
     length: u64,
@@ -69,20 +77,20 @@ pub(super) enum FieldIndex {
 pub(crate) struct Index {
     pub(crate) definition: Arc<Definition>,
     records: Slab<Record>,
-    parts: BTreeMap<u16, Part>,
+    partitions: BTreeMap<u16, Partition>,
     pub(super) text: Dictionary,
     pub(super) fields: Vec<FieldIndex>,
     field_expiries: BTreeSet<(UnixMs, DocumentId)>,
     field_expiry_of: BTreeMap<DocumentId, UnixMs>,
     skipped_expiries: BTreeSet<(UnixMs, Bytes)>,
-    /// The documents of cleared parts, which have yet to be removed.
+    /// The documents of cleared partitions, which have yet to be removed.
     cleared: Vec<DocumentId>,
     /// The sum of the documents' lengths.
     length: u64,
     seed: u64,
     /// Fields have been added since it was created.
     is_extended: bool,
-    /// The memory of the records' data and of the parts, and that of the numbers, tags and vectors.
+    /// The memory of the records' data and of the partitions, and that of the numbers, tags and vectors.
     record_bytes: usize,
     field_bytes: usize,
 }
@@ -99,7 +107,7 @@ impl Index {
         let mut index = Self {
             definition: definition.clone(),
             records: Slab::default(),
-            parts: BTreeMap::new(),
+            partitions: BTreeMap::new(),
             text: Dictionary::new(seed),
             fields: Vec::new(),
             field_expiries: BTreeSet::new(),
@@ -127,6 +135,7 @@ impl Index {
                 Kind::Vector(spec) => FieldIndex::Vectors(Box::new(Vectors::new(spec, self.seed))),
             });
         }
+
         self.is_extended |= self.definition.revision != definition.revision;
         self.definition = definition;
     }
@@ -140,8 +149,8 @@ impl Index {
     }
 
     fn document_bytes(&self) -> usize {
-        let parts = self.parts.len() * 2 * size_of::<Part>();
-        self.records.bytes() + self.record_bytes + parts + self.field_expiries.len() * EXPIRY_BYTES
+        let partitions = self.partitions.len() * 2 * size_of::<Partition>();
+        self.records.bytes() + self.record_bytes + partitions + self.field_expiries.len() * EXPIRY_BYTES
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -162,32 +171,33 @@ impl Index {
         self.records.ids()
     }
 
-    pub(crate) fn contains(&self, part: usize, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, partition: usize, key: &[u8]) -> bool {
         let is_wanted = |id: &DocumentId| self.records[*id].key() == key;
-        let documents = self.parts.get(&(part as u16)).map(|part| &part.documents);
+        let documents = self.partitions.get(&(partition as u16)).map(|partition| &partition.documents);
         documents.is_some_and(|documents| documents.find(xxh3_64_with_seed(key, self.seed), is_wanted).is_some())
     }
 
     /// Indexes a document that is not in the index, or records why that is not possible.
-    pub(crate) fn insert(&mut self, part: usize, source: Source<'_>, stamp: Stamp) {
+    pub(crate) fn insert(&mut self, partition: usize, source: Source<'_>, stamp: Stamp) {
         let definition = self.definition.clone();
-        let id = self.records.next_id();
         if !source.is_selected(&definition) {
-            return self.skip(part, source.key, stamp);
+            self.skip(partition, source.key, stamp);
+            return;
         }
+
         let values = match source.values(&definition) {
             Ok(values) => values,
             Err(reason) => {
-                self.skip(part, source.key, stamp);
-                let part = self.parts.entry(part as u16).or_default();
+                self.skip(partition, source.key, stamp);
                 let key = Bytes::copy_from_slice(source.key);
-                part.failures += 1;
-                part.last_failure = Some(Box::new(Failure { time: stamp.time, key, reason }));
+                self.record_failure(partition, Failure { time: stamp.time, key, reason });
                 return;
             }
         };
+
+        let id = self.records.next_id();
         let mut draft =
-            Draft { id, data: Vec::with_capacity(256), uses: Vec::with_capacity(64), length: 0, postings: 0 };
+            Draft { id, data: Vec::with_capacity(256), occurrences: Vec::with_capacity(64), length: 0, postings: 0 };
         draft.data.extend_from_slice(source.key);
         for (position, values) in values {
             match values {
@@ -198,7 +208,8 @@ impl Index {
                 }
             }
         }
-        let frequency_max = draft.post_uses(&mut self.text);
+        let frequency_max = draft.add_postings(&mut self.text);
+
         self.record_bytes += draft.data.len().next_multiple_of(8);
         self.records.insert(Record {
             data: draft.data[..].into(),
@@ -208,43 +219,58 @@ impl Index {
             score: source.score(&definition) as f32,
             length: draft.length,
             frequency_max,
-            part: part as u16,
+            partition: partition as u16,
         });
-        let part = self.parts.entry(part as u16).or_default();
-        let hash = |key: &[u8]| xxh3_64_with_seed(key, self.seed);
-        self.record_bytes -= part.documents.allocation_size();
-        part.documents.insert_unique(hash(source.key), id, |id| hash(self.records[*id].key()));
-        self.record_bytes += part.documents.allocation_size();
-        part.length += u64::from(draft.length);
-        part.postings += draft.postings;
-        self.length += u64::from(draft.length);
-        if let Some(at) = stamp.field_expiry {
-            self.field_expiries.insert((at, id));
-            self.field_expiry_of.insert(id, at);
+        self.add_to_partition(partition, source.key, &draft);
+
+        if let Some(expires_at) = stamp.field_expiry {
+            self.field_expiries.insert((expires_at, id));
+            self.field_expiry_of.insert(id, expires_at);
         }
     }
 
-    fn skip(&mut self, part: usize, key: &[u8], stamp: Stamp) {
-        let Some(at) = stamp.field_expiry else { return };
-        let key = Bytes::copy_from_slice(key);
-        self.record_bytes += key.len() + SKIPPED_BYTES;
-        self.parts.entry(part as u16).or_default().skipped.insert(key.clone(), at);
-        self.skipped_expiries.insert((at, key));
+    fn add_to_partition(&mut self, partition: usize, key: &[u8], draft: &Draft) {
+        let partition = self.partitions.entry(partition as u16).or_default();
+        let hash = |key: &[u8]| xxh3_64_with_seed(key, self.seed);
+        self.record_bytes -= partition.documents.allocation_size();
+        partition.documents.insert_unique(hash(key), draft.id, |id| hash(self.records[*id].key()));
+        self.record_bytes += partition.documents.allocation_size();
+
+        partition.length += u64::from(draft.length);
+        partition.postings += draft.postings;
+        self.length += u64::from(draft.length);
     }
 
-    fn forget_skipped(&mut self, key: Bytes, at: UnixMs) {
+    fn record_failure(&mut self, partition: usize, failure: Failure) {
+        let partition = self.partitions.entry(partition as u16).or_default();
+        partition.failures += 1;
+        partition.last_failure = Some(Box::new(failure));
+    }
+
+    /// Remembers a hash that is not indexed, if the expiry of a field may change that.
+    fn skip(&mut self, partition: usize, key: &[u8], stamp: Stamp) {
+        let Some(expires_at) = stamp.field_expiry else { return };
+        let key = Bytes::copy_from_slice(key);
+        self.record_bytes += key.len() + SKIPPED_BYTES;
+        self.partitions.entry(partition as u16).or_default().skipped.insert(key.clone(), expires_at);
+        self.skipped_expiries.insert((expires_at, key));
+    }
+
+    fn forget_skipped(&mut self, key: Bytes, expires_at: UnixMs) {
         self.record_bytes -= key.len() + SKIPPED_BYTES;
-        self.skipped_expiries.remove(&(at, key));
+        self.skipped_expiries.remove(&(expires_at, key));
     }
 
     fn add_numbers(&mut self, draft: &mut Draft, position: usize, numbers: &[f64]) {
         let halves = Vec::from_iter(numbers.iter().map(|number| ordered(*number)));
         put_runs(&mut draft.data, position, halves.as_flattened());
+
         let FieldIndex::Numbers(list) = &mut self.fields[position] else { return };
-        for entry in halves.into_iter().map(|[high, low]| [high, low, draft.id]) {
-            let at = list.find(|other| other < entry);
-            if list.get(at) != Some(entry) {
-                list.insert(at, entry, &mut self.field_bytes);
+        for [high, low] in halves {
+            let entry = [high, low, draft.id];
+            let place = list.find(|other| other < entry);
+            if list.get(place) != Some(entry) {
+                list.insert(place, entry, &mut self.field_bytes);
                 draft.postings += 1;
             }
         }
@@ -258,74 +284,86 @@ impl Index {
         put_runs(&mut draft.data, position, &slots);
     }
 
-    fn add_strings(
-        &mut self,
-        draft: &mut Draft,
-        position: usize,
-        field: &Field,
-        strings: &[std::borrow::Cow<'_, [u8]>],
-    ) {
-        let mut terms = Vec::with_capacity(32);
-        match (field.kind, &mut self.fields[position]) {
-            _ if field.has(Flag::NoIndex) || strings.is_empty() => put_runs(&mut draft.data, position, &[]),
-            (Kind::Tag { separator }, FieldIndex::Tags(tags)) => {
-                self.field_bytes -= tags.bytes();
-                let mut add = |tag: &[u8]| {
-                    if !tag.is_empty() || field.has(Flag::IndexEmpty) {
-                        terms.push(if field.has(Flag::CaseSensitive) {
-                            tags.intern(tag)
-                        } else {
-                            tags.intern(&lowercase(tag))
-                        });
-                    }
-                };
-                for text in strings {
-                    for_each_tag(text, separator, &mut add);
-                }
-                terms.sort_unstable();
-                terms.dedup();
-                for term in &terms {
-                    tags.add(*term, Posting { document: draft.id, frequency: 1, fields: 0 });
-                }
-                self.field_bytes += tags.bytes();
-                draft.postings += terms.len() as u64;
-                put_runs(&mut draft.data, position, &terms);
-            }
-            (Kind::Text { weight, ordinal }, _) => {
-                let Definition { stop_words, language, .. } = &*self.definition;
-                let bit = field_bit(ordinal);
-                let [frequency, of_stem] = [weight, weight * STEM_WEIGHT].map(|weight| (weight as u16).max(1));
-                for text in strings {
-                    terms.clear();
-                    if text.is_empty() && field.has(Flag::IndexEmpty) {
-                        terms.push(self.text.intern(b""));
-                    }
-                    for_each_word(text, &mut |word| {
-                        if !stop_words.contains(word) {
-                            terms.push(self.text.intern(word));
-                        }
-                    });
-                    for &term in &terms {
-                        draft.uses.push(Draft::encode_use(term, frequency, bit));
-                        if !field.has(Flag::NoStem)
-                            && let Some(stem) = self.text.intern_stem(term, *language)
-                        {
-                            draft.uses.push(Draft::encode_use(stem, of_stem, bit));
-                        }
-                        draft.length = draft.length.saturating_add(frequency.into());
-                    }
-                    put_runs(&mut draft.data, position, &terms);
-                }
-            }
-            _ => {}
+    fn add_strings(&mut self, draft: &mut Draft, position: usize, field: &Field, strings: &[Cow<'_, [u8]>]) {
+        if field.has(Flag::NoIndex) || strings.is_empty() {
+            put_runs(&mut draft.data, position, &[]);
+            return;
+        }
+
+        match field.kind {
+            Kind::Tag { .. } => self.add_tags(draft, position, field, strings),
+            Kind::Text { .. } => self.add_texts(draft, position, field, strings),
+            Kind::Numeric | Kind::Geo | Kind::Vector(_) => {}
         }
     }
 
-    pub(crate) fn remove(&mut self, part: usize, key: &[u8]) {
-        let Some(Part { documents, skipped, .. }) = self.parts.get_mut(&(part as u16)) else { return };
-        if let Some((key, at)) = skipped.remove_entry(key) {
-            return self.forget_skipped(key, at);
+    fn add_tags(&mut self, draft: &mut Draft, position: usize, field: &Field, strings: &[Cow<'_, [u8]>]) {
+        let Kind::Tag { separator } = field.kind else { return };
+        let FieldIndex::Tags(tags) = &mut self.fields[position] else { return };
+        self.field_bytes -= tags.bytes();
+
+        let mut terms = Vec::with_capacity(32);
+        let mut add_tag = |tag: &[u8]| {
+            if tag.is_empty() && !field.has(Flag::IndexEmpty) {
+                return;
+            }
+            let term = if field.has(Flag::CaseSensitive) { tags.intern(tag) } else { tags.intern(&lowercase(tag)) };
+            terms.push(term);
+        };
+        for text in strings {
+            for_each_tag(text, separator, &mut add_tag);
         }
+        terms.sort_unstable();
+        terms.dedup();
+
+        for term in &terms {
+            tags.add(*term, Posting { document: draft.id, frequency: 1, fields: 0 });
+        }
+        self.field_bytes += tags.bytes();
+        draft.postings += terms.len() as u64;
+        put_runs(&mut draft.data, position, &terms);
+    }
+
+    /// Only collects the occurrences of words. A posting covers all text fields, so it is added after the last.
+    fn add_texts(&mut self, draft: &mut Draft, position: usize, field: &Field, strings: &[Cow<'_, [u8]>]) {
+        let Kind::Text { weight, ordinal } = field.kind else { return };
+        let Definition { stop_words, language, .. } = &*self.definition;
+        let bit = field_bit(ordinal);
+        let word_frequency = (weight as u16).max(1);
+        let stem_frequency = ((weight * STEM_WEIGHT) as u16).max(1);
+
+        let mut terms = Vec::with_capacity(32);
+        for text in strings {
+            terms.clear();
+            if text.is_empty() && field.has(Flag::IndexEmpty) {
+                terms.push(self.text.intern(b""));
+            }
+            for_each_word(text, &mut |word| {
+                if !stop_words.contains(word) {
+                    terms.push(self.text.intern(word));
+                }
+            });
+
+            for &term in &terms {
+                draft.occurrences.push(Draft::pack_occurrence(term, word_frequency, bit));
+                if !field.has(Flag::NoStem)
+                    && let Some(stem) = self.text.intern_stem(term, *language)
+                {
+                    draft.occurrences.push(Draft::pack_occurrence(stem, stem_frequency, bit));
+                }
+                draft.length = draft.length.saturating_add(word_frequency.into());
+            }
+            put_runs(&mut draft.data, position, &terms);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, partition: usize, key: &[u8]) {
+        let Some(Partition { documents, skipped, .. }) = self.partitions.get_mut(&(partition as u16)) else { return };
+        if let Some((key, expires_at)) = skipped.remove_entry(key) {
+            self.forget_skipped(key, expires_at);
+            return;
+        }
+
         let hash = |key: &[u8]| xxh3_64_with_seed(key, self.seed);
         let Ok(entry) = documents.find_entry(hash(key), |id| self.records[*id].key() == key) else { return };
         let (id, _) = entry.remove();
@@ -334,11 +372,12 @@ impl Index {
             documents.shrink_to_fit(|id| hash(self.records[*id].key()));
             self.record_bytes += documents.allocation_size();
         }
+
         let (length, postings) = self.remove_record(id);
-        self.parts.entry(part as u16).and_modify(|part| {
-            part.length -= length;
-            part.postings -= postings;
-        });
+        if let Some(partition) = self.partitions.get_mut(&(partition as u16)) {
+            partition.length -= length;
+            partition.postings -= postings;
+        }
     }
 
     /// Returns the document's length and the number of its postings.
@@ -346,17 +385,23 @@ impl Index {
         let record = self.records.remove(id);
         let mut words = Vec::with_capacity(64);
         let mut postings = 0;
+
         for run in record.runs() {
             match &mut self.fields[run.field] {
                 FieldIndex::Text => {
                     for term in run.terms() {
-                        words.extend([term].into_iter().chain(self.text.term(term).stem()));
+                        words.push(term);
+                        if let Some(stem) = self.text.term(term).stem() {
+                            words.push(stem);
+                        }
                     }
                 }
                 FieldIndex::Tags(tags) => {
                     self.field_bytes -= tags.bytes();
                     for term in run.terms() {
-                        postings += u64::from(tags.remove(term, id));
+                        if tags.remove(term, id) {
+                            postings += 1;
+                        }
                     }
                     self.field_bytes += tags.bytes();
                 }
@@ -368,37 +413,43 @@ impl Index {
                     self.field_bytes += vectors.bytes();
                 }
                 FieldIndex::Numbers(list) => {
-                    for entry in run.numbers().map(ordered).map(|[high, low]| [high, low, id]) {
-                        let at = list.find(|other| other < entry);
-                        if list.get(at) == Some(entry) {
-                            list.remove(at, &mut self.field_bytes);
+                    for [high, low] in run.numbers().map(ordered) {
+                        let entry = [high, low, id];
+                        let place = list.find(|other| other < entry);
+                        if list.get(place) == Some(entry) {
+                            list.remove(place, &mut self.field_bytes);
                             postings += 1;
                         }
                     }
                 }
             }
         }
+
+        // A word has one posting, however often and in however many text fields it occurs.
         words.sort_unstable();
         words.dedup();
         self.text.prefetch(&words, id);
         for term in words {
-            postings += u64::from(self.text.remove(term, id));
+            if self.text.remove(term, id) {
+                postings += 1;
+            }
         }
-        if let Some(at) = self.field_expiry_of.remove(&id) {
-            self.field_expiries.remove(&(at, id));
+
+        if let Some(expires_at) = self.field_expiry_of.remove(&id) {
+            self.field_expiries.remove(&(expires_at, id));
         }
         self.record_bytes -= record.data.len().next_multiple_of(8);
         self.length -= u64::from(record.length);
         (record.length.into(), postings)
     }
 
-    /// Starts to remove a part's documents. No query may run until [`Self::remove_cleared`] has finished that.
-    pub(crate) fn clear(&mut self, part: usize) {
-        if let Some(part) = self.parts.remove(&(part as u16)) {
-            self.record_bytes -= part.documents.allocation_size();
-            self.cleared.extend(part.documents);
-            for (key, at) in part.skipped {
-                self.forget_skipped(key, at);
+    /// Starts to remove a partition's documents. No query may run until [`Self::remove_cleared`] has finished that.
+    pub(crate) fn clear(&mut self, partition: usize) {
+        if let Some(partition) = self.partitions.remove(&(partition as u16)) {
+            self.record_bytes -= partition.documents.allocation_size();
+            self.cleared.extend(partition.documents);
+            for (key, expires_at) in partition.skipped {
+                self.forget_skipped(key, expires_at);
             }
         }
     }
@@ -407,12 +458,14 @@ impl Index {
         !self.cleared.is_empty()
     }
 
-    /// Removes one document of a cleared part, and returns the size of its record.
+    /// Removes one document of a cleared partition, and returns the size of its record.
     pub(crate) fn remove_cleared(&mut self) -> Option<usize> {
         let id = self.cleared.pop()?;
         if self.cleared.is_empty() {
+            // Frees the list's memory.
             self.cleared = Vec::new();
         }
+
         let bytes = self.records[id].data.len();
         self.remove_record(id);
         Some(bytes)
@@ -425,6 +478,8 @@ impl Index {
             FieldIndex::Vectors(vectors) => vectors.free_page(linker),
             FieldIndex::Text | FieldIndex::Numbers(_) => false,
         };
+
+        // Stops at the first structure that has a page to free.
         self.records.free_page() || self.text.free_page() || self.fields.iter_mut().any(free_field)
     }
 
@@ -439,24 +494,36 @@ impl Index {
 
     /// The key of a hash that has lost a field since it was read.
     pub(crate) fn outdated_key(&self, now: UnixMs) -> Option<&[u8]> {
-        let indexed = self.field_expiries.first().filter(|(at, _)| *at <= now).map(|(_, id)| self.records[*id].key());
-        indexed.or_else(|| self.skipped_expiries.first().filter(|(at, _)| *at <= now).map(|(_, key)| &key[..]))
+        if let Some((expires_at, id)) = self.field_expiries.first()
+            && *expires_at <= now
+        {
+            return Some(self.records[*id].key());
+        }
+
+        let (expires_at, key) = self.skipped_expiries.first()?;
+        (*expires_at <= now).then_some(&key[..])
     }
 
-    /// Returns true if `includes` accepts every part that has documents.
+    /// Returns true if `includes` accepts every partition that has documents.
     pub(crate) fn is_covered_by(&self, includes: &dyn Fn(usize) -> bool) -> bool {
-        self.parts.iter().all(|(number, part)| part.documents.is_empty() || includes((*number).into()))
+        self.partitions.iter().all(|(number, partition)| partition.documents.is_empty() || includes((*number).into()))
     }
 
-    /// The number of documents in some parts or in all, and the sum of their lengths.
-    pub(super) fn totals(&self, includes: Option<&dyn Fn(usize) -> bool>) -> (u64, u64) {
-        let Some(includes) = includes else { return (self.len() as u64, self.length) };
-        let included = self.parts.iter().filter(|(number, _)| includes((**number).into()));
-        included
-            .fold((0, 0), |(documents, length), (_, it)| (documents + it.documents.len() as u64, length + it.length))
+    /// The number of documents in some partitions or in all, and the sum of their lengths.
+    pub(super) fn totals(&self, includes: Option<&dyn Fn(usize) -> bool>) -> Totals {
+        let Some(includes) = includes else { return Totals { documents: self.len() as u64, length: self.length } };
+
+        let mut totals = Totals::default();
+        for (&number, partition) in &self.partitions {
+            if includes(number.into()) {
+                totals.documents += partition.documents.len() as u64;
+                totals.length += partition.length;
+            }
+        }
+        totals
     }
 
-    /// Describes the included parts. The terms, vectors and memory are those of all parts.
+    /// Describes the included partitions. The terms, vectors and memory are those of all partitions.
     pub(crate) fn status(&self, includes: &dyn Fn(usize) -> bool) -> Status {
         let mut status = Status {
             terms: self.text.len() as u64,
@@ -464,6 +531,7 @@ impl Index {
             document_bytes: self.document_bytes() as u64,
             ..Status::default()
         };
+
         for field in &self.fields {
             if let FieldIndex::Vectors(vectors) = field {
                 status.vectors += vectors.len() as u64;
@@ -471,13 +539,18 @@ impl Index {
                 status.vector_bytes += vectors.bytes() as u64;
             }
         }
-        for (_, part) in self.parts.iter().filter(|(number, _)| includes((**number).into())) {
-            status.documents += part.documents.len() as u64;
-            status.length += part.length;
-            status.postings += part.postings;
-            status.failures += part.failures;
-            if part.last_failure.as_deref() > status.last_failure.as_ref() {
-                status.last_failure = part.last_failure.as_deref().cloned();
+
+        for (&number, partition) in &self.partitions {
+            if !includes(number.into()) {
+                continue;
+            }
+
+            status.documents += partition.documents.len() as u64;
+            status.length += partition.length;
+            status.postings += partition.postings;
+            status.failures += partition.failures;
+            if partition.last_failure.as_deref() > status.last_failure.as_ref() {
+                status.last_failure = partition.last_failure.as_deref().cloned();
             }
         }
         status
@@ -489,28 +562,34 @@ struct Draft {
     id: DocumentId,
     data: Vec<u8>,
     /// For each occurrence of a word or stem: its term, its weight and the bit of its field.
-    uses: Vec<u64>,
+    occurrences: Vec<u64>,
     length: u32,
     postings: u64,
 }
 
 impl Draft {
-    fn encode_use(term: TermId, frequency: u16, field: u16) -> u64 {
+    /// The term is in the highest bits, so that sorting the integers groups the occurrences by term.
+    fn pack_occurrence(term: TermId, frequency: u16, field: u16) -> u64 {
         u64::from(term) << 32 | u64::from(frequency) << 16 | u64::from(field)
     }
 
     /// Adds one posting for each term. Returns the highest frequency.
-    fn post_uses(&mut self, text: &mut Dictionary) -> u16 {
+    fn add_postings(&mut self, text: &mut Dictionary) -> u16 {
+        let term_of = |occurrence: &u64| (occurrence >> 32) as TermId;
+        self.occurrences.sort_unstable();
+        text.prefetch(&Vec::from_iter(self.occurrences.iter().map(term_of)), self.id);
+
         let mut frequency_max = 0;
-        self.uses.sort_unstable();
-        text.prefetch(&Vec::from_iter(self.uses.iter().map(|one| (one >> 32) as TermId)), self.id);
-        for uses in self.uses.chunk_by(|a, b| a >> 32 == b >> 32) {
+        for occurrences in self.occurrences.chunk_by(|a, b| term_of(a) == term_of(b)) {
             let mut posting = Posting { document: self.id, frequency: 0, fields: 0 };
-            for &one in uses {
-                posting.frequency = posting.frequency.saturating_add((one >> 16) as u16);
-                posting.fields |= one as u16;
+            for &occurrence in occurrences {
+                let frequency = (occurrence >> 16) as u16;
+                let field_bit = occurrence as u16;
+                posting.frequency = posting.frequency.saturating_add(frequency);
+                posting.fields |= field_bit;
             }
-            text.add((uses[0] >> 32) as TermId, posting);
+
+            text.add(term_of(&occurrences[0]), posting);
             frequency_max = frequency_max.max(posting.frequency);
             self.postings += 1;
         }

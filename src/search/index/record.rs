@@ -21,13 +21,15 @@ pub(in crate::search) struct Record {
     /// The sum and the maximum of its terms' frequencies.
     pub(in crate::search) length: u32,
     pub(in crate::search) frequency_max: u16,
-    pub(in crate::search) part: u16,
+    pub(in crate::search) partition: u16,
 }
 
 /// Appends a field's words. Even none make a run, which shows that the document has the field.
 pub(super) fn put_runs(data: &mut Vec<u8>, field: usize, words: &[u32]) {
-    for run in words.chunks(RUN_WORDS_MAX).chain(words.is_empty().then_some(words)) {
-        data.extend_from_slice(&((field as u32) << LENGTH_BITS | run.len() as u32).to_le_bytes());
+    let empty_run = words.is_empty().then_some(words);
+    for run in words.chunks(RUN_WORDS_MAX).chain(empty_run) {
+        let header = (field as u32) << LENGTH_BITS | run.len() as u32;
+        data.extend_from_slice(&header.to_le_bytes());
         for word in run {
             data.extend_from_slice(&word.to_le_bytes());
         }
@@ -39,6 +41,8 @@ pub(super) fn put_runs(data: &mut Vec<u8>, field: usize, words: &[u32]) {
 pub(in crate::search) fn ordered(number: f64) -> [u32; 2] {
     // Adding zero turns -0 into 0.
     let bits = (number + 0.0).to_bits();
+
+    // The bits of negative floats sort in reverse, so they are inverted. Setting the top bit puts the others above.
     let bits = if bits >> 63 == 1 { !bits } else { bits | 1 << 63 };
     [(bits >> 32) as u32, bits as u32]
 }
@@ -57,6 +61,7 @@ impl<'a> Run<'a> {
 
     #[inline]
     pub(in crate::search) fn numbers(self) -> impl Iterator<Item = f64> + use<'a> {
+        // The inverse of `ordered`.
         self.words.as_chunks().0.iter().map(|&[high, low]| {
             let bits = u64::from(u32::from_le_bytes(high)) << 32 | u64::from(u32::from_le_bytes(low));
             f64::from_bits(if bits >> 63 == 1 { bits & !(1 << 63) } else { !bits })
@@ -75,7 +80,9 @@ impl Record {
         let mut rest = self.data[self.key_bytes as usize..].as_chunks().0;
         std::iter::from_fn(move || {
             let header = u32::from_le_bytes(*rest.split_off_first()?) as usize;
-            Some(Run { field: header >> LENGTH_BITS, words: rest.split_off(..header % (1 << LENGTH_BITS))? })
+            let length = header % (1 << LENGTH_BITS);
+            let words = rest.split_off(..length)?;
+            Some(Run { field: header >> LENGTH_BITS, words })
         })
     }
 

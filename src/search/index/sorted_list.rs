@@ -7,6 +7,8 @@ use crate::base::prefetch::{prefetch, prefetch_all};
 const CHUNK_ENTRIES_MAX: usize = 128;
 /// A search reads most of a list of this many chunks.
 const PREFETCHED_CHUNKS_MAX: usize = 32;
+/// A seek tries this many entries before it uses a binary search.
+const SEEK_STEPS_MAX: usize = 4;
 
 /// The callers define the order.
 pub(in crate::search) struct SortedList<T> {
@@ -21,7 +23,10 @@ struct Chunk<T> {
 
 /// A chunk and an index in it. The end of a list is at the start of the chunk after the last.
 #[derive(Clone, Copy, Default)]
-pub(in crate::search) struct Position(usize, usize);
+pub(in crate::search) struct Position {
+    chunk: usize,
+    index: usize,
+}
 
 impl<T> Default for SortedList<T> {
     fn default() -> Self {
@@ -38,7 +43,8 @@ impl<T: Copy> SortedList<T> {
 
     fn find_from(&self, first: usize, is_before: impl Fn(T) -> bool) -> Position {
         let chunk = self.find_chunk(first, &is_before);
-        Position(chunk, self.chunks.get(chunk).map_or(0, |it| it.entries.partition_point(|entry| is_before(*entry))))
+        let index = self.chunks.get(chunk).map_or(0, |chunk| chunk.entries.partition_point(|entry| is_before(*entry)));
+        Position { chunk, index }
     }
 
     #[inline]
@@ -58,56 +64,65 @@ impl<T: Copy> SortedList<T> {
 
     /// Prepares for an insertion or removal at the position that [`Self::find`] gives.
     pub(super) fn prefetch_entries(&self, is_before: impl Fn(T) -> bool) {
-        match self.chunks.get(self.find_chunk(0, &is_before)) {
-            Some(chunk) => prefetch_all(&chunk.entries[..]),
-            None => {
-                if let Some(chunk) = self.chunks.last() {
-                    prefetch(chunk.entries.as_ptr_range().end);
-                }
-            }
+        if let Some(chunk) = self.chunks.get(self.find_chunk(0, &is_before)) {
+            prefetch_all(&chunk.entries[..]);
+        } else if let Some(last) = self.chunks.last() {
+            prefetch(last.entries.as_ptr_range().end);
         }
     }
 
     /// Like [`Self::find`], if the result is not before `from`. It is fast for a short distance.
     #[inline]
     pub(in crate::search) fn seek(&self, from: Position, is_before: impl Fn(T) -> bool) -> Position {
-        let Some(chunk) = self.chunks.get(from.0) else { return from };
-        match chunk.entries[from.1..].iter().take(4).position(|entry| !is_before(*entry)) {
-            Some(steps) => Position(from.0, from.1 + steps),
-            None => self.find_from(from.0, is_before),
+        let Some(chunk) = self.chunks.get(from.chunk) else { return from };
+        match chunk.entries[from.index..].iter().take(SEEK_STEPS_MAX).position(|entry| !is_before(*entry)) {
+            Some(steps) => Position { chunk: from.chunk, index: from.index + steps },
+            None => self.find_from(from.chunk, is_before),
         }
     }
 
     #[inline]
-    pub(in crate::search) fn get(&self, at: Position) -> Option<T> {
-        self.chunks.get(at.0).map(|chunk| chunk.entries[at.1])
+    pub(in crate::search) fn get(&self, position: Position) -> Option<T> {
+        self.chunks.get(position.chunk).map(|chunk| chunk.entries[position.index])
     }
 
     /// The entries from a position to the end, in pieces.
-    pub(in crate::search) fn slices_from(&self, at: Position) -> impl Iterator<Item = &[T]> {
-        self.chunks[at.0..].iter().enumerate().map(move |(n, chunk)| &chunk.entries[if n == 0 { at.1 } else { 0 }..])
+    pub(in crate::search) fn slices_from(&self, position: Position) -> impl Iterator<Item = &[T]> {
+        self.chunks[position.chunk..].iter().enumerate().map(move |(number, chunk)| {
+            let start = if number == 0 { position.index } else { 0 };
+            &chunk.entries[start..]
+        })
     }
 
     /// About the number of entries between two positions.
     pub(in crate::search) fn distance(from: Position, to: Position) -> usize {
-        (to.0 * CHUNK_ENTRIES_MAX + to.1).saturating_sub(from.0 * CHUNK_ENTRIES_MAX + from.1)
+        let offset = |position: Position| position.chunk * CHUNK_ENTRIES_MAX + position.index;
+        offset(to).saturating_sub(offset(from))
     }
 
     /// This and [`Self::remove`] keep a total of memory current.
-    pub(super) fn insert(&mut self, Position(mut chunk, mut index): Position, entry: T, bytes: &mut usize) {
+    pub(super) fn insert(&mut self, position: Position, entry: T, bytes: &mut usize) {
+        // Between two chunks, or at the end of the list, the earlier chunk is filled first.
+        let Position { mut chunk, mut index } = position;
         if index == 0 && chunk > 0 && self.chunks[chunk - 1].entries.len() < CHUNK_ENTRIES_MAX {
-            (chunk, index) = (chunk - 1, self.chunks[chunk - 1].entries.len());
+            chunk -= 1;
+            index = self.chunks[chunk].entries.len();
         }
+
         *bytes -= self.bytes_of(chunk);
         if chunk == self.chunks.len() {
             self.chunks.push(Chunk { entries: Vec::new(), last: entry });
         }
+
         let Chunk { entries, last } = &mut self.chunks[chunk];
         if entries.len() == entries.capacity() {
-            entries.reserve_exact((entries.len() / 4).min(CHUNK_ENTRIES_MAX - entries.len()).max(1));
+            // Growing by a quarter wastes less memory than doubling.
+            let room = CHUNK_ENTRIES_MAX - entries.len();
+            entries.reserve_exact((entries.len() / 4).min(room).max(1));
         }
         entries.insert(index, entry);
         *last = entries[entries.len() - 1];
+
         if entries.len() > CHUNK_ENTRIES_MAX {
             let upper = Chunk { entries: entries.split_off(CHUNK_ENTRIES_MAX / 2), last: *last };
             *last = entries[entries.len() - 1];
@@ -118,11 +133,15 @@ impl<T: Copy> SortedList<T> {
         *bytes += self.bytes_of(chunk);
     }
 
-    pub(super) fn remove(&mut self, Position(chunk, index): Position, bytes: &mut usize) {
+    pub(super) fn remove(&mut self, Position { chunk, index }: Position, bytes: &mut usize) {
         *bytes -= self.bytes_of(chunk);
         let Chunk { entries, last } = &mut self.chunks[chunk];
         entries.remove(index);
-        let Some(&remaining) = entries.last() else { return drop(self.chunks.remove(chunk)) };
+
+        let Some(&remaining) = entries.last() else {
+            self.chunks.remove(chunk);
+            return;
+        };
         *last = remaining;
         if entries.len() < entries.capacity() / 2 {
             entries.shrink_to_fit();
@@ -131,6 +150,6 @@ impl<T: Copy> SortedList<T> {
     }
 
     fn bytes_of(&self, chunk: usize) -> usize {
-        self.chunks.get(chunk).map_or(0, |it| size_of::<Chunk<T>>() + it.entries.capacity() * size_of::<T>())
+        self.chunks.get(chunk).map_or(0, |chunk| size_of::<Chunk<T>>() + chunk.entries.capacity() * size_of::<T>())
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Expansion, Matcher, NumberMatcher, Scope, TermMatcher};
 use crate::base::error::ErrorText;
 use crate::search::exchange::Corpus;
-use crate::search::index::{Dictionary, FieldIndex, Position, Term, TermId};
+use crate::search::index::{Dictionary, DocumentId, FieldIndex, Position, Term, TermId};
 use crate::search::limits::EXPANSIONS_MAX;
 use crate::search::query::{Node, Proximity, TextFields, Word};
 use crate::search::text::{Language, Pattern, is_stem_term, stem_term};
@@ -23,7 +23,7 @@ pub(in crate::search) enum Frequencies<'a> {
     /// This index has all documents, or scores do not matter.
     Own,
     Given(&'a Corpus),
-    /// They are counted into the corpus, in the included parts or in all. The matcher is of no use then.
+    /// They are counted into the corpus, in the included partitions or in all. The matcher is of no use then.
     Counted(&'a mut Corpus, Option<&'a dyn Fn(usize) -> bool>),
 }
 
@@ -47,34 +47,17 @@ impl<'a, 'b> Compiler<'a, 'b> {
     }
 
     pub(in crate::search) fn compile(&mut self, node: &Node) -> Result<Matcher<'a>, ErrorText> {
-        let index = self.scope.index;
         self.scope.budget.spend(1)?;
+
         Ok(match node {
             Node::All => Matcher::All,
-            Node::Text { word, fields, has_forms } => {
-                let mut terms = Vec::new();
-                self.expand(&index.text, word, &mut terms)?;
-                terms.retain(|id| !is_stem_term(&index.text.term(*id).text));
-                if *has_forms {
-                    let stem = self.language.stem(&word.text);
-                    terms.extend(index.text.find(&stem_term(&stem)));
-                    terms.extend(index.text.find(&stem).filter(|_| *stem != word.text));
-                }
-                as_one(std::slice::from_ref(word), self.any_of(&index.text, None, terms, Some(*fields))?)
-            }
-            Node::Tags(field, words) => {
-                let (FieldIndex::Tags(tags), mut terms) = (&index.fields[*field], Vec::new()) else {
-                    return Ok(Matcher::Or(Vec::new()));
-                };
-                for word in words {
-                    self.expand(tags, word, &mut terms)?;
-                }
-                as_one(words, self.any_of(tags, Some(*field), terms, None)?)
-            }
+            Node::Text { word, fields, has_forms } => self.text(word, *fields, *has_forms)?,
+            Node::Tags(field, words) => self.tags(*field, words)?,
             Node::Range(field, min, max) => self.numbers(*field, &[[*min, *max]], None),
             Node::Circle(field, area) => self.numbers(*field, &area.score_ranges(), Some(*area)),
             Node::Near(clause) => {
-                let scores = self.scope.ranges.get(*clause).into_iter().flatten().map(|id| (*id, 0.0)).collect();
+                let documents = self.scope.ranges.get(*clause).into_iter().flatten();
+                let scores = documents.map(|id| (*id, 0.0)).collect();
                 Matcher::Terms(Expansion { words: Vec::new(), fields: 0, scores })
             }
             Node::Missing(field) => Matcher::Missing(*field),
@@ -94,6 +77,40 @@ impl<'a, 'b> Compiler<'a, 'b> {
         Ok(matchers)
     }
 
+    fn text(&mut self, word: &Word, fields: TextFields, has_forms: bool) -> Result<Matcher<'a>, ErrorText> {
+        let dictionary = &self.scope.index.text;
+        let mut terms = Vec::new();
+        self.expand(dictionary, word, &mut terms)?;
+        terms.retain(|id| !is_stem_term(&dictionary.term(*id).text));
+
+        if has_forms {
+            let stem = self.language.stem(&word.text);
+            if let Some(id) = dictionary.find(&stem_term(&stem)) {
+                terms.push(id);
+            }
+            // A word that equals its stem is indexed only as a word.
+            if *stem != word.text
+                && let Some(id) = dictionary.find(&stem)
+            {
+                terms.push(id);
+            }
+        }
+
+        let matcher = self.any_of(dictionary, None, terms, Some(fields))?;
+        Ok(as_one(std::slice::from_ref(word), matcher))
+    }
+
+    fn tags(&mut self, field: usize, words: &[Word]) -> Result<Matcher<'a>, ErrorText> {
+        let FieldIndex::Tags(dictionary) = &self.scope.index.fields[field] else { return Ok(Matcher::Or(Vec::new())) };
+        let mut terms = Vec::new();
+        for word in words {
+            self.expand(dictionary, word, &mut terms)?;
+        }
+
+        let matcher = self.any_of(dictionary, Some(field), terms, None)?;
+        Ok(as_one(words, matcher))
+    }
+
     fn numbers(&self, field: usize, ranges: &[[f64; 2]], area: Option<Area>) -> Matcher<'a> {
         let FieldIndex::Numbers(list) = &self.scope.index.fields[field] else { return Matcher::Or(Vec::new()) };
         let ranges = ranges.iter().map(|[min, max]| *min..=*max).collect();
@@ -103,12 +120,16 @@ impl<'a, 'b> Compiler<'a, 'b> {
     /// Appends the terms that a word stands for, in an order that is the same on every node.
     fn expand(&mut self, dictionary: &Dictionary, word: &Word, terms: &mut Vec<TermId>) -> Result<(), ErrorText> {
         if word.pattern == Pattern::Exact {
-            terms.extend(dictionary.find(&word.text));
+            if let Some(id) = dictionary.find(&word.text) {
+                terms.push(id);
+            }
             return Ok(());
         }
+
         for id in dictionary.with_prefix(word.pattern.literal_prefix(&word.text)) {
             let text = &dictionary.term(id).text;
             self.scope.budget.spend(1 + text.len().saturating_mul(word.text.len()) / BYTE_PAIRS_PER_UNIT)?;
+
             if word.pattern.matches(&word.text, text) {
                 terms.push(id);
                 self.expansions += 1;
@@ -121,65 +142,84 @@ impl<'a, 'b> Compiler<'a, 'b> {
     }
 
     /// The number of documents with a term, in all stores.
-    fn frequency(&mut self, field: Option<usize>, term: &Term) -> u64 {
-        let name = || (field, Bytes::copy_from_slice(&term.text));
-        let own = term.documents.into();
+    fn doc_freq(&mut self, tag_field: Option<usize>, term: &Term) -> u64 {
+        let corpus_key = || (tag_field, Bytes::copy_from_slice(&term.text));
+        let local_count = term.documents.into();
+
         match &mut self.frequencies {
-            Frequencies::Own => own,
-            Frequencies::Given(corpus) => corpus.terms.get(&name()).copied().unwrap_or(own),
+            Frequencies::Own => local_count,
+            Frequencies::Given(corpus) => corpus.terms.get(&corpus_key()).copied().unwrap_or(local_count),
             Frequencies::Counted(corpus, includes) => {
-                let count = includes.map_or(own, |includes| {
-                    self.scope.budget.note(own as usize);
-                    let postings = term.postings.slices_from(Position::default()).flatten();
-                    postings.filter(|it| includes(self.scope.index.record(it.document).part.into())).count() as u64
-                });
-                corpus.terms.insert(name(), count);
+                let count = match includes {
+                    Some(includes) => count_in_partitions(term, *includes, self.scope),
+                    None => local_count,
+                };
+                corpus.terms.insert(corpus_key(), count);
                 count
             }
         }
     }
 
-    /// `field` is that of tags, and `fields` are those of words.
+    /// Matches the documents that have any of the terms. Tags have a `tag_field`, and words have `text_fields`.
     fn any_of(
         &mut self,
         dictionary: &'a Dictionary,
-        field: Option<usize>,
+        tag_field: Option<usize>,
         mut terms: Vec<TermId>,
-        fields: Option<TextFields>,
+        text_fields: Option<TextFields>,
     ) -> Result<Matcher<'a>, ErrorText> {
         let scope = self.scope;
         let mut matchers = Vec::with_capacity(terms.len());
         for &id in &terms {
             scope.budget.spend(1)?;
             let term = dictionary.term(id);
-            let rarity = scope.scoring.rarity(self.frequency(field, term));
-            matchers.push(TermMatcher { id, term, fields, rarity, at: Cell::default() });
+            let doc_freq = self.doc_freq(tag_field, term);
+            let idf = scope.scoring.idf(doc_freq);
+            matchers.push(TermMatcher { id, term, fields: text_fields, idf, cursor: Cell::default() });
         }
+
         if matchers.len() <= SEPARATE_TERMS_MAX || matches!(self.frequencies, Frequencies::Counted(..)) {
             let mut parts = Vec::from_iter(matchers.into_iter().map(Matcher::Term));
             return Ok(if parts.len() == 1 { parts.remove(0) } else { Matcher::Or(parts) });
         }
-        let mut scores = Vec::new();
-        for matcher in matchers {
-            scope.budget.spend(matcher.term.documents as usize)?;
-            for &posting in matcher.term.postings.slices_from(Position::default()).flatten() {
-                if matcher.accepts(posting, scope) {
-                    let record = scope.index.record(posting.document);
-                    scores.push((posting.document, scope.scoring.term(matcher.rarity, posting.frequency, record)));
-                }
-            }
-            scope.budget.allow_bytes(size_of_val(&scores[..]))?;
-        }
-        // The sort is stable, so that every node adds a document's scores in the same order.
-        scores.sort_by_key(|(document, _)| *document);
-        scores.dedup_by(|next, first| {
-            if next.0 == first.0 {
-                first.1 = scope.scoring.either(first.1, next.1);
-            }
-            next.0 == first.0
-        });
+
+        let scores = merge_postings(matchers, scope)?;
         terms.sort_unstable();
-        let words = if fields.is_some() { terms } else { Vec::new() };
-        Ok(Matcher::Terms(Expansion { words, fields: fields.unwrap_or(0), scores }))
+        let words = if text_fields.is_some() { terms } else { Vec::new() };
+        Ok(Matcher::Terms(Expansion { words, fields: text_fields.unwrap_or(0), scores }))
     }
+}
+
+/// The number of documents with a term in the included partitions.
+fn count_in_partitions(term: &Term, includes: &dyn Fn(usize) -> bool, scope: &Scope<'_>) -> u64 {
+    scope.budget.note(term.documents as usize);
+    let postings = term.postings.slices_from(Position::default()).flatten();
+    postings.filter(|posting| includes(scope.index.record(posting.document).partition.into())).count() as u64
+}
+
+/// The documents that have any of the terms, ascending, each with its combined score for them.
+fn merge_postings(matchers: Vec<TermMatcher<'_>>, scope: &Scope<'_>) -> Result<Vec<(DocumentId, f64)>, ErrorText> {
+    let mut scores = Vec::new();
+    for matcher in matchers {
+        scope.budget.spend(matcher.term.documents as usize)?;
+        let postings = matcher.term.postings.slices_from(Position::default()).flatten();
+        for &posting in postings {
+            if matcher.accepts(posting, scope) {
+                let record = scope.index.record(posting.document);
+                scores.push((posting.document, scope.scoring.term(matcher.idf, posting.frequency, record)));
+            }
+        }
+        scope.budget.allow_bytes(size_of_val(&scores[..]))?;
+    }
+
+    // The sort is stable, so that every node adds a document's scores in the same order.
+    scores.sort_by_key(|(document, _)| *document);
+    scores.dedup_by(|(document, score), (kept_document, kept_score)| {
+        let is_same_document = document == kept_document;
+        if is_same_document {
+            *kept_score = scope.scoring.either(*kept_score, *score);
+        }
+        is_same_document
+    });
+    Ok(scores)
 }

@@ -49,9 +49,9 @@ pub(super) struct TermMatcher<'a> {
     term: &'a Term,
     /// `None` for a tag.
     fields: Option<TextFields>,
-    rarity: f64,
+    idf: f64,
     /// The document that was last looked for, and its place.
-    at: Cell<(DocumentId, Position)>,
+    cursor: Cell<(DocumentId, Position)>,
 }
 
 /// Many terms, whose lists have been merged.
@@ -76,32 +76,52 @@ pub(super) struct NumberMatcher<'a> {
 impl TermMatcher<'_> {
     #[inline]
     fn posting(&self, id: DocumentId) -> Option<Posting> {
-        let (last, from) = self.at.get();
-        let at = self.term.postings.seek(if id < last { Position::default() } else { from }, |it| it.document < id);
-        self.at.set((id, at));
-        self.term.postings.get(at).filter(|posting| posting.document == id)
+        let (last_id, last_position) = self.cursor.get();
+        let from = if id < last_id { Position::default() } else { last_position };
+        let position = self.term.postings.seek(from, |posting| posting.document < id);
+        self.cursor.set((id, position));
+
+        self.term.postings.get(position).filter(|posting| posting.document == id)
     }
 
     /// Returns true if the term is in one of the wanted fields.
     #[inline]
     fn accepts(&self, posting: Posting, scope: &Scope<'_>) -> bool {
-        const LAST: u32 = u16::BITS - 1;
-        let Some(fields) = self.fields.filter(|fields| *fields != TextFields::MAX) else { return true };
-        posting.fields & fields as u16 & !(1 << LAST) != 0
-            || posting.fields >> LAST == 1 && fields >> LAST != 0 && self.occurs_in(posting.document, scope)
+        const SHARED_BIT: u32 = u16::BITS - 1;
+        let Some(wanted) = self.fields.filter(|fields| *fields != TextFields::MAX) else { return true };
+
+        // Each of the first 15 text fields has its own bit in a posting.
+        if posting.fields & wanted as u16 & !(1 << SHARED_BIT) != 0 {
+            return true;
+        }
+
+        // The later fields share one bit, so only the document's record can tell them apart.
+        let is_in_later_field = posting.fields >> SHARED_BIT == 1;
+        let wants_later_field = wanted >> SHARED_BIT != 0;
+        is_in_later_field && wants_later_field && self.occurs_in(posting.document, scope)
     }
 }
 
 impl Expansion {
     fn score(&self, id: DocumentId) -> Option<f64> {
-        self.scores.binary_search_by_key(&id, |(document, _)| *document).ok().map(|at| self.scores[at].1)
+        let position = self.scores.binary_search_by_key(&id, |(document, _)| *document).ok()?;
+        let (_, score) = self.scores[position];
+        Some(score)
     }
 }
 
 impl NumberMatcher<'_> {
-    fn bounds(&self, range: &RangeInclusive<f64>) -> (Position, [u32; 2]) {
+    /// The position of the first entry that is not below the range.
+    fn start_of(&self, range: &RangeInclusive<f64>) -> Position {
         let min = ordered(*range.start());
-        (self.list.find(|[high, low, _]| [high, low] < min), ordered(*range.end()))
+        self.list.find(|[high, low, _]| [high, low] < min)
+    }
+
+    /// About the number of entries in the range.
+    fn estimate(&self, range: &RangeInclusive<f64>) -> usize {
+        let max = ordered(*range.end());
+        let end = self.list.find(|[high, low, _]| [high, low] <= max);
+        SortedList::<NumberEntry>::distance(self.start_of(range), end)
     }
 
     fn accepts(&self, number: f64) -> bool {
@@ -118,12 +138,7 @@ impl Matcher<'_> {
         match self {
             Self::Term(matcher) => Some(matcher.term.documents as usize),
             Self::Terms(expansion) => Some(expansion.scores.len()),
-            Self::Numbers(matcher) => {
-                let count = |(from, max): (Position, [u32; 2])| {
-                    SortedList::<NumberEntry>::distance(from, matcher.list.find(|[high, low, _]| [high, low] <= max))
-                };
-                Some(matcher.ranges.iter().map(|range| count(matcher.bounds(range))).sum())
-            }
+            Self::Numbers(matcher) => Some(matcher.ranges.iter().map(|range| matcher.estimate(range)).sum()),
             Self::And(parts, _) => parts.iter().filter_map(Self::estimate).min(),
             Self::Or(parts) => parts.iter().map(Self::estimate).sum(),
             Self::Weighted(_, inner) => inner.estimate(),
@@ -141,14 +156,17 @@ impl Matcher<'_> {
             }
             Self::Terms(expansion) => out.extend(expansion.scores.iter().map(|(document, _)| document)),
             Self::Numbers(matcher) => {
-                for (from, max) in matcher.ranges.iter().map(|range| matcher.bounds(range)) {
-                    let entries = matcher.list.slices_from(from).flatten();
-                    out.extend(entries.take_while(|[high, low, _]| [*high, *low] <= max).map(|entry| entry[2]));
+                for range in &matcher.ranges {
+                    let max = ordered(*range.end());
+                    let entries = matcher.list.slices_from(matcher.start_of(range)).flatten();
+                    let in_range = entries.take_while(|[high, low, _]| [*high, *low] <= max);
+                    out.extend(in_range.map(|[_, _, document]| *document));
                 }
                 return matcher.area.is_none().then_some(matcher);
             }
             Self::And(parts, _) => {
-                return parts.iter().min_by_key(|part| part.estimate().unwrap_or(usize::MAX))?.add_candidates(out);
+                let most_selective = parts.iter().min_by_key(|part| part.estimate().unwrap_or(usize::MAX))?;
+                return most_selective.add_candidates(out);
             }
             Self::Or(parts) => {
                 for part in parts {
@@ -163,12 +181,14 @@ impl Matcher<'_> {
 
     pub(super) fn matches(&self, id: DocumentId, scope: &Scope<'_>) -> bool {
         scope.budget.note(1);
+
         match self {
             Self::All | Self::Optional(_) => true,
             Self::Term(matcher) => matcher.posting(id).is_some_and(|posting| matcher.accepts(posting, scope)),
             Self::Terms(expansion) => expansion.score(id).is_some(),
             Self::Numbers(matcher) => {
-                matcher.is_implied.get() || scope.index.record(id).numbers(matcher.field).any(|it| matcher.accepts(it))
+                matcher.is_implied.get()
+                    || scope.index.record(id).numbers(matcher.field).any(|number| matcher.accepts(number))
             }
             Self::Missing(field) => scope.index.record(id).runs().all(|run| run.field != *field),
             Self::And(parts, proximity) => {
@@ -185,10 +205,11 @@ impl Matcher<'_> {
     fn sum(&self, id: DocumentId, record: &Record, scope: &Scope<'_>) -> f64 {
         let scoring = &scope.scoring;
         let if_matched = |part: &Self| if part.matches(id, scope) { part.sum(id, record, scope) } else { 0.0 };
+
         match self {
             Self::All => scoring.term(1.0, 1, record),
             Self::Term(matcher) => {
-                matcher.posting(id).map_or(0.0, |it| scoring.term(matcher.rarity, it.frequency, record))
+                matcher.posting(id).map_or(0.0, |posting| scoring.term(matcher.idf, posting.frequency, record))
             }
             Self::Terms(expansion) => expansion.score(id).unwrap_or(0.0),
             Self::Numbers(_) => scoring.number(record),
@@ -207,25 +228,29 @@ impl Matcher<'_> {
         scope.scoring.total(self.sum(id, record, scope), distance, record)
     }
 
-    /// Visits the matching documents of all parts, even if they have expired.
+    /// Visits the matching documents of all partitions, even if they have expired.
     pub(super) fn for_each_match(
         &self,
         scope: &Scope<'_>,
         visit: &mut dyn FnMut(DocumentId) -> Result<(), ErrorText>,
     ) -> Result<(), ErrorText> {
-        let mut test = |id| {
+        let mut visit_if_match = |id| {
             let is_match = self.matches(id, scope);
             scope.budget.spend(0)?;
             if is_match { visit(id) } else { Ok(()) }
         };
+
         // Sorting more candidates would take longer than testing every document.
         let Some(count) = self.estimate().filter(|count| *count <= scope.index.len()) else {
-            return scope.index.ids().try_for_each(test);
+            // Unlike `for`, this lets the iterator run its own loop over each page of records.
+            return scope.index.ids().try_for_each(visit_if_match);
         };
+
         let mut candidates = Vec::with_capacity(count);
         let implied = self.add_candidates(&mut candidates);
         candidates.sort_unstable();
         candidates.dedup();
+
         if let Some(numbers) = &implied {
             numbers.is_implied.set(true);
         }
@@ -233,8 +258,8 @@ impl Matcher<'_> {
             for id in batch {
                 scope.index.prefetch_record(*id);
             }
-            for item in batch.iter().copied() {
-                test(item)?;
+            for &id in batch {
+                visit_if_match(id)?;
             }
         }
         if let Some(numbers) = &implied {

@@ -24,13 +24,16 @@ struct Token {
 fn tokens(id: DocumentId, scope: &Scope<'_>) -> Vec<Token> {
     let mut tokens = Vec::with_capacity(64);
     let mut position = 0;
-    let mut previous = None;
+    let mut previous_field = None;
+
     for run in scope.index.record(id).runs() {
         let field = &scope.index.definition.fields[run.field];
         let Kind::Text { ordinal, .. } = field.kind else { continue };
-        if previous.replace(run.field) == Some(run.field) {
+        if previous_field == Some(run.field) {
             position += ELEMENT_DISTANCE - 1;
         }
+        previous_field = Some(run.field);
+
         for term in run.terms() {
             position += 1;
             tokens.push(Token { position, term, field: ordinal, is_stemmed: !field.has(Flag::NoStem) });
@@ -40,7 +43,7 @@ fn tokens(id: DocumentId, scope: &Scope<'_>) -> Vec<Token> {
 }
 
 impl TermMatcher<'_> {
-    fn is(&self, token: Token, scope: &Scope<'_>) -> bool {
+    fn matches_token(&self, token: Token, scope: &Scope<'_>) -> bool {
         let is_form = || token.is_stemmed && scope.index.text.term(token.term).stem() == Some(self.id);
         self.fields.is_some_and(|fields| fields >> token.field & 1 == 1)
             && (token.term == self.id || is_stem_term(&self.term.text) && is_form())
@@ -50,15 +53,17 @@ impl TermMatcher<'_> {
     pub(super) fn occurs_in(&self, id: DocumentId, scope: &Scope<'_>) -> bool {
         let tokens = tokens(id, scope);
         scope.budget.note(tokens.len() / WORDS_PER_UNIT);
-        tokens.into_iter().any(|token| self.is(token, scope))
+        tokens.into_iter().any(|token| self.matches_token(token, scope))
     }
 }
 
 impl Matcher<'_> {
     fn has_token(&self, token: Token, scope: &Scope<'_>) -> bool {
         match self {
-            Self::Term(matcher) => matcher.is(token, scope),
-            Self::Terms(it) => it.fields >> token.field & 1 == 1 && it.words.binary_search(&token.term).is_ok(),
+            Self::Term(matcher) => matcher.matches_token(token, scope),
+            Self::Terms(expansion) => {
+                expansion.fields >> token.field & 1 == 1 && expansion.words.binary_search(&token.term).is_ok()
+            }
             Self::And(parts, _) | Self::Or(parts) => {
                 scope.budget.note(parts.len() / WORDS_PER_UNIT);
                 parts.iter().any(|part| part.has_token(token, scope))
@@ -72,27 +77,69 @@ impl Matcher<'_> {
 /// The ascending positions of each part that has any. A query that has run out of time gets fewer.
 fn positions_of(parts: &mut dyn Iterator<Item = &Matcher<'_>>, id: DocumentId, scope: &Scope<'_>) -> Vec<Vec<usize>> {
     let tokens = tokens(id, scope);
-    let mut all = Vec::new();
-    for part in parts.take_while(|_| scope.budget.spend(tokens.len() / WORDS_PER_UNIT).is_ok()) {
-        let positions = Vec::from_iter(tokens.iter().filter(|it| part.has_token(**it, scope)).map(|it| it.position));
-        all.extend(Some(positions).filter(|positions| !positions.is_empty()));
+    let mut lists = Vec::new();
+
+    for part in parts {
+        if scope.budget.spend(tokens.len() / WORDS_PER_UNIT).is_err() {
+            break;
+        }
+
+        let matching = tokens.iter().filter(|token| part.has_token(**token, scope));
+        let positions = Vec::from_iter(matching.map(|token| token.position));
+        if !positions.is_empty() {
+            lists.push(positions);
+        }
     }
-    all
+    lists
 }
 
+/// Returns true if some window of the document has all parts, with no more other words than the slop allows.
 pub(super) fn are_close(parts: &[Matcher<'_>], proximity: Proximity, id: DocumentId, scope: &Scope<'_>) -> bool {
     let lists = positions_of(&mut parts.iter(), id, scope);
-    let span_max = proximity.slop.unwrap_or(usize::MAX).saturating_add(lists.len().saturating_sub(1));
-    let from = |list: &[usize], min: usize| list.get(list.partition_point(|position| *position < min)).copied();
-    let fits = |start: &usize| {
-        let end = match proximity.is_in_order {
-            true => lists[1..].iter().try_fold(*start, |previous, list| from(list, previous + 1)),
-            false => lists.iter().try_fold(*start, |end, list| Some(end.max(from(list, *start)?))),
-        };
-        end.is_some_and(|end| end - start <= span_max)
+    if lists.len() < 2 {
+        return true;
+    }
+
+    let span_max = proximity.slop.unwrap_or(usize::MAX).saturating_add(lists.len() - 1);
+    let starting_lists = if proximity.is_in_order { &lists[..1] } else { &lists[..] };
+    for list in starting_lists {
+        for &start in list {
+            if scope.budget.spend(lists.len() / WORDS_PER_UNIT).is_err() {
+                return false;
+            }
+            if window_end(&lists, start, proximity.is_in_order).is_some_and(|end| end - start <= span_max) {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+/// The end of the shortest window from `start` that has a position of each list.
+fn window_end(lists: &[Vec<usize>], start: usize, is_in_order: bool) -> Option<usize> {
+    let first_from = |list: &[usize], min: usize| list.get(list.partition_point(|position| *position < min)).copied();
+
+    let mut end = start;
+    if is_in_order {
+        for list in &lists[1..] {
+            end = first_from(list, end + 1)?;
+        }
+    } else {
+        for list in lists {
+            end = end.max(first_from(list, start)?);
+        }
+    }
+    Some(end)
+}
+
+/// The least distance between a position of one ascending list and a position of the other.
+fn smallest_gap(positions: &[usize], others: &[usize]) -> usize {
+    let gap = |position: &usize| {
+        let next = others.partition_point(|other| other < position);
+        let adjacent = others[next.saturating_sub(1)..].iter().take(2);
+        adjacent.map(|other| other.abs_diff(*position)).min()
     };
-    let starts = lists.iter().take(if proximity.is_in_order { 1 } else { lists.len() }).flatten();
-    lists.len() < 2 || starts.take_while(|_| scope.budget.spend(lists.len() / WORDS_PER_UNIT).is_ok()).any(fits)
+    positions.iter().filter_map(gap).min().unwrap_or(0)
 }
 
 /// The divisor for the distances between the neighbouring parts of a query. It is at least 1.
@@ -102,15 +149,11 @@ pub(super) fn distance(root: &Matcher<'_>, id: DocumentId, scope: &Scope<'_>) ->
         Matcher::Weighted(_, inner) => return distance(inner, id, scope),
         _ => return 1.0,
     };
+
     let matched = Vec::from_iter(parts.iter().filter(|part| part.matches(id, scope)));
-    let nearest = |pair: &[Vec<usize>]| {
-        let to_other = |position: &usize| {
-            let at = pair[1].partition_point(|other| other < position);
-            pair[1][at.saturating_sub(1)..].iter().take(2).map(|other| other.abs_diff(*position)).min()
-        };
-        pair[0].iter().filter_map(to_other).min().unwrap_or(0) as f64
-    };
     let lists = positions_of(&mut matched.iter().copied(), id, scope);
-    let squares: f64 = lists.windows(2).map(|pair| nearest(pair).powi(2)).sum();
+
+    let gaps = lists.windows(2).map(|pair| smallest_gap(&pair[0], &pair[1]) as f64);
+    let squares: f64 = gaps.map(|gap| gap.powi(2)).sum();
     if squares > 0.0 { squares.sqrt().floor() } else { (matched.len().max(2) - 1) as f64 }
 }

@@ -9,20 +9,21 @@ const OPERATORS: &[u8] = b"(){}[]|-~:;*%@\"$";
 /// The bytes of the query that an error quotes.
 const NEAR_BYTES_MAX: usize = 32;
 
+/// The parser copies it to look ahead, and to remember a position for an error.
 #[derive(Clone, Copy)]
 pub(super) struct Scanner<'a> {
     text: &'a [u8],
-    at: usize,
+    offset: usize,
     pub(super) is_first_dialect: bool,
 }
 
 impl<'a> Scanner<'a> {
     pub(super) fn new(text: &'a [u8], is_first_dialect: bool) -> Self {
-        Self { text, at: 0, is_first_dialect }
+        Self { text, offset: 0, is_first_dialect }
     }
 
     fn rest(&self) -> &'a [u8] {
-        &self.text[self.at..]
+        &self.text[self.offset..]
     }
 
     /// An error about what comes next.
@@ -41,12 +42,12 @@ impl<'a> Scanner<'a> {
     pub(super) fn peek(&mut self) -> Option<u8> {
         loop {
             let &byte = self.rest().first()?;
-            let is_operator = OPERATORS.contains(&byte)
-                || !self.is_first_dialect && byte == b'\'' && self.rest()[1..].contains(&byte);
+            let opens_quote = !self.is_first_dialect && byte == b'\'' && self.rest()[1..].contains(&byte);
+            let is_operator = OPERATORS.contains(&byte) || opens_quote;
             if is_operator || word_unit(self.rest()) > 0 || self.rest().starts_with(b"=>") {
                 return Some(byte);
             }
-            self.at += 1;
+            self.offset += 1;
         }
     }
 
@@ -58,13 +59,15 @@ impl<'a> Scanner<'a> {
 
     /// Like [`Self::take`], for punctuation that is skipped elsewhere.
     pub(super) fn take_sign(&mut self, token: &str) -> bool {
-        self.at = self.text.len() - self.rest().trim_ascii_start().len();
+        self.offset = self.text.len() - self.rest().trim_ascii_start().len();
         self.take_adjacent(token)
     }
 
     pub(super) fn take_adjacent(&mut self, token: &str) -> bool {
         let is_next = self.rest().starts_with(token.as_bytes());
-        self.at += if is_next { token.len() } else { 0 };
+        if is_next {
+            self.offset += token.len();
+        }
         is_next
     }
 
@@ -72,7 +75,9 @@ impl<'a> Scanner<'a> {
     pub(super) fn take_keyword(&mut self, word: &str) -> bool {
         let mut ahead = *self;
         let is_next = ahead.operand().is_some_and(|operand| operand.eq_ignore_ascii_case(word.as_bytes()));
-        self.at = if is_next { ahead.at } else { self.at };
+        if is_next {
+            self.offset = ahead.offset;
+        }
         is_next
     }
 
@@ -89,8 +94,9 @@ impl<'a> Scanner<'a> {
             length += unit;
             word.push(rest[length - 1]);
         }
+
         let number = number_length(rest);
-        self.at += length.max(number);
+        self.offset += length.max(number);
         if number > length { Some(rest[..number].to_vec()) } else { (length > 0).then_some(word) }
     }
 
@@ -107,19 +113,22 @@ impl<'a> Scanner<'a> {
         while *rest.get(length).ok_or_else(|| self.syntax_error())? != quote {
             length += if rest[length] == b'\\' { 2 } else { 1 };
         }
-        self.at += length + 1;
+
+        self.offset += length + 1;
         Ok(&rest[..length])
     }
 
     /// Takes an operand of a range or an attribute.
     pub(super) fn operand(&mut self) -> Option<&'a [u8]> {
         let is_gap = |byte: &u8| byte.is_ascii_whitespace() || *byte == b',';
-        self.at += self.rest().iter().take_while(|byte| is_gap(byte)).count();
+        self.offset += self.rest().iter().take_while(|byte| is_gap(byte)).count();
+
         // The parenthesis of an excluded bound may stand apart from its number.
         let lead = self.rest().strip_prefix(b"(").map_or(0, |rest| 1 + rest.len() - rest.trim_ascii_start().len());
         let length = self.rest()[lead..].iter().take_while(|byte| !is_gap(byte) && !b"()]};|".contains(byte)).count();
+
         let operand = &self.rest()[..lead + length];
-        self.at += operand.len();
+        self.offset += operand.len();
         (length > 0).then_some(operand)
     }
 }
@@ -133,23 +142,29 @@ fn word_unit(text: &[u8]) -> usize {
     }
 }
 
+/// The length of the decimal number at the start, or 0.
 fn number_length(text: &[u8]) -> usize {
-    // The length of the first of `marks` that digits follow, and of those digits.
-    let part = |at: usize, marks: &[&str]| {
-        let digits = |mark: &str| {
-            Some(text[at..].strip_prefix(mark.as_bytes())?.iter().take_while(|it| it.is_ascii_digit()).count())
-        };
-        marks
-            .iter()
-            .find_map(|mark| digits(mark).filter(|count| *count > 0).map(|count| mark.len() + count))
-            .unwrap_or(0)
-    };
-    let whole = part(0, &["", "-"]);
-    if whole == 0 {
+    let integer = marked_digits_length(text, &["", "-"]);
+    if integer == 0 {
         return 0;
     }
-    let mantissa = whole + part(whole, &["."]);
-    mantissa + part(mantissa, &["e", "E", "e-", "E-"])
+
+    let fraction = marked_digits_length(&text[integer..], &["."]);
+    let exponent = marked_digits_length(&text[integer + fraction..], &["e", "E", "e-", "E-"]);
+    integer + fraction + exponent
+}
+
+/// If the text starts with one of the marks and some digits, the length of both. Otherwise 0.
+#[inline]
+fn marked_digits_length(text: &[u8], marks: &[&str]) -> usize {
+    for mark in marks {
+        let Some(rest) = text.strip_prefix(mark.as_bytes()) else { continue };
+        let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        if digits > 0 {
+            return mark.len() + digits;
+        }
+    }
+    0
 }
 
 /// Removes the backslashes before punctuation and spaces.

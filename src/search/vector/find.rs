@@ -4,9 +4,9 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 
-use super::code::Code;
-use super::graph::{Guide, Slot};
+use super::graph::{SearchControl, Slot};
 use super::linker::Linked;
+use super::quantization::{Bounds, Quantized};
 use super::{DocumentId, Entry, Vectors};
 use crate::base::error::ErrorText;
 use crate::base::mutex::lock;
@@ -14,8 +14,8 @@ use crate::search::limits::Budget;
 
 /// A search of the graph visits about this many nodes for each that it returns, if it accepts all.
 const VISITS_PER_RESULT: usize = 32;
-/// The least width of a search for a range.
-const RANGE_WIDTH_MIN: usize = 32;
+/// The least `ef` of a search for a range.
+const RANGE_EF_MIN: usize = 32;
 /// A distance takes one unit of work for this many dimensions.
 const DIMENSIONS_PER_UNIT: usize = 256;
 /// A scan prefetches the vector this far ahead.
@@ -28,8 +28,9 @@ pub(in crate::search) struct VectorQuery {
     pub(in crate::search) field: usize,
     pub(in crate::search) target: Vec<f64>,
     pub(in crate::search) goal: Goal,
-    /// `EF_RUNTIME` and `EPSILON`. Without a width, the query is exact.
-    pub(in crate::search) width: Option<usize>,
+    /// `EF_RUNTIME`: the number of results that a search of the graph keeps. Without it, the query is exact.
+    pub(in crate::search) ef: Option<usize>,
+    /// `EPSILON`: a range query explores beyond its radius by this share.
     pub(in crate::search) epsilon: f64,
     /// The name of the distance in results.
     pub(in crate::search) name: Option<Bytes>,
@@ -50,12 +51,19 @@ pub(in crate::search) struct Filter<'a> {
     pub(in crate::search) slots: &'a dyn Fn() -> Result<Vec<Slot>, ErrorText>,
 }
 
-/// The documents that may be in the result, each with the bounds of its distance.
+struct Candidate {
+    document: DocumentId,
+    distance: Bounds,
+}
+
+/// The documents that may be in the result.
 struct Shortlist {
-    items: Vec<(DocumentId, [f64; 2])>,
+    candidates: Vec<Candidate>,
+    /// The number of documents that the query asks for.
     count: usize,
     /// No document that is this far away is needed.
     threshold: Option<f64>,
+    /// The length at which to call [`Self::cut`] again.
     cut_at: usize,
 }
 
@@ -65,7 +73,7 @@ impl Shortlist {
             Goal::Nearest(count) => (count, None),
             Goal::Within(radius) => (usize::MAX, Some(radius.next_up())),
         };
-        Self { items: Vec::new(), count, threshold, cut_at: count.saturating_mul(2) }
+        Self { candidates: Vec::new(), count, threshold, cut_at: count.saturating_mul(2) }
     }
 
     fn needs(&self, distance: f64) -> bool {
@@ -74,20 +82,24 @@ impl Shortlist {
 
     /// Merges the vectors of each document, and drops the documents that enough others are certainly nearer than.
     fn cut(&mut self) {
-        self.items.sort_unstable_by_key(|(document, _)| *document);
-        self.items.dedup_by(|(document, next), (first_document, first)| {
-            if document == first_document {
-                *first = [first[0].min(next[0]), first[1].min(next[1])];
+        self.candidates.sort_unstable_by_key(|candidate| candidate.document);
+        self.candidates.dedup_by(|next, kept| {
+            let is_same_document = next.document == kept.document;
+            if is_same_document {
+                kept.distance.low = kept.distance.low.min(next.distance.low);
+                kept.distance.high = kept.distance.high.min(next.distance.high);
             }
-            document == first_document
+            is_same_document
         });
-        if self.items.len() >= self.count {
-            self.items.select_nth_unstable_by(self.count - 1, |a, b| a.1[1].total_cmp(&b.1[1]));
-            let threshold = self.items[self.count - 1].1[1];
-            self.items.extract_if(self.count.., |(_, [low, _])| *low >= threshold).for_each(drop);
+
+        if self.candidates.len() >= self.count {
+            self.candidates.select_nth_unstable_by(self.count - 1, |a, b| a.distance.high.total_cmp(&b.distance.high));
+            let threshold = self.candidates[self.count - 1].distance.high;
+            self.candidates.extract_if(self.count.., |candidate| candidate.distance.low >= threshold).for_each(drop);
             self.threshold = Some(threshold);
         }
-        self.cut_at = 2 * self.items.len().max(self.count.min(usize::MAX / 2));
+
+        self.cut_at = 2 * self.candidates.len().max(self.count.min(usize::MAX / 2));
     }
 }
 
@@ -95,7 +107,7 @@ impl Shortlist {
 struct Finder<'a> {
     vectors: &'a Vectors,
     query: &'a VectorQuery,
-    target: Option<Code>,
+    target: Option<Quantized>,
     filter: &'a Filter<'a>,
     budget: &'a Budget<'a>,
 }
@@ -111,15 +123,22 @@ impl Vectors {
         if matches!(query.goal, Goal::Nearest(0)) {
             return Ok(Vec::new());
         }
-        let finder =
-            Finder { vectors: self, query, target: Code::new(&query.target, self.spec.metric), filter, budget };
-        let list = match self.linked.as_ref().map(|linked| finder.in_graph(linked)).transpose()?.flatten() {
-            Some(list) => list,
-            None => finder.exactly()?,
+
+        let target = Quantized::new(&query.target, self.spec.metric);
+        let finder = Finder { vectors: self, query, target, filter, budget };
+        let shortlist = if let Some(linked) = &self.linked
+            && let Some(shortlist) = finder.search_graph(linked)?
+        {
+            shortlist
+        } else {
+            finder.brute_force()?
         };
-        let mut found = Vec::from_iter(list.items.into_iter().map(|(document, [_, high])| (document, high)));
-        found.sort_unstable_by_key(|(document, _)| *document);
-        Ok(found)
+
+        let mut upper_bounds = Vec::from_iter(
+            shortlist.candidates.into_iter().map(|candidate| (candidate.document, candidate.distance.high)),
+        );
+        upper_bounds.sort_unstable_by_key(|(document, _)| *document);
+        Ok(upper_bounds)
     }
 }
 
@@ -128,81 +147,104 @@ impl Finder<'_> {
         self.budget.spend(distances * self.vectors.spec.dimensions.div_ceil(DIMENSIONS_PER_UNIT))
     }
 
-    /// A vector without a code is infinitely far away.
+    /// A vector that could not be quantized is infinitely far away.
     #[inline]
-    fn bounds(&self, entry: &Entry) -> [f64; 2] {
-        let codes = self.target.as_ref().zip(entry.code.as_ref());
-        codes.map_or([f64::INFINITY; 2], |(a, b)| self.vectors.spec.metric.bounds(a, b))
+    fn bounds(&self, entry: &Entry) -> Bounds {
+        match (&self.target, &entry.quantized) {
+            (Some(target), Some(vector)) => self.vectors.spec.metric.bounds(target, vector),
+            _ => Bounds { low: f64::INFINITY, high: f64::INFINITY },
+        }
     }
 
-    fn scan(&self, slots: &[Slot], list: &mut Shortlist) -> Result<(), ErrorText> {
+    fn scan(&self, slots: &[Slot], shortlist: &mut Shortlist) -> Result<(), ErrorText> {
         let entries = &self.vectors.entries;
-        for (position, entry) in slots.iter().map(|slot| &entries[*slot]).enumerate() {
-            if let Some(slot) = slots.get(position + PREFETCH_DISTANCE).and_then(|it| entries[*it].code.as_ref()) {
-                slot.prefetch();
+        for (position, &slot) in slots.iter().enumerate() {
+            let entry = &entries[slot];
+            if let Some(&upcoming) = slots.get(position + PREFETCH_DISTANCE)
+                && let Some(vector) = &entries[upcoming].quantized
+            {
+                vector.prefetch();
             }
+
             self.spend(1)?;
             let bounds = self.bounds(entry);
             for &document in &entry.documents {
-                if !list.needs(bounds[0]) {
+                if !shortlist.needs(bounds.low) {
                     break;
                 }
                 if (self.filter.accepts)(document) {
-                    list.items.push((document, bounds));
+                    shortlist.candidates.push(Candidate { document, distance: bounds });
                 }
-                if list.items.len() >= list.cut_at {
-                    list.cut();
+
+                if shortlist.candidates.len() >= shortlist.cut_at {
+                    shortlist.cut();
                 }
             }
         }
-        list.cut();
+
+        shortlist.cut();
         Ok(())
     }
 
-    fn exactly(&self) -> Result<Shortlist, ErrorText> {
+    fn brute_force(&self) -> Result<Shortlist, ErrorText> {
         let is_selective = self.filter.estimate.is_some_and(|count| 2 * count < self.vectors.len);
         let slots = if is_selective { (self.filter.slots)()? } else { self.vectors.entries.ids().collect() };
-        let mut list = Shortlist::new(self.query.goal);
-        self.scan(&slots, &mut list).map(|()| list)
+
+        let mut shortlist = Shortlist::new(self.query.goal);
+        self.scan(&slots, &mut shortlist)?;
+        Ok(shortlist)
     }
 
-    /// Searches ever wider, until the farthest node found is not needed. Returns `None` if a scan is cheaper.
-    fn in_graph(&self, linked: &Linked) -> Result<Option<Shortlist>, ErrorText> {
-        let (Some(target), Some(width)) = (&self.target, self.query.width) else { return Ok(None) };
-        let (mut width, beyond) = match self.query.goal {
-            Goal::Nearest(count) => (width.max(count + 2), f64::NEG_INFINITY),
-            Goal::Within(radius) => (width.max(RANGE_WIDTH_MIN), radius * (1.0 + self.query.epsilon)),
+    /// Compares the expected costs. A scan measures `matches` vectors. A search of the graph visits more nodes the
+    /// fewer the filter accepts, by the factor `len / matches`, and must also scan the vectors that the graph lacks.
+    fn is_scan_cheaper(&self, ef: usize, matches: usize) -> bool {
+        let unfiltered_visits = ef * VISITS_PER_RESULT;
+        unfiltered_visits.saturating_mul(self.vectors.len) >= matches * matches || self.vectors.waiting() > matches / 2
+    }
+
+    /// Doubles `ef` until the farthest node found is not needed. Returns `None` if a scan is cheaper.
+    fn search_graph(&self, linked: &Linked) -> Result<Option<Shortlist>, ErrorText> {
+        let (Some(target), Some(ef)) = (&self.target, self.query.ef) else { return Ok(None) };
+        let (mut ef, explored_radius) = match self.query.goal {
+            Goal::Nearest(count) => (ef.max(count + 2), f64::NEG_INFINITY),
+            Goal::Within(radius) => (ef.max(RANGE_EF_MIN), radius * (1.0 + self.query.epsilon)),
         };
-        let all = self.vectors.len;
+
         let matches = self.filter.estimate.unwrap_or(usize::MAX).min(self.vectors.len);
-        if (width * VISITS_PER_RESULT).saturating_mul(all) >= matches * matches || self.vectors.waiting() > matches / 2
-        {
+        if self.is_scan_cheaper(ef, matches) {
             return Ok(None);
         }
+
+        // The graph is locked first, so that each vector is in it or in `waiting`, whatever the linker does.
         let graph = linked.graph.read();
-        let visits_left = Cell::new(matches / 2);
         let waiting = Vec::from_iter(lock(&linked.inbox).waiting.keys().copied());
+
+        let visits_left = Cell::new(matches / 2);
         let entries = &self.vectors.entries;
-        let guide = Guide {
+        let control = SearchControl {
             accepts: &|slot| entries[slot].documents.iter().any(|document| (self.filter.accepts)(*document)),
             may_continue: &|count| {
                 visits_left.update(|left| left.saturating_sub(count));
                 visits_left.get() > 0 && self.spend(count).is_ok()
             },
         };
-        let mut list = loop {
-            let found = graph.search(target, width, &guide);
-            let mut list = Shortlist::new(self.query.goal);
-            let Some([farthest, _]) = found.get(width - 1).map(|slot| self.bounds(&entries[*slot])) else {
-                return Ok(None);
-            };
-            self.scan(&found, &mut list)?;
-            if !list.needs(farthest) && farthest > beyond {
-                break list;
+
+        let mut shortlist = loop {
+            let nearest = graph.search(target, ef, &control);
+            // With fewer results, the search has run out of visits, of time or of reachable nodes.
+            let Some(&last) = nearest.get(ef - 1) else { return Ok(None) };
+            let farthest = self.bounds(&entries[last]).low;
+
+            let mut shortlist = Shortlist::new(self.query.goal);
+            self.scan(&nearest, &mut shortlist)?;
+            if !shortlist.needs(farthest) && farthest > explored_radius {
+                break shortlist;
             }
-            width *= 2;
+            ef *= 2;
         };
         drop(graph);
-        self.scan(&waiting, &mut list).map(|()| Some(list))
+
+        self.scan(&waiting, &mut shortlist)?;
+        Ok(Some(shortlist))
     }
 }

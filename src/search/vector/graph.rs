@@ -9,7 +9,7 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use smallvec::{SmallVec, smallvec};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::code::{Code, Metric};
+use super::quantization::{Metric, Quantized};
 use crate::base::prefetch::prefetch_all;
 
 /// The number of a vector in its field.
@@ -22,14 +22,17 @@ const ADOPTERS_MAX: usize = 256;
 /// A search prefetches the vector this far ahead. Prefetching all neighbours at once is slower.
 const PREFETCH_DISTANCE: usize = 2;
 
-/// A distance and a slot, which sort in that order.
+/// A node and its distance from some vector, packed so that one integer comparison orders by distance, then by slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Near(i64);
+struct Neighbor(i64);
 
-impl Near {
+impl Neighbor {
     fn new(distance: f64, slot: Slot) -> Self {
+        // As signed integers, the bits of positive floats sort correctly, and those of negative floats in reverse.
+        // Flipping all bits but the sign corrects the latter.
         let bits = (distance as f32).to_bits().cast_signed();
-        Self(i64::from(if bits < 0 { bits ^ i32::MAX } else { bits }) << 32 | i64::from(slot))
+        let sortable = if bits < 0 { bits ^ i32::MAX } else { bits };
+        Self(i64::from(sortable) << 32 | i64::from(slot))
     }
 
     fn slot(self) -> Slot {
@@ -37,10 +40,10 @@ impl Near {
     }
 }
 
-/// A set of slots.
-struct Slots(Vec<u64>);
+/// A set with one bit for each slot.
+struct SlotSet(Vec<u64>);
 
-impl Slots {
+impl SlotSet {
     fn new(end: usize) -> Self {
         Self(vec![0; end.div_ceil(64)])
     }
@@ -57,34 +60,43 @@ impl Slots {
     }
 }
 
-/// Steers a search.
-pub(super) struct Guide<'a> {
+/// The filter and the limit of a search.
+pub(super) struct SearchControl<'a> {
     /// The search passes through other nodes, but does not return them.
     pub(super) accepts: &'a dyn Fn(Slot) -> bool,
-    /// Is told how many more nodes will be visited.
+    /// Receives the number of nodes that are about to be visited. If it returns false, the search returns nothing.
     pub(super) may_continue: &'a dyn Fn(usize) -> bool,
 }
 
-const UNGUIDED: Guide<'static> = Guide { accepts: &|_| true, may_continue: &|_| true };
+const UNRESTRICTED: SearchControl<'static> = SearchControl { accepts: &|_| true, may_continue: &|_| true };
 
 pub(super) struct Graph {
     metric: Metric,
-    /// The links of a new node on each level. A node may gain up to twice as many on the lowest.
+    /// The paper's `M`: the links of a new node on each level. A node may gain up to twice as many on the lowest.
     degree: usize,
-    /// These three are indexed by slot.
-    codes: Vec<Option<Code>>,
+    /// By slot.
+    vectors: Vec<Option<Quantized>>,
+    /// The outgoing links, by slot and then by level.
     links: Vec<SmallVec<[Vec<Slot>; 1]>>,
+    /// The number of incoming links on the lowest level, by slot.
     incoming: Vec<u32>,
     /// A node of the highest level.
-    entry: Option<Slot>,
+    entry_point: Option<Slot>,
     /// The number of all insertions, which seeds the level of the next.
     inserted: u64,
 }
 
 impl Graph {
     pub(super) fn new(metric: Metric, degree: usize) -> Self {
-        let (codes, links, incoming) = Default::default();
-        Self { metric, degree: degree.max(2), codes, links, incoming, entry: None, inserted: 0 }
+        Self {
+            metric,
+            degree: degree.max(2),
+            vectors: Vec::new(),
+            links: Vec::new(),
+            incoming: Vec::new(),
+            entry_point: None,
+            inserted: 0,
+        }
     }
 
     /// Leaves an empty graph.
@@ -92,148 +104,200 @@ impl Graph {
         std::mem::replace(self, Self::new(self.metric, self.degree))
     }
 
-    pub(super) fn nodes(&self) -> impl Iterator<Item = (Slot, &Code)> {
-        (0..).zip(&self.codes).filter_map(|(slot, code)| Some((slot, code.as_ref()?)))
+    pub(super) fn nodes(&self) -> impl Iterator<Item = (Slot, &Quantized)> {
+        (0..).zip(&self.vectors).filter_map(|(slot, vector)| Some((slot, vector.as_ref()?)))
     }
 
     #[inline]
-    pub(super) fn get(&self, slot: Slot) -> Option<&Code> {
-        self.codes.get(slot as usize)?.as_ref()
+    pub(super) fn get(&self, slot: Slot) -> Option<&Quantized> {
+        self.vectors.get(slot as usize)?.as_ref()
     }
 
     #[inline]
-    fn code(&self, slot: Slot) -> &Code {
+    fn vector(&self, slot: Slot) -> &Quantized {
         self.get(slot).expect("links lead to nodes")
     }
 
     #[inline]
-    fn near(&self, target: &Code, slot: Slot) -> Near {
-        Near::new(self.metric.estimate(target, self.code(slot)), slot)
+    fn neighbor(&self, target: &Quantized, slot: Slot) -> Neighbor {
+        Neighbor::new(self.metric.estimate(target, self.vector(slot)), slot)
     }
 
     fn links_max(&self, level: usize) -> usize {
         if level == 0 { 2 * self.degree } else { self.degree }
     }
 
-    /// Up to `width` nodes near the target, nearest first.
-    pub(super) fn search(&self, target: &Code, width: usize, guide: &Guide<'_>) -> Vec<Slot> {
+    /// Up to `ef` nodes near the target, nearest first.
+    pub(super) fn search(&self, target: &Quantized, ef: usize, control: &SearchControl<'_>) -> Vec<Slot> {
         let Some((start, _)) = self.descend(target, 0) else { return Vec::new() };
-        self.search_level(target, start, 0, width, guide).into_iter().map(Near::slot).collect()
+        self.search_level(target, start, 0, ef, control).into_iter().map(Neighbor::slot).collect()
     }
 
-    /// Where to start on a level, or on the highest if that is lower. Also returns that level.
-    fn descend(&self, target: &Code, level: usize) -> Option<(Near, usize)> {
-        let mut best = self.near(target, self.entry?);
-        let top = self.links[self.entry? as usize].len() - 1;
-        for above in (level + 1..=top).rev() {
-            let mut from = None;
-            while from.replace(best) != Some(best) {
-                self.measure(target, &self.links[best.slot() as usize][above], |near| best = best.min(near));
+    /// Walks greedily towards the target through the levels above `level`. Returns the node at which to start a search,
+    /// and the level for it, which is lower than `level` if the graph is not that high.
+    fn descend(&self, target: &Quantized, level: usize) -> Option<(Neighbor, usize)> {
+        let entry_point = self.entry_point?;
+        let mut nearest = self.neighbor(target, entry_point);
+        let top_level = self.links[entry_point as usize].len() - 1;
+
+        for upper_level in (level + 1..=top_level).rev() {
+            loop {
+                let current = nearest;
+                let links = &self.links[current.slot() as usize][upper_level];
+                self.for_each_distance(target, links, |neighbor| nearest = nearest.min(neighbor));
+                if nearest == current {
+                    break;
+                }
             }
         }
-        Some((best, level.min(top)))
+
+        Some((nearest, level.min(top_level)))
     }
 
-    fn search_level(&self, target: &Code, start: Near, level: usize, width: usize, guide: &Guide<'_>) -> Vec<Near> {
-        let mut visited = Slots::new(self.codes.len());
-        let mut open = BinaryHeap::from([Reverse(start)]);
-        let mut found = BinaryHeap::new();
-        let mut fresh = Vec::with_capacity(self.links_max(level));
-        let is_useful = |found: &BinaryHeap<Near>, near: Near| found.len() < width || Some(&near) <= found.peek();
-        let links = |node: Near| &self.links[node.slot() as usize][level][..];
+    /// A best-first search of one level, the paper's `SEARCH-LAYER`. Returns up to `ef` nodes, nearest first.
+    fn search_level(
+        &self,
+        target: &Quantized,
+        start: Neighbor,
+        level: usize,
+        ef: usize,
+        control: &SearchControl<'_>,
+    ) -> Vec<Neighbor> {
+        let mut visited = SlotSet::new(self.vectors.len());
         visited.insert(start.slot());
-        while let Some(Reverse(next)) = open.pop().filter(|next| is_useful(&found, next.0)) {
-            fresh.clear();
-            fresh.extend(links(next).iter().filter(|slot| visited.insert(**slot)));
-            if !(guide.may_continue)(fresh.len()) {
+        // The nearest candidate and the farthest result are on top of their heaps.
+        let mut candidates = BinaryHeap::from([Reverse(start)]);
+        let mut results = BinaryHeap::new();
+        let mut unvisited = Vec::with_capacity(self.links_max(level));
+
+        let improves =
+            |results: &BinaryHeap<Neighbor>, node: Neighbor| results.len() < ef || Some(&node) <= results.peek();
+        let links = |node: Neighbor| &self.links[node.slot() as usize][level][..];
+
+        while let Some(Reverse(current)) = candidates.pop() {
+            if !improves(&results, current) {
+                break;
+            }
+
+            unvisited.clear();
+            for &slot in links(current) {
+                if visited.insert(slot) {
+                    unvisited.push(slot);
+                }
+            }
+            if !(control.may_continue)(unvisited.len()) {
                 return Vec::new();
             }
-            if let Some(likely) = open.peek() {
-                prefetch_all(links(likely.0));
+
+            if let Some(Reverse(likely_next)) = candidates.peek() {
+                prefetch_all(links(*likely_next));
             }
-            self.measure(target, &fresh, |near| {
-                if is_useful(&found, near) {
-                    prefetch_all(&self.links[near.slot() as usize]);
-                    open.push(Reverse(near));
+            self.for_each_distance(target, &unvisited, |neighbor| {
+                if improves(&results, neighbor) {
+                    prefetch_all(&self.links[neighbor.slot() as usize]);
+                    candidates.push(Reverse(neighbor));
                 }
             });
+
             // A filter is slow, so it is applied only to the few nodes whose links are followed.
-            if (guide.accepts)(next.slot()) {
-                found.push(next);
+            if (control.accepts)(current.slot()) {
+                results.push(current);
             }
-            if found.len() > width {
-                found.pop();
+            if results.len() > ef {
+                results.pop();
             }
         }
-        found.into_sorted_vec()
+
+        results.into_sorted_vec()
     }
 
     /// Visits the distances to some nodes. Waiting for memory takes most of the time.
     #[inline]
-    fn measure(&self, target: &Code, slots: &[Slot], mut visit: impl FnMut(Near)) {
+    fn for_each_distance(&self, target: &Quantized, slots: &[Slot], mut visit: impl FnMut(Neighbor)) {
+        // A vector's elements are behind a pointer, so the pointers are prefetched first.
         for slot in slots {
-            prefetch_all(&self.codes[*slot as usize]);
+            prefetch_all(&self.vectors[*slot as usize]);
         }
-        let mut ahead = slots.iter().map(|slot| self.code(*slot));
-        for item in ahead.by_ref().take(PREFETCH_DISTANCE) {
-            item.prefetch();
+
+        let mut ahead = slots.iter().map(|slot| self.vector(*slot));
+        for upcoming in ahead.by_ref().take(PREFETCH_DISTANCE) {
+            upcoming.prefetch();
         }
+
         for slot in slots {
-            if let Some(item) = ahead.next() {
-                item.prefetch();
+            if let Some(upcoming) = ahead.next() {
+                upcoming.prefetch();
             }
-            visit(self.near(target, *slot));
+            visit(self.neighbor(target, *slot));
         }
     }
 
-    /// Adds candidates to a node's links, nearest first, unless a nearer link already leads towards them.
-    fn select(&self, mut links: Vec<Near>, candidates: &[Near], count: usize) -> Vec<Slot> {
+    /// The paper's heuristic for selecting neighbours. Adds sorted candidates to a node's links, up to `count` links.
+    /// It skips a candidate that is closer to one of the nearer links than to the node, which keeps the links diverse.
+    fn select_neighbors(&self, mut links: Vec<Neighbor>, candidates: &[Neighbor], count: usize) -> Vec<Slot> {
         for candidate in candidates {
-            let slot = candidate.slot();
-            let code = self.code(candidate.slot());
-            let covers = |link: &Code| Near::new(self.metric.estimate(code, link), slot) < *candidate;
             if links.len() >= count {
                 break;
-            } else if !links.iter().any(|link| link < candidate && covers(self.code(link.slot()))) {
+            }
+
+            let vector = self.vector(candidate.slot());
+            let is_closer_to = |link: &Neighbor| {
+                let distance = self.metric.estimate(vector, self.vector(link.slot()));
+                Neighbor::new(distance, candidate.slot()) < *candidate
+            };
+            let is_redundant = links.iter().any(|link| link < candidate && is_closer_to(link));
+            if !is_redundant {
                 links.push(*candidate);
             }
         }
-        links.into_iter().map(Near::slot).collect()
+
+        links.into_iter().map(Neighbor::slot).collect()
     }
 
-    fn sorted_by_distance(&self, from: Slot, slots: &[Slot]) -> Vec<Near> {
-        let mut all = Vec::with_capacity(slots.len());
-        self.measure(self.code(from), slots, |near| all.push(near));
-        all.sort_unstable();
-        all
+    fn sorted_by_distance(&self, from: Slot, slots: &[Slot]) -> Vec<Neighbor> {
+        let mut neighbors = Vec::with_capacity(slots.len());
+        self.for_each_distance(self.vector(from), slots, |neighbor| neighbors.push(neighbor));
+        neighbors.sort_unstable();
+        neighbors
     }
 
     /// The links of a node after one more is offered.
     fn with_link(&self, from: Slot, level: usize, to: Slot) -> Edit {
-        let links = [&self.links[from as usize][level][..], &[to]].concat();
-        let count = self.links_max(level);
-        let pruned = || self.select(Vec::new(), &self.sorted_by_distance(from, &links), count);
-        (from, level, if links.len() > count { pruned() } else { links })
+        let mut links = [&self.links[from as usize][level][..], &[to]].concat();
+        let links_max = self.links_max(level);
+        if links.len() > links_max {
+            let candidates = self.sorted_by_distance(from, &links);
+            links = self.select_neighbors(Vec::new(), &candidates, links_max);
+        }
+        Edit { slot: from, level, links }
     }
 
     /// The links of a node, in which those to removed nodes are replaced by some of theirs.
-    fn without_links_to(&self, removed: &Slots, from: Slot, level: usize) -> Option<Edit> {
-        let links = |slot: &Slot| &self.links[*slot as usize][level];
-        links(&from).iter().find(|slot| removed.contains(**slot))?;
-        let (lost, kept): (Vec<_>, Vec<_>) = links(&from).iter().partition(|slot| removed.contains(**slot));
-        let mut pool = Vec::from_iter(lost.iter().flat_map(links).copied());
-        pool.retain(|slot| !removed.contains(*slot) && *slot != from && !kept.contains(slot));
-        pool.sort_unstable();
-        pool.dedup();
-        let [kept, pool] = [kept, pool].map(|slots| self.sorted_by_distance(from, &slots));
-        Some((from, level, self.select(kept, &pool, links(&from).len())))
+    fn without_links_to(&self, removed: &SlotSet, from: Slot, level: usize) -> Option<Edit> {
+        let links_of = |slot: &Slot| &self.links[*slot as usize][level];
+        let old_links = links_of(&from);
+        if !old_links.iter().any(|slot| removed.contains(*slot)) {
+            return None;
+        }
+
+        let (lost, kept): (Vec<_>, Vec<_>) = old_links.iter().partition(|slot| removed.contains(**slot));
+        let mut candidates = Vec::from_iter(lost.iter().flat_map(links_of).copied());
+        candidates.retain(|slot| !removed.contains(*slot) && *slot != from && !kept.contains(slot));
+        candidates.sort_unstable();
+        candidates.dedup();
+
+        let kept = self.sorted_by_distance(from, &kept);
+        let candidates = self.sorted_by_distance(from, &candidates);
+        let links = self.select_neighbors(kept, &candidates, old_links.len());
+        Some(Edit { slot: from, level, links })
     }
 
-    /// Finds a node nearby that has room for a link to this one.
+    /// Searches the lowest level breadth-first for a node that has room for a link to this one.
     fn adoption(&self, slot: Slot) -> Option<Edit> {
         let mut nearby = self.links[slot as usize][0].clone();
-        for at in 0..ADOPTERS_MAX {
-            let (adopter, links) = nearby.get(at).map(|other| (*other, &self.links[*other as usize][0]))?;
+        for position in 0..ADOPTERS_MAX {
+            let adopter = *nearby.get(position)?;
+            let links = &self.links[adopter as usize][0];
             if adopter != slot && links.len() < self.links_max(0) && !links.contains(&slot) {
                 return Some(self.with_link(adopter, 0, slot));
             }
@@ -243,38 +307,49 @@ impl Graph {
     }
 
     /// Adds the nodes that have lost an incoming link to `weakened`.
-    fn apply(&mut self, (slot, level, mut links): Edit, weakened: &mut Vec<Slot>) {
+    fn apply(&mut self, edit: Edit, weakened: &mut Vec<Slot>) {
+        let Edit { slot, level, mut links } = edit;
         let old = &mut self.links[slot as usize][level];
+
         if level == 0 {
-            for it in links.iter().filter(|it| !old.contains(it)) {
-                self.incoming[*it as usize] += 1;
+            for &gained in links.iter().filter(|link| !old.contains(link)) {
+                self.incoming[gained as usize] += 1;
             }
-            for &lost in old.iter().filter(|it| !links.contains(it)) {
+            for &lost in old.iter().filter(|link| !links.contains(link)) {
                 self.incoming[lost as usize] -= 1;
                 weakened.push(lost);
             }
         }
+
         links.shrink_to_fit();
         *old = links;
     }
 
     /// Adds a node without links, and returns its highest level.
-    fn add(&mut self, slot: Slot, code: Code) -> usize {
+    fn add(&mut self, slot: Slot, vector: Quantized) -> usize {
+        // Each level has one in `degree` of the nodes below it. This is the paper's `-ln(u) / ln(M)` in integers, with
+        // `u = random / u64::MAX`.
         self.inserted += 1;
-        // Each level has one in `degree` of the nodes below it.
-        let level = (u64::MAX / xxh3_64(&self.inserted.to_le_bytes()).max(1)).ilog(self.degree as u64) as usize;
-        let end = self.codes.len().max(slot as usize + 1);
-        self.codes.resize(end, None);
+        let random = xxh3_64(&self.inserted.to_le_bytes()).max(1);
+        let level = (u64::MAX / random).ilog(self.degree as u64) as usize;
+
+        let end = self.vectors.len().max(slot as usize + 1);
+        self.vectors.resize(end, None);
         self.links.resize(end, SmallVec::new());
         self.incoming.resize(end, 0);
-        self.codes[slot as usize] = Some(code);
+
+        self.vectors[slot as usize] = Some(vector);
         self.links[slot as usize] = smallvec![Vec::new(); level + 1];
         level
     }
 }
 
-/// A node, a level, and its new links there.
-type Edit = (Slot, usize, Vec<Slot>);
+/// The new links of a node on one level. It is computed under the read lock, and applied under the write lock.
+struct Edit {
+    slot: Slot,
+    level: usize,
+    links: Vec<Slot>,
+}
 
 pub(super) struct SharedGraph(RwLock<Graph>);
 
@@ -300,63 +375,81 @@ impl SharedGraph {
         }
     }
 
-    /// `width` is that of the search for its neighbours.
-    pub(super) fn insert(&self, slot: Slot, code: &Code, width: usize) {
-        let top = self.write().add(slot, code.clone());
+    /// Adds a node, and links it in both directions on each of its levels.
+    pub(super) fn insert(&self, slot: Slot, vector: &Quantized, ef_construction: usize) {
+        let top_level = self.write().add(slot, vector.clone());
+
         let graph = self.read();
+        let is_highest =
+            graph.entry_point.is_none_or(|entry_point| graph.links[entry_point as usize].len() <= top_level);
+        let ef = ef_construction.max(graph.degree);
         let mut edits = Vec::new();
-        let mut weakened = vec![slot];
-        let is_highest = graph.entry.is_none_or(|entry| graph.links[entry as usize].len() <= top);
-        if let Some((mut start, first)) = graph.descend(code, top) {
-            for level in (0..=first).rev() {
-                let found = graph.search_level(code, start, level, width.max(graph.degree), &UNGUIDED);
-                let links = graph.select(Vec::new(), &found, graph.degree);
-                edits.extend(links.iter().map(|other| graph.with_link(*other, level, slot)));
-                edits.push((slot, level, links));
-                start = found[0];
+        if let Some((mut start, start_level)) = graph.descend(vector, top_level) {
+            for level in (0..=start_level).rev() {
+                let candidates = graph.search_level(vector, start, level, ef, &UNRESTRICTED);
+                let links = graph.select_neighbors(Vec::new(), &candidates, graph.degree);
+                edits.extend(links.iter().map(|neighbor| graph.with_link(*neighbor, level, slot)));
+                edits.push(Edit { slot, level, links });
+                start = candidates[0];
             }
         }
         drop(graph);
+
+        // The new node may lack incoming links too, because full neighbours can refuse them.
+        let mut weakened = vec![slot];
         self.apply(edits, &mut weakened);
         if is_highest {
-            self.write().entry = Some(slot);
+            self.write().entry_point = Some(slot);
         }
         self.keep_reachable(weakened);
     }
 
+    /// Tries to add an incoming link to each of these nodes that has too few.
     fn keep_reachable(&self, slots: Vec<Slot>) {
         for slot in slots {
             let graph = self.read();
-            let is_weak = graph.codes[slot as usize].is_some() && graph.incoming[slot as usize] < INCOMING_MIN;
-            let edits = Vec::from_iter(is_weak.then(|| graph.adoption(slot)).flatten());
+            let is_weak = graph.vectors[slot as usize].is_some() && graph.incoming[slot as usize] < INCOMING_MIN;
+            let edit = if is_weak { graph.adoption(slot) } else { None };
             drop(graph);
-            self.apply(edits, &mut Vec::new());
+
+            if let Some(edit) = edit {
+                self.write().apply(edit, &mut Vec::new());
+            }
         }
     }
 
     /// Reads every link, so remove many nodes at once. Most nodes must remain.
     pub(super) fn remove(&self, slots: &[Slot]) {
-        let end = self.read().codes.len();
-        let mut removed = Slots::new(end);
-        let mut weakened = Vec::new();
-        let mut highest = (0, None);
+        let end = self.read().vectors.len();
+        let mut removed = SlotSet::new(end);
         for slot in slots {
             removed.insert(*slot);
         }
+
+        // Relink the remaining nodes, and choose one of the highest as the entry point.
+        let mut entry_point = None;
+        let mut entry_levels = 0;
         for slot in (0..end as Slot).filter(|slot| !removed.contains(*slot)) {
             let graph = self.read();
             let levels = graph.links[slot as usize].len();
             let edits = (0..levels).filter_map(|level| graph.without_links_to(&removed, slot, level)).collect();
             drop(graph);
-            highest = highest.max((levels, Some(slot).filter(|_| levels > 0)));
+
+            if levels > 0 && levels >= entry_levels {
+                entry_point = Some(slot);
+                entry_levels = levels;
+            }
             self.apply(edits, &mut Vec::new());
         }
-        self.write().entry = highest.1;
-        // Only removed nodes link to them now, and no search reaches those.
+        self.write().entry_point = entry_point;
+
+        // No search reaches the removed nodes now, so they can be freed one at a time.
+        let mut weakened = Vec::new();
         for &slot in slots {
             let mut graph = self.write();
-            graph.apply((slot, 0, Vec::new()), &mut weakened);
-            (graph.codes[slot as usize], graph.links[slot as usize]) = Default::default();
+            graph.apply(Edit { slot, level: 0, links: Vec::new() }, &mut weakened);
+            graph.vectors[slot as usize] = None;
+            graph.links[slot as usize] = SmallVec::new();
         }
         self.keep_reachable(weakened);
     }

@@ -3,20 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
 
-use super::code::Code;
 use super::graph::{SharedGraph, Slot};
+use super::quantization::Quantized;
 use crate::base::mutex::lock;
 
 /// Removed vectors stay in a graph until they are its size divided by this.
 const REMOVED_SHARE: usize = 32;
-/// The insertions into one graph before the next has its turn.
-const INSERTIONS_PER_TURN: usize = 16;
+/// The steps on one graph before a thread moves to the next.
+const STEPS_PER_BATCH: usize = 16;
 
 /// What a store and its linker tell each other.
 #[derive(Default)]
 pub(super) struct Inbox {
     /// The vectors that the graph may lack, and the one of them that is being inserted.
-    pub(super) waiting: BTreeMap<Slot, Code>,
+    pub(super) waiting: BTreeMap<Slot, Quantized>,
     current: Option<Slot>,
     /// The slots that are to leave the graph, and those that have left it.
     removed: Vec<Slot>,
@@ -29,7 +29,9 @@ pub(super) struct Inbox {
 impl Inbox {
     /// Returns true if the slot is in the graph, and will appear in `freed`.
     pub(super) fn remove(&mut self, slot: Slot) -> bool {
-        let is_linked = self.current == Some(slot) || self.waiting.remove(&slot).is_none();
+        // An insertion in progress cannot be cancelled.
+        let cancelled = if self.current == Some(slot) { None } else { self.waiting.remove(&slot) };
+        let is_linked = cancelled.is_none();
         if is_linked {
             self.removed.push(slot);
         }
@@ -45,7 +47,7 @@ impl Inbox {
 pub(super) struct Linked {
     pub(super) graph: SharedGraph,
     pub(super) inbox: Mutex<Inbox>,
-    pub(super) build_width: usize,
+    pub(super) ef_construction: usize,
 }
 
 impl Linked {
@@ -54,21 +56,41 @@ impl Linked {
         let mut inbox = lock(&self.inbox);
         if inbox.needs_removal() {
             let removed = std::mem::take(&mut inbox.removed);
-            let linked = inbox.linked;
+            let loses_most_nodes = 2 * removed.len() > inbox.linked;
             drop(inbox);
-            if 2 * removed.len() > linked { self.start_again(removed) } else { self.remove(removed) }
-        } else if let Some((&slot, code)) = inbox.waiting.first_key_value() {
-            let code = code.clone();
-            inbox.current = Some(slot);
-            drop(inbox);
-            self.graph.insert(slot, &code, self.build_width);
-            let mut inbox = lock(&self.inbox);
-            inbox.waiting.remove(&slot);
-            inbox.current = None;
-            inbox.linked += 1;
-        } else {
+
+            if loses_most_nodes {
+                self.rebuild(removed);
+            } else {
+                self.remove(removed);
+            }
+            return true;
+        }
+
+        let Some((&slot, vector)) = inbox.waiting.first_key_value() else {
             inbox.is_queued = false;
             return false;
+        };
+        let vector = vector.clone();
+        inbox.current = Some(slot);
+        drop(inbox);
+
+        // The vector stays in `waiting` until it is linked, so that queries find it meanwhile.
+        self.graph.insert(slot, &vector, self.ef_construction);
+
+        let mut inbox = lock(&self.inbox);
+        inbox.waiting.remove(&slot);
+        inbox.current = None;
+        inbox.linked += 1;
+        true
+    }
+
+    /// Does a bounded number of steps. Returns false if the work has run out.
+    fn run_batch(&self) -> bool {
+        for _ in 0..STEPS_PER_BATCH {
+            if !self.step() {
+                return false;
+            }
         }
         true
     }
@@ -81,19 +103,28 @@ impl Linked {
     }
 
     /// A graph that loses most of its nodes would fall apart, so the others wait to be inserted again.
-    fn start_again(&self, mut removed: Vec<Slot>) {
+    fn rebuild(&self, mut removed: Vec<Slot>) {
         let gone = BTreeSet::from_iter(removed.iter().copied());
-        let is_kept = |(slot, _): &(Slot, &Code)| !gone.contains(slot);
-        let mut kept = BTreeMap::from_iter(self.graph.read().nodes().filter(is_kept).map(|it| (it.0, it.1.clone())));
+        let mut kept = {
+            let graph = self.graph.read();
+            let remaining = graph.nodes().filter(|(slot, _)| !gone.contains(slot));
+            BTreeMap::from_iter(remaining.map(|(slot, vector)| (slot, vector.clone())))
+        };
+
         let mut graph = self.graph.write();
         let mut inbox = lock(&self.inbox);
+
+        // The store may have removed more vectors meanwhile.
         for slot in &inbox.removed {
             kept.remove(slot);
         }
         removed.append(&mut inbox.removed);
+
         inbox.waiting.append(&mut kept);
         inbox.freed.append(&mut removed);
         inbox.linked = 0;
+
+        // Freeing the graph is slow, so the locks are released first.
         let old = graph.take();
         drop((graph, inbox));
         drop(old);
@@ -128,25 +159,36 @@ impl Linker {
     /// Returns the work for one more thread, if there is any.
     pub(crate) fn start(&self, threads_max: usize) -> Option<Linking> {
         let mut queue = lock(&self.0);
-        let starts = queue.threads < threads_max && queue.graphs.len() + queue.discarded.len() > 0;
-        queue.threads += usize::from(starts);
-        starts.then(|| Linking(self.clone()))
+        let has_work = !queue.graphs.is_empty() || !queue.discarded.is_empty();
+        if !has_work || queue.threads >= threads_max {
+            return None;
+        }
+
+        queue.threads += 1;
+        Some(Linking { queue: self.0.clone() })
     }
 }
 
-pub(crate) struct Linking(Linker);
+/// One thread's work on the queue. It counts as a running thread until it is dropped.
+pub(crate) struct Linking {
+    queue: Arc<Mutex<Queue>>,
+}
 
 impl Linking {
     /// Works until every graph is up to date, or has been dropped.
     pub(crate) fn run(self) {
-        let next = || {
-            let discarded = std::mem::take(&mut lock(&self.0.0).discarded);
+        loop {
+            // The graphs are freed after the lock is released.
+            let discarded = std::mem::take(&mut lock(&self.queue).discarded);
             drop(discarded);
-            lock(&self.0.0).graphs.pop_front()
-        };
-        while let Some(graph) = next() {
-            if graph.upgrade().is_some_and(|graph| (0..INSERTIONS_PER_TURN).all(|_| graph.step())) {
-                lock(&self.0.0).graphs.push_back(graph);
+
+            let Some(graph) = lock(&self.queue).graphs.pop_front() else { return };
+            let has_more_work = match graph.upgrade() {
+                Some(linked) => linked.run_batch(),
+                None => false,
+            };
+            if has_more_work {
+                lock(&self.queue).graphs.push_back(graph);
             }
         }
     }
@@ -154,7 +196,7 @@ impl Linking {
 
 impl Drop for Linking {
     fn drop(&mut self) {
-        lock(&self.0.0).threads -= 1;
+        lock(&self.queue).threads -= 1;
     }
 }
 

@@ -1,12 +1,12 @@
 //! The index of a `VECTOR` field. See ADR 0053.
 //!
-//! The store keeps a [`Code`] of each vector, which is all that `FLAT` needs. For `HNSW`, a [`Linker`] adds the codes
-//! to a graph later. Until then, queries scan them.
+//! The store keeps a [`Quantized`] copy of each vector, which is all that `FLAT` needs. For `HNSW`, a [`Linker`] adds
+//! the copies to a graph later. Until then, queries scan them.
 
-mod code;
 mod find;
 mod graph;
 mod linker;
+mod quantization;
 mod spec;
 #[cfg(test)]
 mod tests;
@@ -16,11 +16,11 @@ use std::sync::{Arc, Mutex};
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
-use self::code::Code;
 pub(super) use self::find::{Filter, Goal, VectorQuery};
 use self::graph::{Graph, SharedGraph, Slot};
 use self::linker::Linked;
 pub(crate) use self::linker::{Linker, Linking};
+use self::quantization::Quantized;
 pub(super) use self::spec::Spec;
 use super::slab::{Slab, widened};
 use crate::base::mutex::lock;
@@ -37,7 +37,7 @@ type DocumentId = u32;
 #[derive(Default)]
 struct Entry {
     /// Without it, the vector has no finite distance to others, and is not in the graph.
-    code: Option<Code>,
+    quantized: Option<Quantized>,
     /// Sorted. A released entry has none, and waits for its slot to leave the graph.
     documents: SmallVec<[DocumentId; 2]>,
 }
@@ -45,8 +45,8 @@ struct Entry {
 pub(super) struct Vectors {
     spec: Spec,
     entries: Slab<Entry>,
-    /// The entries that have not been released, each with the hash of its code.
-    by_code: HashTable<(u32, Slot)>,
+    /// The entries that have not been released, each with the hash of its quantized vector.
+    by_hash: HashTable<(u32, Slot)>,
     seed: u64,
     /// The entries that have lost their last document. A change of the document's other fields takes its entry back.
     unused: Vec<Slot>,
@@ -60,17 +60,26 @@ impl Vectors {
     pub(super) fn new(spec: Spec, seed: u64) -> Self {
         let linked = spec.graph.map(|options| {
             let graph = SharedGraph::new(Graph::new(spec.metric, options.degree));
-            Arc::new(Linked { graph, inbox: Mutex::default(), build_width: options.build_width })
+            Arc::new(Linked { graph, inbox: Mutex::default(), ef_construction: options.ef_construction })
         });
-        let (entries, by_code, unused) = Default::default();
-        Self { spec, entries, by_code, seed, unused, len: 0, used: 0, linked }
+
+        Self {
+            spec,
+            entries: Slab::default(),
+            by_hash: HashTable::new(),
+            seed,
+            unused: Vec::new(),
+            len: 0,
+            used: 0,
+            linked,
+        }
     }
 
     /// A vector counts as freed once it is removed, so that eviction need not wait for the linker.
     pub(super) fn bytes(&self) -> usize {
-        let node = self.spec.graph.map_or(0, |options| NODE_BYTES + 2 * options.degree * size_of::<Slot>());
+        let node_bytes = self.spec.graph.map_or(0, |options| NODE_BYTES + 2 * options.degree * size_of::<Slot>());
         // The allocator rounds up by about an eighth.
-        self.used * (ENTRY_BYTES + self.spec.dimensions * size_of::<i16>() * 9 / 8 + node)
+        self.used * (ENTRY_BYTES + self.spec.dimensions * size_of::<i16>() * 9 / 8 + node_bytes)
     }
 
     /// The number of vectors that queries scan because the graph lacks them.
@@ -82,27 +91,35 @@ impl Vectors {
         self.len
     }
 
-    fn hash(&self, code: Option<&Code>) -> u32 {
-        code.map_or(0, |code| code.hash(self.seed))
+    fn hash(&self, quantized: Option<&Quantized>) -> u32 {
+        quantized.map_or(0, |quantized| quantized.hash(self.seed))
     }
 
     pub(super) fn insert(&mut self, document: DocumentId, vector: &[f64]) -> Slot {
-        let code = Code::new(vector, self.spec.metric);
-        let hash = self.hash(code.as_ref());
-        let known = self.by_code.find(widened(hash), |it| it.0 == hash && self.entries[it.1].code == code).copied();
-        let slot = known.map_or_else(|| self.add_entry(hash, code), |(_, slot)| slot);
+        let quantized = Quantized::new(vector, self.spec.metric);
+        let hash = self.hash(quantized.as_ref());
+        let is_equal =
+            |&(other_hash, slot): &(u32, Slot)| other_hash == hash && self.entries[slot].quantized == quantized;
+        let slot = match self.by_hash.find(widened(hash), is_equal) {
+            Some(&(_, slot)) => slot,
+            None => self.add_entry(hash, quantized),
+        };
+
         let documents = &mut self.entries[slot].documents;
         self.len += 1;
-        self.used += usize::from(documents.is_empty());
-        documents.insert(documents.partition_point(|other| *other < document), document);
+        if documents.is_empty() {
+            self.used += 1;
+        }
+        let position = documents.partition_point(|other| *other < document);
+        documents.insert(position, document);
         slot
     }
 
-    fn add_entry(&mut self, hash: u32, code: Option<Code>) -> Slot {
-        let slot = self.entries.insert(Entry { code: code.clone(), ..Entry::default() });
-        self.by_code.insert_unique(widened(hash), (hash, slot), |it| widened(it.0));
-        if let Some((linked, code)) = self.linked.as_ref().zip(code) {
-            lock(&linked.inbox).waiting.insert(slot, code);
+    fn add_entry(&mut self, hash: u32, quantized: Option<Quantized>) -> Slot {
+        let slot = self.entries.insert(Entry { quantized: quantized.clone(), ..Entry::default() });
+        self.by_hash.insert_unique(widened(hash), (hash, slot), |(hash, _)| widened(*hash));
+        if let Some((linked, quantized)) = self.linked.as_ref().zip(quantized) {
+            lock(&linked.inbox).waiting.insert(slot, quantized);
         }
         slot
     }
@@ -111,11 +128,12 @@ impl Vectors {
         if self.unused.len() >= UNUSED_MAX {
             self.release_unused();
         }
+
         let documents = &mut self.entries[slot].documents;
         documents.remove(documents.partition_point(|other| *other < document));
         self.len -= 1;
-        self.used -= usize::from(documents.is_empty());
         if documents.is_empty() {
+            self.used -= 1;
             self.unused.push(slot);
         }
     }
@@ -125,13 +143,20 @@ impl Vectors {
         slots.sort_unstable();
         slots.dedup();
         slots.retain(|slot| self.entries[*slot].documents.is_empty());
+
         for slot in slots {
-            let code = std::mem::take(&mut self.entries[slot]).code;
-            let hash = self.hash(code.as_ref());
-            if let Ok(entry) = self.by_code.find_entry(widened(hash), |it| it.1 == slot) {
+            let quantized = std::mem::take(&mut self.entries[slot]).quantized;
+            let hash = self.hash(quantized.as_ref());
+            if let Ok(entry) = self.by_hash.find_entry(widened(hash), |(_, other)| *other == slot) {
                 entry.remove();
             }
-            if !self.linked.as_ref().is_some_and(|linked| code.is_some() && lock(&linked.inbox).remove(slot)) {
+
+            // A slot in the graph cannot be reused until the linker has removed its node.
+            let is_in_graph = match &self.linked {
+                Some(linked) if quantized.is_some() => lock(&linked.inbox).remove(slot),
+                _ => false,
+            };
+            if !is_in_graph {
                 self.entries.remove(slot);
             }
         }
@@ -140,6 +165,7 @@ impl Vectors {
     /// Takes back the slots that have left the graph, and hands any further work to the linker.
     pub(super) fn maintain(&mut self, linker: &Linker) {
         self.release_unused();
+
         let Some(linked) = &self.linked else { return };
         let freed = std::mem::take(&mut lock(&linked.inbox).freed);
         for slot in freed {
@@ -159,12 +185,12 @@ impl Vectors {
     /// Describes a vector, and panics unless a query can find it.
     #[cfg(any(test, feature = "sim"))]
     pub(super) fn describe(&self, slot: Slot, owner: DocumentId) -> String {
-        let Entry { code, documents } = &self.entries[slot];
-        let has_it = |linked: &Arc<Linked>| {
+        let Entry { quantized, documents } = &self.entries[slot];
+        let is_findable = |linked: &Arc<Linked>| {
             let graph = linked.graph.read();
-            lock(&linked.inbox).waiting.get(&slot).or(graph.get(slot)) == code.as_ref()
+            lock(&linked.inbox).waiting.get(&slot).or(graph.get(slot)) == quantized.as_ref()
         };
-        assert!(documents.contains(&owner) && self.linked.as_ref().is_none_or(has_it));
-        format!("{code:?}")
+        assert!(documents.contains(&owner) && self.linked.as_ref().is_none_or(is_findable));
+        format!("{quantized:?}")
     }
 }

@@ -1,9 +1,9 @@
 //! The options of a `VECTOR` field, and the formats of its values.
 
-use super::code::Metric;
+use super::quantization::Metric;
 use crate::base::error::ErrorText;
 use crate::search::args::{Args, bad, keyword, shown, unsupported};
-use crate::search::limits::{BUILD_WIDTH_MAX, DEGREE_MAX, DIMENSIONS_MAX, HITS_MAX};
+use crate::search::limits::{DEGREE_MAX, DIMENSIONS_MAX, EF_CONSTRUCTION_MAX, HITS_MAX};
 
 const ELEMENTS: [(&str, Element); 4] = [
     ("FLOAT32", Element::Float32),
@@ -33,10 +33,10 @@ pub(in crate::search) struct Spec {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::search) struct GraphOptions {
-    /// `M`, `EF_CONSTRUCTION` and `EF_RUNTIME`.
+    /// `M`.
     pub(in crate::search) degree: usize,
-    pub(in crate::search) build_width: usize,
-    pub(in crate::search) search_width: usize,
+    pub(in crate::search) ef_construction: usize,
+    pub(in crate::search) ef_runtime: usize,
     /// A range query explores beyond its radius by this share.
     pub(in crate::search) epsilon: f64,
 }
@@ -47,9 +47,10 @@ impl Spec {
         let algorithm = keyword(args.value("vector similarity algorithm")?);
         let mut graph = match &*algorithm {
             "FLAT" => None,
-            "HNSW" => Some(GraphOptions { degree: 16, build_width: 200, search_width: 10, epsilon: 0.01 }),
+            "HNSW" => Some(GraphOptions { degree: 16, ef_construction: 200, ef_runtime: 10, epsilon: 0.01 }),
             _ => return Err(unsupported(&format!("the vector algorithm `{}`", shown(algorithm.as_bytes())))),
         };
+
         let pairs = &mut Args(args.list("vector similarity number of parameters")?);
         let mut element = None;
         let mut dimensions = None;
@@ -60,11 +61,12 @@ impl Spec {
                 count if (1..=max).contains(&count) => Ok(count),
                 _ => Err(bad(option, &format!("Value is outside acceptable bounds, 1 to {max}"))),
             };
+
             match (&*name, &mut graph) {
                 ("DIM", _) => dimensions = Some(count(DIMENSIONS_MAX)?),
                 ("M", Some(graph)) => graph.degree = count(DEGREE_MAX)?,
-                ("EF_CONSTRUCTION", Some(graph)) => graph.build_width = count(BUILD_WIDTH_MAX)?,
-                ("EF_RUNTIME", Some(graph)) => graph.search_width = count(HITS_MAX)?,
+                ("EF_CONSTRUCTION", Some(graph)) => graph.ef_construction = count(EF_CONSTRUCTION_MAX)?,
+                ("EF_RUNTIME", Some(graph)) => graph.ef_runtime = count(HITS_MAX)?,
                 ("EPSILON", Some(graph)) => graph.epsilon = pairs.number(option)?.max(0.0),
                 // Memory is taken as needed.
                 ("INITIAL_CAP" | "BLOCK_SIZE", _) => _ = pairs.count(option)?,
@@ -73,6 +75,7 @@ impl Spec {
                 _ => return Err(bad(&format!("algorithm {algorithm}"), &shown(name.as_bytes()))),
             }
         }
+
         let missing = |name: &str| {
             format!("Missing mandatory parameter: cannot create {algorithm} index without specifying {name} argument")
         };
@@ -87,25 +90,32 @@ impl Spec {
     /// The names of its algorithm, type and metric.
     pub(in crate::search) fn names(&self) -> [&'static str; 3] {
         let algorithm = if self.graph.is_some() { "HNSW" } else { "FLAT" };
-        [algorithm, ELEMENTS[self.element as usize].0, METRICS[self.metric as usize].0]
+        let (element, _) = ELEMENTS[self.element as usize];
+        let (metric, _) = METRICS[self.metric as usize];
+        [algorithm, element, metric]
     }
 
     pub(in crate::search) fn blob_bytes(&self) -> usize {
-        self.dimensions
-            * match self.element {
-                Element::Float64 => 8,
-                Element::Float32 => 4,
-                Element::Float16 | Element::BrainFloat16 => 2,
-            }
+        let element_bytes = match self.element {
+            Element::Float64 => 8,
+            Element::Float32 => 4,
+            Element::Float16 | Element::BrainFloat16 => 2,
+        };
+        self.dimensions * element_bytes
     }
 
     /// Reads little-endian numbers. Returns `None` if the size is wrong.
     pub(in crate::search) fn decode(&self, blob: &[u8]) -> Option<Vec<f64>> {
+        if blob.len() != self.blob_bytes() {
+            return None;
+        }
+
         let halves = blob.as_chunks().0.iter().map(|bytes| u16::from_le_bytes(*bytes));
-        (blob.len() == self.blob_bytes()).then(|| match self.element {
+        Some(match self.element {
             Element::Float64 => blob.as_chunks().0.iter().map(|bytes| f64::from_le_bytes(*bytes)).collect(),
             Element::Float32 => blob.as_chunks().0.iter().map(|bytes| f32::from_le_bytes(*bytes).into()).collect(),
             Element::Float16 => halves.map(from_float16).collect(),
+            // A bfloat16 is the upper half of a 32-bit float.
             Element::BrainFloat16 => halves.map(|bits| f32::from_bits(u32::from(bits) << 16).into()).collect(),
         })
     }
@@ -117,6 +127,9 @@ impl Spec {
             Element::Float16 => 10,
             Element::BrainFloat16 => 7,
         };
+
+        // The bits of infinity mask the exponent, which leaves the largest power of two up to the number's magnitude.
+        // `unit` is the distance between adjacent 16-bit numbers there.
         let power_of_two = f64::from_bits(number.to_bits() & f64::INFINITY.to_bits());
         let unit = (power_of_two / f64::from(1 << fraction_bits)).max(f64::MIN_POSITIVE);
         (number / unit).round_ties_even() * unit
@@ -138,10 +151,13 @@ fn named<T: Copy>(table: &[(&str, T)], what: &str, name: &[u8]) -> Result<T, Err
     found.map(|(_, value)| *value).ok_or_else(|| unsupported(&format!("{what} `{}`", shown(name))))
 }
 
+/// Decodes IEEE 754 half precision: a sign, 5 bits of exponent with a bias of 15, and 10 bits of fraction.
 fn from_float16(bits: u16) -> f64 {
     let sign = if bits >> 15 == 1 { -1.0 } else { 1.0 };
     let exponent = bits >> 10 & 31;
     let fraction = f64::from(bits & 1023);
+
+    // A normal number is `(1 + fraction / 2^10) * 2^(exponent - 15)`. The exponent 0 marks a subnormal one.
     sign * match exponent {
         0 => fraction / f64::from(1 << 24),
         31 if fraction == 0.0 => f64::INFINITY,

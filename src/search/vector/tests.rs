@@ -1,11 +1,11 @@
-//! Tests of codes and graphs. `src/storage/tests/search` has whole queries.
+//! Tests of quantization and graphs. `src/storage/tests/search` has whole queries.
 
 use std::collections::BTreeMap;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::code::Metric;
+use super::quantization::{Bounds, Metric};
 use super::*;
 use crate::search::args::Args;
 use crate::search::limits::Budget;
@@ -25,7 +25,8 @@ fn bounds_contain_the_exact_distance() {
         let spread = size * 10_f64.powi(rng.random_range(-7..3));
         let b = Vec::from_iter(a.iter().map(|value| value + spread * rng.random_range(-1.0..1.0)));
         for metric in [Metric::L2, Metric::InnerProduct, Metric::Cosine] {
-            let [low, high] = metric.bounds(&Code::new(&a, metric).unwrap(), &Code::new(&b, metric).unwrap());
+            let Bounds { low, high } =
+                metric.bounds(&Quantized::new(&a, metric).unwrap(), &Quantized::new(&b, metric).unwrap());
             let exact = f64::from(metric.exact(&a, &b) as f32);
             assert!(low < exact && exact <= high, "{metric:?} {low} {exact} {high} {a:?} {b:?}");
         }
@@ -65,8 +66,8 @@ impl Field {
 
     fn link(&mut self) {
         self.vectors.maintain(&self.linker);
-        if let Some(item) = self.linker.start(1) {
-            item.run();
+        if let Some(linking) = self.linker.start(1) {
+            linking.run();
         }
         self.vectors.maintain(&self.linker);
     }
@@ -76,7 +77,7 @@ impl Field {
         let mut found = 0;
         let mut expected = 0;
         for _ in 0..50 {
-            let query = VectorQuery { field: 0, target: point(rng), goal, width: Some(20), epsilon: 0.0, name: None };
+            let query = VectorQuery { field: 0, target: point(rng), goal, ef: Some(20), epsilon: 0.0, name: None };
             let distance = |(id, (_, it)): (&DocumentId, &(Slot, Vec<f64>))| (Metric::L2.exact(&query.target, it), *id);
             let mut right = Vec::from_iter(self.all.iter().map(distance).filter(|(_, id)| accepts(*id)));
             right.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -143,8 +144,7 @@ fn a_vector_is_found_at_once_while_another_thread_links() {
             let id = rng.random_range(0..steps / 10);
             let target = point(rng);
             field.set(id, Some(target.clone()));
-            let query =
-                VectorQuery { field: 0, target, goal: Goal::Nearest(1), width: Some(1), epsilon: 0.0, name: None };
+            let query = VectorQuery { field: 0, target, goal: Goal::Nearest(1), ef: Some(1), epsilon: 0.0, name: None };
             let filter = Filter { estimate: None, accepts: &|_| true, slots: &|| unreachable!() };
             let listed = field.vectors.find(&query, &filter, &Budget::new(&|| false, 0)).unwrap();
             let has_left_queue = || field.vectors.linked.as_ref().unwrap().graph.read().get(field.all[&id].0).is_some();
@@ -174,7 +174,7 @@ fn equal_vectors_share_a_node_that_outlasts_a_rewrite() {
     }
     assert_eq!((field.vectors.entries.len(), field.vectors.waiting()), (101, 0));
     let goal = Goal::Within(0.001);
-    let query = VectorQuery { field: 0, target: vec![0.5; 6], goal, width: Some(1), epsilon: 0.0, name: None };
+    let query = VectorQuery { field: 0, target: vec![0.5; 6], goal, ef: Some(1), epsilon: 0.0, name: None };
     let filter = Filter { estimate: None, accepts: &|id| id > 2, slots: &|| unreachable!() };
     assert_eq!(field.vectors.find(&query, &filter, &Budget::new(&|| false, 0)).unwrap().len(), 198);
 }

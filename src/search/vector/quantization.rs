@@ -1,5 +1,5 @@
-//! The compact copy of a vector that an index keeps. It gives distances with a known error, so only the few vectors that
-//! may be in a result need their exact distance.
+//! Scalar quantization of vectors to 16 bits. It gives distances with a known error, so only the few vectors that may
+//! be in a result need their exact distance.
 #![allow(unsafe_code)]
 
 use std::hash::Hash;
@@ -13,6 +13,13 @@ use crate::base::prefetch::prefetch_all;
 const LENGTH: f64 = i16::MAX as f64;
 /// Covers the rounding of exact distances to 32 bits.
 const MARGIN: f64 = 1.01;
+
+/// The interval that contains an exact distance.
+#[derive(Clone, Copy)]
+pub(super) struct Bounds {
+    pub(super) low: f64,
+    pub(super) high: f64,
+}
 
 /// A smaller distance is nearer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,52 +44,66 @@ impl Metric {
         }
     }
 
-    /// The distance between two codes, which is doubled for the cosine.
+    /// The distance between two quantized vectors. For the cosine it is doubled: the vectors have unit length, so their
+    /// squared Euclidean distance is `2 - 2 cos`.
     #[inline]
-    pub(super) fn estimate(self, a: &Code, b: &Code) -> f64 {
+    pub(super) fn estimate(self, a: &Quantized, b: &Quantized) -> f64 {
         let product = f64::from(dot(&a.values, &b.values)) * a.scale * b.scale;
-        if self == Self::InnerProduct { 1.0 - product } else { a.square + b.square - 2.0 * product }
+        if self == Self::InnerProduct { 1.0 - product } else { a.squared_norm + b.squared_norm - 2.0 * product }
     }
 
-    /// The lowest and highest possible distance between the vectors of two codes.
+    /// The lowest and highest possible distance between the original vectors.
     #[inline]
-    pub(super) fn bounds(self, a: &Code, b: &Code) -> [f64; 2] {
-        // Rounding has moved each element by at most a half.
+    pub(super) fn bounds(self, a: &Quantized, b: &Quantized) -> Bounds {
         let estimate = self.estimate(a, b);
-        let moved = MARGIN * (a.values.len() as f64).sqrt() / 2.0;
-        if self == Self::InnerProduct && (a.scale == 0.0 || b.scale == 0.0) {
-            return [estimate; 2];
-        } else if self == Self::InnerProduct {
-            let error = a.scale * b.scale * moved * (2.0 * LENGTH + moved) + f64::from(f32::EPSILON);
-            return [estimate - error, estimate + error];
+        // Rounding has moved each element by at most half a unit, and so the vector by at most this many units.
+        let rounding = MARGIN * (a.values.len() as f64).sqrt() / 2.0;
+
+        if self == Self::InnerProduct {
+            // The product with a zero vector is exact.
+            if a.scale == 0.0 || b.scale == 0.0 {
+                return Bounds { low: estimate, high: estimate };
+            }
+            // Each vector's error is multiplied by the other vector, and the two errors by each other.
+            let error = a.scale * b.scale * rounding * (2.0 * LENGTH + rounding) + f64::from(f32::EPSILON);
+            return Bounds { low: estimate - error, high: estimate + error };
         }
-        let root = estimate.max(0.0).sqrt();
-        let error = (a.scale + b.scale) * moved;
-        [root - error, root + error].map(|root| root * root.abs() * if self == Self::Cosine { 0.5 } else { 1.0 })
+
+        // The triangle inequality holds for the Euclidean distance, not for its square.
+        let euclidean = estimate.max(0.0).sqrt();
+        let error = (a.scale + b.scale) * rounding;
+        let factor = if self == Self::Cosine { 0.5 } else { 1.0 };
+        let signed_square = |root: f64| root * root.abs() * factor;
+        Bounds { low: signed_square(euclidean - error), high: signed_square(euclidean + error) }
     }
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Code {
+pub(super) struct Quantized {
     /// The vector's squared length, as rounded.
-    square: f64,
+    squared_norm: f64,
     /// What a unit of `values` stands for.
     scale: f64,
     values: Arc<[i16]>,
 }
 
-impl Code {
+impl Quantized {
     /// Returns `None` if the vector has no finite distance to others.
     pub(super) fn new(vector: &[f64], metric: Metric) -> Option<Self> {
         let length = vector.iter().map(|value| value * value).sum::<f64>().sqrt();
         if !length.is_finite() || length == 0.0 && metric == Metric::Cosine {
             return None;
         }
+
         let factor = if length > 0.0 { LENGTH / length } else { 0.0 };
-        let values: Arc<[i16]> =
-            vector.iter().map(|value| (value * factor + 0.5_f64.copysign(*value)) as i16).collect();
-        let scale = if metric == Metric::Cosine { 1.0 } else { length } / LENGTH;
-        Some(Self { square: f64::from(dot(&values, &values)) * scale * scale, scale, values })
+        // The cast truncates, so adding a half away from zero rounds to the nearest integer.
+        let quantize = |value: &f64| (value * factor + 0.5_f64.copysign(*value)) as i16;
+        let values: Arc<[i16]> = vector.iter().map(quantize).collect();
+
+        let represented_length = if metric == Metric::Cosine { 1.0 } else { length };
+        let scale = represented_length / LENGTH;
+        let squared_norm = f64::from(dot(&values, &values)) * scale * scale;
+        Some(Self { squared_norm, scale, values })
     }
 
     pub(super) fn hash(&self, seed: u64) -> u32 {
@@ -116,12 +137,14 @@ fn dot_avx2(a: &[i16], b: &[i16]) -> i32 {
 
     let (a, a_rest) = a.as_chunks();
     let (b, b_rest) = b.as_chunks();
+
     let mut sums = _mm256_setzero_si256();
     // SAFETY: these types have the same size, and any bits are valid for them.
     let register = |values: &[i16; 16]| unsafe { transmute::<[i16; 16], __m256i>(*values) };
     for (a, b) in a.iter().zip(b) {
         sums = _mm256_add_epi32(sums, _mm256_madd_epi16(register(a), register(b)));
     }
+
     // SAFETY: as above.
     let sums = unsafe { transmute::<__m256i, [i32; 8]>(sums) };
     sums.into_iter().fold(dot_portable(a_rest, b_rest), i32::wrapping_add)
