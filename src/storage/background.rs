@@ -75,7 +75,7 @@ impl Store {
     pub(super) fn expire_replayed(&mut self, now: UnixMs) {
         for table in 0..self.data.tables.len() {
             for segment in 0..self.data.tables[table].segments().len() {
-                for expired in self.data.sweep(Cause::Replay, (table, segment), now, usize::MAX, true) {
+                for expired in self.data.sweep(Cause::Replay, table, segment, now, usize::MAX, true) {
                     self.data.hooks.expired(expired.get());
                 }
             }
@@ -118,7 +118,7 @@ impl Store {
     fn sweep_segment(&mut self, table: usize, segment: usize, now: UnixMs, tick: &mut TickResult) {
         let limit = EXPIRED_PER_TICK - tick.expired;
         let keep = self.policy.is_replicated();
-        let expired = self.data.sweep(Cause::Expiry, (table, segment), now, limit, keep);
+        let expired = self.data.sweep(Cause::Expiry, table, segment, now, limit, keep);
         self.counters.add(Counter::Expired, expired.len() as u64);
         tick.expired += expired.len();
         let delays = expired.iter().filter_map(|entry| Some(now - entry.get().deadline()?));

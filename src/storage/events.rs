@@ -199,7 +199,7 @@ impl Store {
     /// Keeps a replay of the log from reporting the expiry again.
     fn log_reported(&mut self, expiry: &Expiry) {
         if self.version(&expiry.key) <= expiry.version {
-            self.data.journal.entry(&expiry.key, EntryRef { version: expiry.version, body: BodyRef::Tombstone });
+            self.data.log_expiry(&expiry.key, expiry.version);
         }
     }
 

@@ -279,8 +279,8 @@ impl Store {
     pub(super) fn count_use(&mut self, stamp_changed: bool) {
         if stamp_changed && self.evicting() && self.data.uses.count(self.turnover_keys()) {
             for _ in 0..self.evictor.clamped_per_tick() {
-                let segment = self.evictor.next_to_clamp(&self.data.tables);
-                self.data.tables.bound_age(segment, self.data.uses.youngest(), AGE_MAX);
+                let (table, segment) = self.evictor.next_to_clamp(&self.data.tables);
+                self.data.tables.bound_age(table, segment, self.data.uses.youngest(), AGE_MAX);
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::base::limits::{HUGE_VALUE_BYTES, VALUE_BYTES_MAX};
 use crate::base::slot::Partition;
 use crate::base::system_key::{self, Kind};
 use crate::protocol::delta::{Delta, DeltaChange};
-use crate::storage::observers::{Cause, Mode};
+use crate::storage::observers::Cause;
 use crate::storage::store::{DISK_FULL, Store};
 use crate::storage::table::PackedRef;
 use crate::storage::write::delta_record;
@@ -51,20 +51,20 @@ impl Store {
                     self.flush_database(database, partition, now);
                 }
             }
-            self.data.undo.mark_incomplete();
+            self.data.forbid_undo();
         }
     }
 
     fn save_flushed_for_copies(&mut self, databases: &[u8]) {
-        if self.data.undo.copied_below == Version::ZERO {
+        if !self.data.is_being_copied() {
             return;
         }
         if databases.iter().map(|database| self.count_all(*database).keys).sum::<usize>() > SAVED_KEYS_MAX {
-            self.data.undo.interrupts_copies = true;
+            self.data.interrupt_copies();
         } else {
             let entries = self.partitions().flat_map(|partition| self.entries_in(databases, partition));
             let entries = entries.map(PackedRef::to_packed).collect();
-            self.data.undo.save_flushed(entries);
+            self.data.save_flushed(entries);
         }
     }
 
@@ -78,7 +78,7 @@ impl Store {
     /// Returns true if a swap should use [`Self::swap_partition`], and not [`Self::swap_key_by_key`].
     pub(in crate::storage) fn logs_swap_as_operation(&self, pair: [u8; 2]) -> bool {
         // Only ordinary writes let a backup continue.
-        let bytes_min = if self.data.undo.copied_below > Version::ZERO {
+        let bytes_min = if self.data.is_being_copied() {
             VALUE_BYTES_MAX.min(self.memory.spare_bytes() / SWAPPED_KEY_COPIES)
         } else {
             HUGE_VALUE_BYTES
@@ -93,15 +93,14 @@ impl Store {
         if pair.iter().all(|database| self.count_in(*database, partition).keys == 0) {
             return;
         }
+
         let version = self.hlc.stamp(now, Version::ZERO);
-        let since = self.data.undo.suspend();
-        self.data.journal.mode = Mode::Replaying;
+        let operation = self.data.begin_operation();
         self.apply_swap(Cause::Command, pair, partition, version);
-        self.data.journal.mode = Mode::On;
-        self.data.undo.resume(since);
+
         let delta = Delta { base: Version::ZERO, change: DeltaChange::Swap(pair) }.encode();
         let key = system_key::new(Kind::Swap, partition.first_slot(), b"");
-        self.data.journal.entry(&key, EntryRef { version, body: delta_record(&delta, None) });
+        self.data.end_operation(operation, &key, EntryRef { version, body: delta_record(&delta, None) });
     }
 
     /// Swaps two databases with ordinary writes. Fails if those would not fit a log entry, the memory or the disk.
@@ -128,10 +127,7 @@ impl Store {
         partition: Partition,
         version: Version,
     ) {
-        self.data.formats.insert(Formats::V7);
-        if let Some(operations) = &mut self.data.journal.operations {
-            operations.swapped.push(partition);
-        }
+        self.data.note_logged_swap(partition);
         self.move_keys(cause, pair, partition, version, None);
     }
 

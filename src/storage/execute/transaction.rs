@@ -141,7 +141,7 @@ impl KeyTransaction<'_> {
             Some(Edited { version, deadline, delta: delta.into() })
         });
         if uses_format_7 {
-            self.store.data.formats.insert(Formats::V7);
+            self.store.data.note_format(Formats::V7);
         }
         if has_listeners {
             for (class, event) in events {

@@ -28,9 +28,12 @@ impl Store {
     }
 
     pub(super) fn report_memory(&mut self) {
+        self.usage().debug_check();
+
         let bytes = self.memory_bytes();
         let eviction = self.policy.mode();
         let can_free = eviction.evicts() || eviction == Eviction::Disk && !self.cold.is_full;
+
         let own = MemoryUse {
             bytes,
             unevictable: if can_free { self.usage().unevictable_bytes() } else { bytes },
@@ -73,7 +76,8 @@ impl Store {
         let present = self.entry_bytes(table, key);
         let room = self.unevictable_room();
         // The room already includes an entry that may be evicted.
-        bytes <= if self.is_evictable(table, key) { present.max(room) } else { present + room }
+        let bytes_max = if self.is_evictable(table, key) { present.max(room) } else { present + room };
+        bytes <= bytes_max
     }
 
     /// Returns true if `key` has a value that may be evicted.
@@ -84,11 +88,13 @@ impl Store {
     /// Counts the protected keys of a few partitions if the rules have changed. Returns true if work remains.
     pub(in crate::storage) fn count_protected(&mut self) -> bool {
         self.memory.follow(&self.policy, self.data.tables.len());
+
         let mut counted = 0;
         while self.memory.uncounted_tables > 0 && counted < COUNTED_PER_TICK {
             self.memory.uncounted_tables -= 1;
-            self.data.tables.protect(self.memory.uncounted_tables, &self.memory.protection);
-            counted += self.data.tables[self.memory.uncounted_tables].len();
+            let table = self.memory.uncounted_tables;
+            self.data.tables.protect(table, &self.memory.protection);
+            counted += self.data.tables[table].len();
         }
         self.memory.uncounted_tables > 0
     }
@@ -105,6 +111,7 @@ impl Store {
         self.data.uses.set_order(self.policy.mode());
         self.frequencies.set_enabled(self.policy.mode() == Eviction::Lfu);
         self.evictor.clear_pool();
+
         self.count_protected();
         self.report_memory();
         self.memory.set_limit(if self.is_above_budget() { self.node_bytes() } else { bytes_max });
@@ -134,17 +141,30 @@ impl Store {
         if self.memory.limit() == self.policy.budget() && self.memory.others().bytes == 0 {
             return false;
         }
-        let keeps_last_key = self.memory.keeps_last_key();
-        let has_more = (0..EVICTED_PER_STEP).all(|_| {
-            self.sync_memory_if_changed();
-            self.is_above_budget()
-                && self.memory.should_evict(self.usage(), self.policy.budget())
-                && (!keeps_last_key || self.usage().evictable_keys() > 1)
-                && self.evict_one(EntryLocation::NOWHERE)
-        });
+
+        let has_more = self.evict_step();
         self.report_memory();
+
         let budget = self.policy.budget();
         self.memory.set_limit(if has_more { budget.max(self.node_bytes()) } else { budget });
         has_more
+    }
+
+    /// Evicts up to [`EVICTED_PER_STEP`] entries. Returns true if it stopped only because of that bound.
+    fn evict_step(&mut self) -> bool {
+        let keeps_last_key = self.memory.keeps_last_key();
+        for _ in 0..EVICTED_PER_STEP {
+            self.sync_memory_if_changed();
+            let must_evict = self.is_above_budget() && self.memory.should_evict(self.usage(), self.policy.budget());
+            if !must_evict || (keeps_last_key && self.usage().evictable_keys() <= 1) {
+                return false;
+            }
+
+            let has_evicted = self.evict_one(EntryLocation::NOWHERE);
+            if !has_evicted {
+                return false;
+            }
+        }
+        true
     }
 }

@@ -39,32 +39,43 @@ impl DefragPass {
         while self.pages.work < STEP_WORK {
             self.pages.work += 1;
             if let Some((key, from)) = self.pages.collections.pop() {
-                let (table, found) = store.find(&key);
-                let next = store.data.tables.defragment_collection(table, found, from, &mut self.pages);
-                self.pages.collections.extend(next.map(|next| (key, next)));
+                let (table, hashed) = store.find(&key);
+                let next = store.data.tables.defragment_collection(table, hashed, from, &mut self.pages);
+                if let Some(next) = next {
+                    self.pages.collections.push((key, next));
+                }
                 continue;
-            } else if self.table == store.data.tables.len() {
+            }
+
+            if self.table == store.data.tables.len() {
                 return self.end_walk(store.memory_bytes());
             }
-            match store.data.tables.defragment([self.table, self.segment, self.line], &mut self.pages) {
-                Some(true) => self.line += 1,
-                Some(false) => {
-                    self.segment += 1;
-                    self.line = 0;
-                }
-                None => {
-                    self.table += 1;
-                    self.segment = 0;
-                    self.line = 0;
-                }
-            }
+            self.visit_line(store);
         }
         DefragStep::Pending
+    }
+
+    /// Visits the current line of a hash table, and advances to the next line, segment or table.
+    fn visit_line(&mut self, store: &mut Store) {
+        let Some(has_line) = store.data.tables.defragment(self.table, self.segment, self.line, &mut self.pages) else {
+            self.table += 1;
+            self.segment = 0;
+            self.line = 0;
+            return;
+        };
+
+        if has_line {
+            self.line += 1;
+        } else {
+            self.segment += 1;
+            self.line = 0;
+        }
     }
 
     fn end_walk(&mut self, memory_bytes: usize) -> DefragStep {
         let wasted_bytes = self.pages.wasted_bytes();
         let gain_min = memory_bytes / 100 * GAIN_PERCENT_MIN;
+
         if !self.pages.is_moving && wasted_bytes > gain_min {
             self.pages.is_moving = true;
             self.wasted_bytes = wasted_bytes;

@@ -45,15 +45,19 @@ impl Store {
     pub(in crate::storage) fn pick_victim(&mut self, spared: EntryLocation) -> Option<EntryLocation> {
         let rules = Some(&**self.policy.keyspaces()).filter(|rules| !rules.is_empty());
         let victims = Victims { rules, is_volatile: self.policy.is_volatile(), order: self.policy.eviction().order };
+
         for skipped in 0..=SKIPPED_MAX {
             let victim = self.evictor.next(&self.data.tables, self.data.uses.youngest(), spared, victims)?;
             let at = (victim.segment, victim.slot);
             let entry = self.data.tables[victim.table].at(at)?;
             let hash = || self.hash.of(entry.key()).hash;
+
             if skipped < SKIPPED_MAX && !self.guard.pinned.is_empty() && self.guard.pinned.contains(&hash()) {
+                // Make the pinned entry younger, so that the next search finds another.
                 self.data.tables.touch(victim.table, at, self.data.uses.repeat_access());
                 continue;
             }
+
             if self.policy.is_replicated() && entry.collection_type().is_some() {
                 self.guard.recent.put(hash(), self.hlc.next(0));
                 if self.guard.recent.len() > RECENT_MAX {

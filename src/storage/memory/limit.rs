@@ -21,27 +21,30 @@ const IN_USE_TICKS: u16 = 32;
 impl Store {
     /// Returns true if the value fits, possibly after eviction.
     pub(in crate::storage) fn has_room(&self, table: usize, key: Key<'_>, body: ContentBody<'_>) -> bool {
-        let max = self.memory.limit();
-        if max == 0 {
+        let limit = self.memory.limit();
+        if limit == 0 {
             return true;
         }
+
         let needed = Segment::bytes_of(key.bytes, body);
         if needed >= HUGE_VALUE_BYTES && !self.can_spare(needed) {
             return false;
         }
+
         if self.policy.mode().evicts() {
             if self.policy.is_volatile() || self.policy.keyspaces().protects(key.bytes) {
                 return self.has_protected_room(table, key, needed);
             }
             let tombstones = self.usage().evictable_tombstone_bytes().min(self.trimmed_bytes_max());
-            return needed + self.unevictable_bytes() + tombstones <= max;
+            return needed + self.unevictable_bytes() + tombstones <= limit;
         }
         if self.policy.mode() == Eviction::Disk {
             // Offloading runs after the write, so refuse only if no value can be offloaded.
             return !self.cold.is_full;
         }
+
         let present = self.entry_bytes(table, key);
-        needed <= present || self.node_bytes() + needed - present <= max
+        needed <= present || self.node_bytes() + needed - present <= limit
     }
 
     pub(in crate::storage) fn entry_bytes(&self, table: usize, key: Key<'_>) -> usize {
@@ -50,36 +53,44 @@ impl Store {
 
     /// Returns true if the value of `key` may grow by about `bytes`, possibly after eviction.
     pub(in crate::storage) fn may_grow(&self, table: usize, key: Key<'_>, bytes: usize) -> bool {
-        let max = self.memory.limit();
-        match self.policy.mode() {
-            _ if max == 0 => true,
-            Eviction::Disk => !self.cold.is_full,
-            policy if policy.evicts() && self.policy.keyspaces().protects(key.bytes) => {
-                bytes <= self.unevictable_room()
-            }
-            _ if self.policy.is_volatile() && self.is_evictable(table, key) => {
-                self.entry_bytes(table, key) + bytes <= self.unevictable_room()
-            }
-            _ if self.policy.is_volatile() => bytes <= self.unevictable_room(),
-            policy if policy.evicts() => {
-                let grown = self.data.tables[table].peek(key).map_or(0, PackedRef::memory) + bytes;
-                grown + self.unevictable_bytes() <= max - max / HEADROOM_SHARE
-            }
-            _ => self.node_bytes() + bytes <= max,
+        let limit = self.memory.limit();
+        if limit == 0 {
+            return true;
+        }
+
+        let mode = self.policy.mode();
+        if mode == Eviction::Disk {
+            return !self.cold.is_full;
+        }
+        if mode.evicts() && self.policy.keyspaces().protects(key.bytes) {
+            return bytes <= self.unevictable_room();
+        }
+        if self.policy.is_volatile() {
+            // The room includes the memory of an evictable value, but this one must stay.
+            let present = if self.is_evictable(table, key) { self.entry_bytes(table, key) } else { 0 };
+            return present + bytes <= self.unevictable_room();
+        }
+
+        if mode.evicts() {
+            let grown = self.data.tables[table].peek(key).map_or(0, PackedRef::memory) + bytes;
+            grown + self.unevictable_bytes() <= limit - limit / HEADROOM_SHARE
+        } else {
+            self.node_bytes() + bytes <= limit
         }
     }
 
     /// Like [`Self::may_grow`], for growth that the size of a command does not show. Only this is checked while a Raft
     /// leader executes a call that it has admitted.
     pub(in crate::storage) fn may_expand(&self, table: usize, key: Key<'_>, bytes: usize) -> bool {
-        let Some(max) = self.memory.shard_limit else { return self.may_grow(table, key, bytes) };
-        let own = self.data.tables[table].peek(key).filter(|it| !self.memory.protection.covers(*it));
-        let kept = if self.policy.is_evicted_by_leader {
-            self.usage().unevictable_bytes() + own.map_or(0, PackedRef::memory)
+        let Some(limit) = self.memory.shard_limit else { return self.may_grow(table, key, bytes) };
+
+        let evictable_value = self.data.tables[table].peek(key).filter(|entry| !self.memory.protection.covers(*entry));
+        let kept_bytes = if self.policy.is_evicted_by_leader {
+            self.usage().unevictable_bytes() + evictable_value.map_or(0, PackedRef::memory)
         } else {
             self.live_bytes()
         };
-        bytes == 0 || kept + bytes <= max
+        bytes == 0 || kept_bytes + bytes <= limit
     }
 
     /// Like [`Self::may_expand`], but leaves small growth to the checks of every write. Huge growth must also fit the
@@ -96,7 +107,11 @@ impl Store {
 
     /// Fails if the node cannot spare the memory for this many copies of a value while a command runs.
     pub(in crate::storage) fn check_copies(&mut self, copies: usize, bytes: usize) -> Result<(), &'static str> {
-        check_copies(copies, bytes, self.memory.spare_bytes()).inspect_err(|_| self.counters.inc(Counter::OutOfMemory))
+        let checked = check_copies(copies, bytes, self.memory.spare_bytes());
+        if checked.is_err() {
+            self.counters.inc(Counter::OutOfMemory);
+        }
+        checked
     }
 
     /// Evicts down to the memory limit, sparing the key just written. Work beyond [`EVICTED_PER_WRITE`] entries is left
@@ -104,7 +119,7 @@ impl Store {
     /// they have more keys.
     #[inline]
     pub(in crate::storage) fn stay_within_budget(&mut self, table: usize, key: Key<'_>) {
-        if self.policy.budget() > 0 && !self.data.undo.is_recording() && !self.data.journal.is_replaying() {
+        if self.policy.budget() > 0 && self.data.may_evict_after_write() {
             self.evict_excess(table, key);
         }
     }
@@ -113,25 +128,37 @@ impl Store {
     fn evict_excess(&mut self, table: usize, key: Key<'_>) {
         let mut evicted = 0;
         self.memory.set_written(true);
+
         loop {
             self.sync_memory_if_changed();
-            if !(self.evicting() && self.policy.mode().evicts() && self.node_bytes() > self.memory.limit()) {
+            let must_evict = self.evicting() && self.policy.mode().evicts() && self.node_bytes() > self.memory.limit();
+            if !must_evict {
                 break;
             }
-            if evicted >= EVICTED_PER_WRITE && self.node_bytes() <= self.policy.budget() + self.entry_bytes(table, key)
-            {
+
+            let may_defer = evicted >= EVICTED_PER_WRITE
+                && self.node_bytes() <= self.policy.budget() + self.entry_bytes(table, key);
+            if may_defer {
+                // Background eviction lowers the limit to the budget again.
                 self.memory.set_limit(self.node_bytes());
                 break;
             }
+
+            // Flushed entries go before any live key.
             evicted += 1;
-            if self.memory.free(1) > 0 {
+            let freed = self.memory.free(1);
+            if freed > 0 {
                 continue;
             }
+            if !self.memory.should_evict(self.usage(), self.policy.budget()) {
+                break;
+            }
+
+            let written = self.data.tables[table].locate(key);
             let spared =
-                self.data.tables[table].locate(key).map(|(segment, slot)| EntryLocation { table, segment, slot });
-            if !self.memory.should_evict(self.usage(), self.policy.budget())
-                || !self.evict_one(spared.unwrap_or(EntryLocation::NOWHERE))
-            {
+                written.map_or(EntryLocation::NOWHERE, |(segment, slot)| EntryLocation { table, segment, slot });
+            let has_evicted = self.evict_one(spared);
+            if !has_evicted {
                 break;
             }
         }
@@ -148,10 +175,10 @@ impl Store {
 
     /// Returns true if other keys should go first.
     fn is_large_and_in_use(&self, victim: EntryLocation) -> bool {
-        self.memory.spared_above(self.usage(), self.policy.budget()).is_some_and(|large| {
-            self.data.tables[victim.table].at((victim.segment, victim.slot)).is_some_and(|entry| entry.memory() > large)
-                && victim.stamp(&self.data.tables).is_some_and(|stamp| self.data.uses.is_within(IN_USE_TICKS, stamp))
-        })
+        let Some(large_bytes) = self.memory.spared_above(self.usage(), self.policy.budget()) else { return false };
+        let entry = self.data.tables[victim.table].at((victim.segment, victim.slot));
+        let is_large = entry.is_some_and(|entry| entry.memory() > large_bytes);
+        is_large && victim.stamp(&self.data.tables).is_some_and(|stamp| self.data.uses.is_within(IN_USE_TICKS, stamp))
     }
 
     /// Drops excess tombstones, or else evicts one entry, other than `spared`. Returns false if there is none.
@@ -163,12 +190,14 @@ impl Store {
             // Unevictable data fills the memory. A search would visit every partition on each write.
             return false;
         }
+
         let Some(oldest) = self.pick_victim(spared).filter(|victim| !self.is_large_and_in_use(*victim)) else {
             return false;
         };
         if self.evict_to_tombstone(oldest) {
             return true;
         }
+
         if let Some(victim) = self.data.tables[oldest.table].at((oldest.segment, oldest.slot)) {
             self.data.events.record(Classes::EVICTED, "evicted", victim.key());
         }

@@ -5,7 +5,7 @@ use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 use crate::storage::state::AGE_MAX;
 use crate::storage::store::Store;
-use crate::storage::table::{Access, Stamp, stable_hash};
+use crate::storage::table::{Access, At, Stamp, stable_hash};
 
 /// A read is logged only if it moves the entry's stamp into another period of this many ticks, so a hot key is logged
 /// about 16 times per cache turnover with `lru` and twice with `lfu`, however often it is read.
@@ -25,10 +25,13 @@ impl Store {
     }
 
     /// Logs a read of an entry whose stamp has not been updated yet.
-    pub(in crate::storage) fn log_read(&mut self, table: usize, (segment, slot): (usize, usize), key: &[u8]) {
+    pub(in crate::storage) fn log_read(&mut self, table: usize, at: At, key: &[u8]) {
+        let (segment, slot) = at;
         let Some(slot) = self.data.tables[table].segments()[segment].live().slot(slot) else { return };
+
         let period = |stamp| Stamp::default().age(stamp) / PERIOD_TICKS;
-        if period(slot.stamp()) != period(self.data.uses.repeat_access().repeat_access(slot.stamp())) {
+        let new_stamp = self.data.uses.repeat_access().repeat_access(slot.stamp());
+        if period(slot.stamp()) != period(new_stamp) {
             self.reads.push(key, self.data.uses.youngest());
         }
     }
@@ -42,8 +45,8 @@ impl Store {
 
     /// Counts a read on another replica as a use. Returns true if the value is missing here and may be fetched.
     pub(crate) fn apply_read(&mut self, key: &[u8]) -> bool {
-        let (table, found) = self.find(key);
-        let Some(at) = self.data.tables[table].locate(found) else {
+        let (table, hashed) = self.find(key);
+        let Some(at) = self.data.tables[table].locate(hashed) else {
             return self.policy.is_cache() && !self.supersedes(key, Version::ZERO);
         };
         self.touch(table, at);
@@ -60,9 +63,12 @@ impl Store {
         let segment = self.table(partition).segments().iter().filter(|segment| segment.len() > 0).nth(page);
         let slots = segment.into_iter().flat_map(|segment| segment.live().slots());
         let now = self.data.uses.youngest();
-        slots
-            .filter_map(|slot| Some(stable_hash(slot.get()?.key()) & !AGE_MASK | u64::from(slot.stamp().age(now))))
-            .collect()
+
+        let reports = slots.filter_map(|slot| {
+            let hash = stable_hash(slot.get()?.key()) & !AGE_MASK;
+            Some(hash | u64::from(slot.stamp().age(now)))
+        });
+        reports.collect()
     }
 
     /// Gives entries the ages that another replica reported with [`Store::ages`].
@@ -73,12 +79,21 @@ impl Store {
         let now = self.data.uses.youngest();
         let table = &self.data.tables[index];
         let segments = table.segments_from(*first).take_while(|(_, start, _)| start <= last);
-        let found = segments.flat_map(|(segment, ..)| segment.iter()).filter_map(|entry| {
-            let at = ages.binary_search_by_key(&(stable_hash(entry.key()) & !AGE_MASK), |age| age & !AGE_MASK).ok()?;
-            Some((table.locate(self.hash.of(entry.key()))?, (ages[at] & AGE_MASK) as u16))
-        });
-        for (at, age) in found.collect::<Vec<_>>() {
-            self.data.tables.touch(index, at, Access::at(now.after(Stamp::COUNT - age.min(AGE_MAX))));
+
+        let mut matched = Vec::new();
+        for entry in segments.flat_map(|(segment, ..)| segment.iter()) {
+            let hash = stable_hash(entry.key()) & !AGE_MASK;
+            if let Ok(position) = ages.binary_search_by_key(&hash, |report| report & !AGE_MASK)
+                && let Some(at) = table.locate(self.hash.of(entry.key()))
+            {
+                matched.push((at, (ages[position] & AGE_MASK) as u16));
+            }
+        }
+
+        for (at, age) in matched {
+            // Stamps wrap around, so this subtracts the age.
+            let stamp = now.after(Stamp::COUNT - age.min(AGE_MAX));
+            self.data.tables.touch(index, at, Access::at(stamp));
         }
     }
 }

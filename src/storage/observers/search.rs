@@ -1,6 +1,6 @@
 //! A store's search indexes, and the keys that each of them has yet to read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -34,10 +34,14 @@ pub(in crate::storage) struct Maintained {
 
 impl Maintained {
     pub(crate) fn new(definition: Arc<Definition>, seed: u64) -> Self {
-        let index = search::Index::new(definition, seed);
-        let queue = Vec::new();
-        let unread = BTreeSet::new();
-        Self { index, walk: Some(WALK_START), queue, unread, complete_fields: 0, is_behind: false }
+        Self {
+            index: search::Index::new(definition, seed),
+            walk: Some(WALK_START),
+            queue: Vec::new(),
+            unread: BTreeSet::new(),
+            complete_fields: 0,
+            is_behind: false,
+        }
     }
 
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
@@ -46,6 +50,14 @@ impl Maintained {
 
     pub(crate) fn is_building(&self) -> bool {
         self.walk.is_some() || !self.queue.is_empty()
+    }
+
+    /// Returns true if the index is complete and current for a query on this many leading fields.
+    pub(crate) fn can_answer(&self, fields_needed: usize, now: UnixMs) -> bool {
+        // After `FT.ALTER`, the unread values are still indexed with the earlier fields.
+        let is_extending = (1..self.index.definition.field_count()).contains(&self.complete_fields);
+        let is_complete = fields_needed <= self.complete_fields && (self.unread.is_empty() || is_extending);
+        is_complete && !self.index.has_cleared() && self.index.outdated_key(now).is_none()
     }
 
     /// Indexes the value of a key that is not in the index. The fields that have expired by `now` are left out.
@@ -57,11 +69,19 @@ impl Maintained {
             self.unread.insert(Bytes::copy_from_slice(entry.key()));
             return;
         };
+
         let field_expiry = if value.kind == CollectionType::Hash { hash::next_expiry(value, now) } else { None };
         let stamp =
             Stamp { time: entry.version().time, deadline: entry.deadline().unwrap_or(UnixMs::MAX), field_expiry };
         self.index.insert(table, Source { key: entry.key(), value, now }, stamp);
     }
+}
+
+/// An index that is being freed in steps.
+struct Dropped {
+    index: search::Index,
+    /// Its memory when it was dropped, which counts until all of it is freed.
+    bytes: usize,
 }
 
 #[derive(Default)]
@@ -74,8 +94,7 @@ pub(in crate::storage) struct SearchIndexes {
     /// Has a bit for the first bytes of each prefix, which `head_mask` selects. Other keys need no further check.
     filter: [u64; FILTER_BITS / 64],
     head_mask: u64,
-    /// They are freed in steps. Each has its memory from before.
-    dropped: Vec<(search::Index, usize)>,
+    dropped: Vec<Dropped>,
     /// That of the [`Definitions`] that the indexes follow.
     pub(crate) revision: u64,
     /// The latest time at which the store has maintained the indexes.
@@ -86,18 +105,25 @@ pub(in crate::storage) struct SearchIndexes {
 impl SearchIndexes {
     #[inline]
     fn filter_bit(&self, key: &[u8]) -> usize {
-        let short = || key.iter().rev().fold(0, |head, byte| head << 8 | u64::from(*byte));
-        let head = key.first_chunk().map_or_else(short, |head| u64::from_le_bytes(*head)) & self.head_mask;
-        (head.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - FILTER_BITS.ilog2())) as usize
+        // The first eight bytes as a little-endian number. A shorter key is padded with zeros.
+        let head = match key.first_chunk() {
+            Some(head) => u64::from_le_bytes(*head),
+            None => key.iter().rev().fold(0, |head, byte| head << 8 | u64::from(*byte)),
+        };
+
+        // Fibonacci hashing: multiply by 2^64 divided by the golden ratio, and keep the top bits.
+        let hash = (head & self.head_mask).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        (hash >> (u64::BITS - FILTER_BITS.ilog2())) as usize
     }
 
     /// Returns false for nearly all keys that no index covers.
     #[inline]
     pub(crate) fn may_cover(&self, key: &[u8]) -> bool {
-        !self.all.is_empty() && {
-            let bit = self.filter_bit(key);
-            self.filter[bit / 64] >> (bit % 64) & 1 == 1
+        if self.all.is_empty() {
+            return false;
         }
+        let bit = self.filter_bit(key);
+        (self.filter[bit / 64] >> (bit % 64)) & 1 == 1
     }
 
     pub(crate) fn all(&self) -> &[Maintained] {
@@ -105,7 +131,7 @@ impl SearchIndexes {
     }
 
     pub(crate) fn position(&self, revision: u64) -> Option<usize> {
-        self.all.binary_search_by_key(&revision, |it| it.index.definition.revision).ok()
+        self.all.binary_search_by_key(&revision, |maintained| maintained.index.definition.revision).ok()
     }
 
     /// Changes an index, and accounts for its memory.
@@ -114,6 +140,7 @@ impl SearchIndexes {
         self.bytes -= maintained.index.bytes();
         change(maintained);
         self.bytes += maintained.index.bytes();
+
         if !maintained.is_building() && maintained.unread.is_empty() {
             maintained.complete_fields = maintained.index.definition.field_count();
             maintained.queue = Vec::new();
@@ -122,20 +149,24 @@ impl SearchIndexes {
 
     /// Adds, extends and drops indexes. `seed` is that of their hash tables.
     pub(crate) fn follow(&mut self, definitions: &Definitions, seed: u64) {
-        let by_id = self.all.drain(..).map(|it| (it.index.definition.id(), it));
-        let mut old: std::collections::BTreeMap<_, _> = by_id.collect();
+        let by_id = self.all.drain(..).map(|maintained| (maintained.index.definition.id(), maintained));
+        let mut old: BTreeMap<_, _> = by_id.collect();
         for definition in definitions.iter() {
-            let is_kept = old.get(&definition.id()).is_some_and(|it| definition.extends(&it.index.definition));
+            let is_kept =
+                old.get(&definition.id()).is_some_and(|maintained| definition.extends(&maintained.index.definition));
             let kept = if is_kept { old.remove(&definition.id()) } else { None };
             self.all.push(Self::with_definition(kept, definition, seed));
         }
-        self.dropped
-            .extend(old.into_values().map(|it| (it.index.bytes(), it.index)).map(|(bytes, index)| (index, bytes)));
-        self.all.sort_by_key(|it| it.index.definition.revision);
-        let dropped_bytes = self.dropped.iter().map(|(_, bytes)| *bytes);
-        self.bytes = self.all.iter().map(|it| it.index.bytes()).chain(dropped_bytes).sum();
+        for Maintained { index, .. } in old.into_values() {
+            self.dropped.push(Dropped { bytes: index.bytes(), index });
+        }
+        self.all.sort_by_key(|maintained| maintained.index.definition.revision);
+
+        let dropped_bytes = self.dropped.iter().map(|dropped| dropped.bytes);
+        self.bytes = self.all.iter().map(|maintained| maintained.index.bytes()).chain(dropped_bytes).sum();
         self.revision = definitions.revision;
-        self.route();
+        self.rebuild_routes();
+        self.rebuild_filter();
     }
 
     fn with_definition(kept: Option<Maintained>, definition: &Arc<Definition>, seed: u64) -> Maintained {
@@ -147,7 +178,7 @@ impl SearchIndexes {
         kept
     }
 
-    fn route(&mut self) {
+    fn rebuild_routes(&mut self) {
         self.routes.clear();
         for (position, maintained) in self.all.iter().enumerate() {
             let mut prefixes = maintained.index.definition.prefixes.clone();
@@ -156,23 +187,37 @@ impl SearchIndexes {
             prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
             self.routes.extend(prefixes.into_iter().map(|prefix| (prefix, position)));
         }
+
         self.routes.sort();
         self.lengths = self.routes.iter().map(|(prefix, _)| prefix.len()).collect();
+    }
+
+    fn rebuild_filter(&mut self) {
+        // The mask keeps no more bytes than the shortest prefix has, so a key gets the same bit as its prefixes.
         let head_bytes = self.lengths.first().map_or(0, |shortest| (*shortest).min(8)) as u32;
         self.head_mask = !u64::MAX.unbounded_shl(8 * head_bytes);
+
         self.filter = Default::default();
-        for bit in Vec::from_iter(self.routes.iter().map(|(prefix, _)| self.filter_bit(prefix))) {
+        for (prefix, _) in &self.routes {
+            let bit = self.filter_bit(prefix);
             self.filter[bit / 64] |= 1 << (bit % 64);
         }
     }
 
     /// Changes each index that covers the key.
     fn change_covering(&mut self, key: &[u8], change: &mut dyn FnMut(&mut Maintained)) {
-        let mut positions = smallvec::SmallVec::<[usize; 4]>::new();
-        for prefix in self.lengths.iter().filter(|_| !is_reserved(key)).map_while(|length| key.get(..*length)) {
-            let routes = &self.routes[self.routes.partition_point(|(other, _)| **other < *prefix)..];
-            positions.extend(routes.iter().take_while(|(other, _)| **other == *prefix).map(|(_, position)| *position));
+        if is_reserved(key) {
+            return;
         }
+
+        let mut positions = smallvec::SmallVec::<[usize; 4]>::new();
+        for length in &self.lengths {
+            let Some(prefix) = key.get(..*length) else { break };
+            let first = self.routes.partition_point(|(other, _)| **other < *prefix);
+            let matching = self.routes[first..].iter().take_while(|(other, _)| **other == *prefix);
+            positions.extend(matching.map(|(_, position)| *position));
+        }
+
         for position in positions {
             self.change(position, change);
         }
@@ -184,12 +229,15 @@ impl SearchIndexes {
         }
     }
 
-    /// Frees part of the dropped indexes. Returns false if there are none.
-    pub(crate) fn free_dropped(&mut self, linker: &Linker) -> bool {
-        let Some((index, bytes)) = self.dropped.last_mut() else { return false };
-        if !index.free_page(linker) {
-            self.bytes -= *bytes;
-            self.dropped.pop();
+    /// Frees this many pages of the dropped indexes. Returns false if there were fewer.
+    pub(crate) fn free_dropped(&mut self, linker: &Linker, pages: usize) -> bool {
+        for _ in 0..pages {
+            let Some(dropped) = self.dropped.last_mut() else { return false };
+            let has_freed = dropped.index.free_page(linker);
+            if !has_freed {
+                self.bytes -= dropped.bytes;
+                self.dropped.pop();
+            }
         }
         true
     }
@@ -207,23 +255,29 @@ impl Index for SearchIndexes {
     }
 
     fn insert(&mut self, cause: Cause, table: usize, new: PackedRef<'_>) {
+        if new.collection_type().is_none() {
+            return;
+        }
+
         let key = new.key();
         let now = self.now;
-        if new.collection_type().is_some() {
-            self.change_covering(key, &mut |maintained| {
-                if cause != Cause::Representation {
-                    maintained.add(table, new, now);
-                } else if !new.is_cold() && maintained.unread.remove(key) {
+        self.change_covering(key, &mut |maintained| {
+            if cause != Cause::Representation {
+                maintained.add(table, new, now);
+            } else if !new.is_cold() {
+                // The value was loaded from disk.
+                let was_unread = maintained.unread.remove(key);
+                if was_unread {
                     maintained.index.remove(table, key);
                     maintained.add(table, new, now);
                 }
-            });
-        }
+            }
+        });
     }
 
     fn clear(&mut self, table: usize, _: Keys) {
         for position in 0..self.all.len() {
-            self.change(position, &mut |it| it.index.clear(table));
+            self.change(position, &mut |maintained| maintained.index.clear(table));
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::protocol::change_batch::ChangeBatch;
 use crate::protocol::delta::{Delta, DeltaChange};
 use crate::protocol::journal::Change;
 use crate::protocol::shared;
-use crate::storage::observers::{Cause, Mode};
+use crate::storage::observers::Cause;
 use crate::storage::store::Store;
 use crate::storage::table::{ContentBody, FieldExpiry, GcState, KeyLocation, PREFETCH_BATCH, Value, stub};
 use crate::storage::write::Write;
@@ -23,13 +23,13 @@ use crate::storage::write::Write;
 impl Store {
     /// Prepares the store for [`Store::replay`].
     pub fn begin_replay(&mut self) {
-        self.data.journal.mode = Mode::Replaying;
+        self.data.begin_replay();
     }
 
     /// Starts recording changes for [`Store::take_journal`]. Replayed data above the memory limit is evicted in the
     /// background.
     pub fn enable_journal(&mut self) {
-        self.data.journal.mode = Mode::On;
+        self.data.enable_journal();
         self.finish_recovery();
         self.expire_replayed(self.recovery.replayed_at);
         while self.collect() {}
@@ -47,18 +47,18 @@ impl Store {
 
     /// Like [`Store::take_journal`], but reuses both buffers.
     pub(in crate::storage) fn append_journal(&mut self, out: &mut Vec<u8>) {
-        if self.data.journal.has_deferred() || self.data.journal.bytes.len() > PAGE_BYTES {
-            let mut batch = ChangeBatch::default();
-            self.drain_journal(&mut batch);
-            batch.encode(out);
-        } else {
-            out.append(&mut self.data.journal.bytes);
+        if self.data.drain_small_journal(out, PAGE_BYTES) {
+            return;
         }
+
+        let mut batch = ChangeBatch::default();
+        self.drain_journal(&mut batch);
+        batch.encode(out);
     }
 
     /// Applies changes from a Raft log or snapshot. Nothing expires, and no tombstones are kept.
     pub(crate) fn replay_committed(&mut self, mut changes: &[u8]) -> Option<()> {
-        self.data.journal.mode = Mode::Replaying;
+        self.data.begin_replay();
         let mut chunk = Vec::new();
         let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
         loop {
@@ -77,19 +77,14 @@ impl Store {
                 }
             }
         }
-        self.data.journal.mode = Mode::On;
+        self.data.enable_journal();
         changes.is_empty().then_some(())
     }
 
     /// Moves the recorded changes to the end of `batch`.
     pub(crate) fn drain_journal(&mut self, batch: &mut ChangeBatch) {
-        let bytes = std::mem::take(&mut self.data.journal.bytes);
-        if batch.bytes.is_empty() {
-            batch.bytes = bytes;
-        } else {
-            batch.bytes.extend_from_slice(&bytes);
-        }
-        for (key, version) in std::mem::take(&mut self.data.journal.large) {
+        let deferred = self.data.drain_journal(&mut batch.bytes);
+        for (key, version) in deferred {
             let (table, found) = self.find(&key);
             if let Some(stored) = self.data.tables[table].peek(found) {
                 if let Some(value) = stored.shared().filter(|value| value.len() >= HUGE_VALUE_BYTES) {
@@ -109,7 +104,7 @@ impl Store {
 
     /// The formats of everything that the shard has held.
     pub(crate) fn formats(&self) -> Formats {
-        self.data.formats
+        self.data.formats()
     }
 
     /// Applies a logged change if its partition belongs to this shard. The log may have been written with a different
@@ -125,7 +120,7 @@ impl Store {
                 let value = b"".as_slice();
                 let entry = EntryRef { version, body: BodyRef::Live { value, deadline, marks } };
                 self.cold.any = true;
-                self.data.journal.cold_bases.referenced(version);
+                self.data.cold_bases.referenced(version);
                 self.replay_entry(key, entry, Some(&stub), now);
             }
             Change::Gone { key, version, evicted } => {

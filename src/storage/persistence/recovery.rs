@@ -15,20 +15,17 @@ use crate::types::collection::Collection;
 impl Store {
     /// Returns true if the cold store must keep this version of `key`.
     pub(crate) fn needs_cold_value(&self, key: &[u8], version: Version) -> bool {
-        self.holds_value(key, version) || self.data.journal.cold_bases.needed.contains_key(&version)
+        self.holds_value(key, version) || self.data.cold_bases.contains(version)
     }
 
     /// The number of superseded versions that the cold store must keep.
     pub(crate) fn cold_bases(&self) -> usize {
-        self.data.journal.cold_bases.needed.len()
+        self.data.cold_bases.count()
     }
 
     /// Releases the bases that only snapshots before the installed one needed.
     pub(crate) fn release_cold_bases(&mut self, installed: u64) {
-        let bases = &mut self.data.journal.cold_bases;
-        if std::mem::replace(&mut bases.installed, installed) != installed {
-            bases.needed.retain(|_, snapshot| *snapshot >= installed);
-        }
+        self.data.cold_bases.release_before(installed);
     }
 
     /// The key and version of the offloaded value that must be loaded before `change` is replayed, if any.
@@ -47,7 +44,7 @@ impl Store {
             self.recovery.lost.remove(key.bytes);
             return;
         }
-        self.data.journal.cold_bases.keep_base_of(entry);
+        self.data.cold_bases.keep_base_of(entry);
         let is_behind = self.data.tables[table].peek(key).is_some_and(|stored| stored.version() < entry.version);
         let is_unmatched = is_behind && self.apply_delta(write(), entry).is_none();
         if (is_unmatched && !self.recovery.is_raft_log) || self.recovery.lost.contains_key(key.bytes) {
@@ -76,8 +73,7 @@ impl Store {
     pub(super) fn finish_recovery(&mut self) {
         self.recovery.incomplete.clear();
         for (key, version) in std::mem::take(&mut self.recovery.lost) {
-            self.gc_mut(Partition::of(&key)).note_evicted(version);
-            self.data.journal.record(Change::Gone { key: &key, version, evicted: true });
+            self.data.mark_lost(self.index(Partition::of(&key)), &key, version);
         }
     }
 

@@ -11,10 +11,9 @@ use crate::protocol::change_batch::CollectionEntry;
 use crate::protocol::delta::{Delta, DeltaChange};
 use crate::protocol::dump::WHOLE_BYTES_MAX;
 use crate::protocol::journal::Change;
-use crate::storage::observers::{Operations, gc_state};
 use crate::storage::store::Store;
 use crate::storage::table::{FieldExpiry, GcState, Packed, PackedRef, release, stub_value_len};
-use crate::storage::write::delta_record;
+use crate::storage::write::{Operations, delta_record, gc_state};
 
 /// Keys per page of [`Store::snapshot_page`], encoded in a few hundred microseconds.
 const PAGE_KEYS: usize = 1_024;
@@ -176,15 +175,15 @@ impl Store {
 
     /// Starts the snapshot with this number. The journal must be drained before this call and before each page.
     pub(crate) fn begin_snapshot(&mut self, number: u64) -> SnapshotCursor {
-        self.data.journal.cold_bases.snapshot = number;
-        self.data.journal.operations = Some(Operations::default());
+        self.data.begin_snapshot_walk(number);
         SnapshotCursor::at(self.snapshot_start())
     }
 
     /// Appends the next page of a snapshot.
     pub(crate) fn continue_snapshot(&mut self, cursor: &mut SnapshotCursor, out: &mut Vec<u8>) {
-        if let (Some(operations), Some((partition, place))) = (&mut self.data.journal.operations, &mut cursor.next) {
-            let Operations { copied_to, swapped } = std::mem::take(operations);
+        if let Some((partition, place)) = &mut cursor.next
+            && let Some(Operations { copied_to, swapped }) = self.data.take_operations()
+        {
             for key in copied_to.into_iter().filter(|key| Partition::of(key) <= *partition) {
                 if !cursor.copied_to.contains(&key) {
                     cursor.copied_to.push(key);
@@ -196,6 +195,7 @@ impl Store {
                 *place = 0;
             }
         }
+
         while !cursor.is_done() && out.len() < PAGE_BYTES {
             if !cursor.collections.is_empty() {
                 cursor.write_part(out);
@@ -208,11 +208,11 @@ impl Store {
                 }
             }
         }
-        self.data.journal.cold_bases.referenced(cursor.newest_cold);
+        self.data.cold_bases.referenced(cursor.newest_cold);
     }
 
     fn end_walk(&mut self, cursor: &mut SnapshotCursor) {
-        self.data.journal.operations = None;
+        self.data.end_snapshot_walk();
         for key in std::mem::take(&mut cursor.copied_to) {
             // The repeated entry replaces one that a swap may have moved to another database.
             let (own, name) = database::split(&key);

@@ -106,7 +106,7 @@ impl Store {
     pub fn raise_horizon(&mut self, partition: Partition, version: Version) {
         if version > self.table(partition).gc.evicted {
             self.gc_mut(partition).note_evicted(version);
-            self.data.journal.gc_state(partition, self.table(partition).gc);
+            self.data.log_gc_state(self.index(partition), partition);
         }
     }
 

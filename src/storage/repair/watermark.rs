@@ -30,7 +30,7 @@ impl Store {
         let settled = self.gc_mut(partition);
         if up_to > settled.up_to {
             *settled = GcState { up_to, write_fence: settled.write_fence.max(up_to), collects: true, ..*settled };
-            self.data.journal.gc_state(partition, self.table(partition).gc);
+            self.data.log_gc_state(self.index(partition), partition);
         }
     }
 
@@ -48,7 +48,7 @@ impl Store {
         self.data.hooks.watermark_adopted(partition, up_to);
         let settled = self.gc_mut(partition);
         settled.write_fence = settled.write_fence.max(up_to);
-        self.data.journal.gc_state(partition, self.table(partition).gc);
+        self.data.log_gc_state(self.index(partition), partition);
     }
 
     /// Marks the partition stale: the other replicas continued without this node and have all of its entries that are
@@ -65,7 +65,7 @@ impl Store {
     pub fn reset_watermark(&mut self, partition: Partition) {
         let settled = self.gc_mut(partition);
         *settled = GcState { newest: settled.newest, ..GcState::default() };
-        self.data.journal.gc_state(partition, self.table(partition).gc);
+        self.data.log_gc_state(self.index(partition), partition);
     }
 
     /// The partition's GC watermark.

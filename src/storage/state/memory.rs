@@ -78,6 +78,7 @@ impl Memory {
     }
 
     pub(crate) fn share(&mut self, node: Arc<NodeMemory>, sharers: usize) {
+        debug_assert!(sharers > 0, "the store itself shares the limit");
         self.account = Some(Account::new(node));
         self.sharers = sharers;
     }
@@ -90,7 +91,9 @@ impl Memory {
 
     #[inline]
     pub(crate) fn needs_report(&self, usage: &Usage, budget: usize) -> bool {
-        self.account.as_ref().is_some_and(|it| it.own().bytes.abs_diff(self.own_bytes(usage)) > step_bytes(budget))
+        let Some(account) = &self.account else { return false };
+        let unreported_bytes = account.own().bytes.abs_diff(self.own_bytes(usage));
+        unreported_bytes > step_bytes(budget)
     }
 
     pub(crate) fn acknowledge_excess(&self) {
@@ -115,10 +118,19 @@ impl Memory {
 
     /// Returns true if this store has about the average number of keys or more, or if the others do not make room.
     pub(crate) fn should_evict(&self, usage: &Usage, budget: usize) -> bool {
-        16 * usage.evictable_keys() * self.sharers >= 15 * (usage.evictable_keys() + self.others.evictable_keys)
-            || self.own_bytes(usage) + self.others.unevictable > budget
-            || self.own_bytes(usage) + self.others.bytes > self.limit + self.limit / URGENT_SHARE
-            || self.ticks_above_limit >= URGENT_TICKS
+        // "About" is 15/16 of the average, compared without a division.
+        let node_keys = usage.evictable_keys() + self.others.evictable_keys;
+        if 16 * usage.evictable_keys() * self.sharers >= 15 * node_keys {
+            return true;
+        }
+
+        let own_bytes = self.own_bytes(usage);
+        let others_cannot_make_room = own_bytes + self.others.unevictable > budget;
+        others_cannot_make_room || self.is_urgent(own_bytes)
+    }
+
+    fn is_urgent(&self, own_bytes: usize) -> bool {
+        own_bytes + self.others.bytes > self.limit + self.limit / URGENT_SHARE || self.ticks_above_limit >= URGENT_TICKS
     }
 
     pub(crate) fn keeps_last_key(&self) -> bool {
@@ -129,8 +141,13 @@ impl Memory {
     /// otherwise evict a long queue, although other stores have idle keys.
     pub(crate) fn spared_above(&self, usage: &Usage, budget: usize) -> Option<usize> {
         let can_wait = self.others.evictable_keys > 0 && self.ticks_above_limit <= LAST_KEY_TICKS;
-        Some(budget / LARGE_SHARE)
-            .filter(|large| can_wait && self.own_bytes(usage) + self.others.bytes <= budget + large)
+        if !can_wait {
+            return None;
+        }
+
+        let large_bytes = budget / LARGE_SHARE;
+        let node_bytes = self.own_bytes(usage) + self.others.bytes;
+        (node_bytes <= budget + large_bytes).then_some(large_bytes)
     }
 
     /// The memory above which this store offloads values: what the others leave, and at least an equal share.
@@ -155,13 +172,17 @@ impl Memory {
             let Some(segment) = self.detached.last_mut() else { break };
             let before = segment.usage();
             freed += segment.free_entries(count - freed);
-            let is_empty = segment.len() + segment.tombstone_count() == 0;
-            // Dropping an empty segment also frees its hash tables.
-            self.detached_usage.update(before, if is_empty { Usage::default() } else { segment.usage() });
-            if is_empty {
+
+            if segment.len() + segment.tombstone_count() == 0 {
+                // Dropping an empty segment also frees its hash tables.
+                self.detached_usage.update(before, Usage::default());
                 self.detached.pop();
+            } else {
+                self.detached_usage.update(before, segment.usage());
             }
         }
+
+        debug_assert!(self.has_detached() || self.detached_usage.bytes() == 0, "freed segments are still counted");
         freed
     }
 

@@ -28,12 +28,16 @@ impl StateMachine {
         let mut replies = ReplyBuf::new(Wire::Resp3);
         match task {
             ShardTask::Read { copy, page } => {
-                replies.write(&encode_payload(&self.read_copy(*copy, *page, now)?));
+                let page = self.read_copy(*copy, *page, now)?;
+                replies.write(&encode_payload(&page));
                 replies.close(ReplyKind::Value);
             }
             ShardTask::CheckEmpty if self.store.is_empty() && !self.has_history() => replies.reply(ReplyRef::Int(0)),
             ShardTask::CheckEmpty => return Err(NOT_EMPTY),
-            ShardTask::Write(entries) => replies.reply(ReplyRef::Int(self.restore_entries(entries, now)?)),
+            ShardTask::Write(entries) => {
+                let keys = self.restore_entries(entries, now)?;
+                replies.reply(ReplyRef::Int(keys));
+            }
         }
         Ok(replies)
     }
@@ -61,6 +65,8 @@ impl StateMachine {
         if !self.has_room(encoded.len()) {
             return Err(OUT_OF_MEMORY);
         }
+
+        // Check all entries before storing any, so that an error changes nothing.
         let mut missing = Vec::new();
         let mut keys = 0;
         while !encoded.is_empty() {
@@ -68,26 +74,24 @@ impl StateMachine {
             let BodyRef::Live { value, deadline, marks } = entry.body else { return Err(INVALID) };
             if let Some(is_last) = dump::is_last_part(value).filter(|_| marks.encoding() != Encoding::String) {
                 // A part is alone in its block.
-                let expiry = deadline.map_or(Expiry::Clear, |at| Expiry::Until(ExpiryTime::At(at as i64)));
-                let op = restore::op(Bytes::copy_from_slice(key), (expiry, When::Absent, SetReply::Done), value);
-                let is_stored = self.holds(key) && self.import(&[op], now).error(0).is_none();
-                return if is_stored { Ok(is_last.into()) } else { Err(INVALID) };
+                self.restore_part(key, value, deadline, now)?;
+                return Ok(is_last.into());
             }
+
             let deadline = deadline.map(|at| self.store.wall.to_cluster(at));
             let entry = EntryRef { body: BodyRef::Live { value, deadline, marks }, ..entry };
-            let is_valid = match marks.encoding() {
-                Encoding::String => self.holds(key) || is_history(key),
-                Encoding::Collection(_) => self.holds(key) && is_well_formed(entry),
-                Encoding::Delta | Encoding::Reference | Encoding::Siblings => false,
-            };
+            if !self.may_restore(key, entry, marks.encoding()) {
+                return Err(INVALID);
+            }
+
             match self.store.whole_entry(key) {
-                _ if !is_valid => return Err(INVALID),
                 Some(present) if present.as_ref().body != entry.body => return Err(NOT_EMPTY),
                 Some(_) => {}
                 None => missing.push((key, ContentBody::Live { value: Value::Copied(value), deadline, marks })),
             }
             keys += i64::from(!is_history(key));
         }
+
         // Expired values are stored too, so that their expiry is added to their history.
         for (key, body) in missing {
             let version = self.store.hlc.stamp(now, Version::ZERO);
@@ -95,6 +99,32 @@ impl StateMachine {
             self.blocked.note_write(key);
         }
         Ok(keys)
+    }
+
+    fn may_restore(&self, key: &[u8], entry: EntryRef<'_>, encoding: Encoding) -> bool {
+        match encoding {
+            Encoding::String => self.holds(key) || is_history(key),
+            Encoding::Collection(_) => self.holds(key) && is_well_formed(entry),
+            Encoding::Delta | Encoding::Reference | Encoding::Siblings => false,
+        }
+    }
+
+    /// Stores one part of a large collection.
+    fn restore_part(
+        &mut self,
+        key: &[u8],
+        payload: &[u8],
+        deadline: Option<UnixMs>,
+        now: UnixMs,
+    ) -> Result<(), &'static str> {
+        if !self.holds(key) {
+            return Err(INVALID);
+        }
+
+        let expiry = deadline.map_or(Expiry::Clear, |at| Expiry::Until(ExpiryTime::At(at as i64)));
+        let op = restore::op(Bytes::copy_from_slice(key), (expiry, When::Absent, SetReply::Done), payload);
+        let replies = self.import(&[op], now);
+        if replies.error(0).is_some() { Err(INVALID) } else { Ok(()) }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Reads a shard as of one moment, page by page, while it keeps changing.
 //!
-//! A copy has the entries below a version. It walks through the keys and skips newer entries. If an entry changes before
-//! the walk has reached it, the copy takes the old one from the batch's undo records.
+//! A copy has the entries below a version. It walks through the keys and skips newer entries. If an entry changes
+//! before the walk has reached it, the copy takes the old one from the batch's undo records.
 
 use bytes::Bytes;
 use foldhash::HashSet;
@@ -13,7 +13,7 @@ use crate::base::vec_map::VecMap;
 use crate::protocol::backup::ShardPage;
 use crate::storage::persistence::snapshot::SnapshotCursor;
 use crate::storage::store::Store;
-use crate::storage::table::{Packed, WalkCursor, stable_hash};
+use crate::storage::table::{Packed, PackedRef, WalkCursor, stable_hash};
 
 const COPIES_MAX: usize = 4;
 /// A page ends at this size, or after about this many keys were examined, which takes a few milliseconds.
@@ -31,7 +31,9 @@ const INTERRUPTED: &str = "ERR the copy was interrupted: the leader changed, a l
 
 /// The copies in progress. They are not part of the log.
 #[derive(Default)]
-pub(super) struct Copies(VecMap<u64, ShardCopy>);
+pub(super) struct Copies {
+    by_id: VecMap<u64, ShardCopy>,
+}
 
 #[derive(Default)]
 struct ShardCopy {
@@ -50,22 +52,63 @@ struct ShardCopy {
 
 impl Copies {
     pub(super) fn sweep(&mut self, now: UnixMs) {
-        self.0.retain(|_, copy| now < copy.read_at + IDLE_MS_MAX);
+        self.by_id.retain(|_, copy| now < copy.read_at + IDLE_MS_MAX);
     }
 
     pub(super) fn clear(&mut self) {
-        self.0.clear();
+        self.by_id.clear();
+    }
+
+    /// Removes and returns the copy whose next page is `page`. Page 0 starts a copy of the entries `below` a version.
+    fn take_or_start(&mut self, id: u64, page: u64, below: Version, now: UnixMs) -> Result<ShardCopy, &'static str> {
+        if page == 0 && self.by_id.len() >= COPIES_MAX {
+            self.by_id.retain(|_, copy| now < copy.read_at + ABANDONED_MS);
+        }
+
+        let existing = self.by_id.remove(&id);
+        if self.by_id.len() >= COPIES_MAX {
+            return Err("BUSY too many backups are reading this shard");
+        }
+        if page == 0 {
+            return Ok(ShardCopy { below, walk: Some((Partition(0), 0)), ..ShardCopy::default() });
+        }
+        existing.filter(|copy| copy.next_page == page).ok_or(INTERRUPTED)
+    }
+
+    /// Gives an overwritten entry to each copy that includes it and has not reached its key yet.
+    fn offer(&mut self, old: PackedRef<'_>) {
+        let position = (Partition::of(old.key()), stable_hash(old.key()));
+        for copy in self.by_id.values_mut() {
+            if old.version() < copy.below && copy.walk.is_some_and(|next| next <= position) {
+                copy.push_overwritten(old);
+            }
+        }
     }
 
     /// No copy needs an entry of this version or a higher one.
     pub(super) fn below(&self) -> Version {
-        self.0.values().map(|copy| copy.below).max().unwrap_or(Version::ZERO)
+        self.by_id.values().map(|copy| copy.below).max().unwrap_or(Version::ZERO)
     }
 }
 
 impl ShardCopy {
     fn is_done(&self) -> bool {
         self.walk.is_none() && self.overwritten.is_empty() && self.collections.is_done()
+    }
+
+    fn push_overwritten(&mut self, entry: PackedRef<'_>) {
+        self.overwritten_bytes += self.last_overwritten_bytes();
+        self.overwritten.push(entry.to_packed());
+    }
+
+    fn pop_overwritten(&mut self) -> Option<Packed> {
+        let entry = self.overwritten.pop()?;
+        self.overwritten_bytes -= self.last_overwritten_bytes();
+        Some(entry)
+    }
+
+    fn last_overwritten_bytes(&self) -> usize {
+        self.overwritten.last().map_or(0, |last| last.get().memory())
     }
 
     fn next_page(&mut self, store: &Store) -> Vec<u8> {
@@ -77,8 +120,7 @@ impl ShardCopy {
                 self.collections.write_outline(&mut part);
                 self.collections.write_part(&mut part);
                 page.append(&mut part);
-            } else if let Some(entry) = self.overwritten.pop() {
-                self.overwritten_bytes -= self.overwritten.last().map_or(0, |last| last.get().memory());
+            } else if let Some(entry) = self.pop_overwritten() {
                 self.collections.add(entry.get(), &mut page);
             } else {
                 examined += 1 + self.continue_walk(store, &mut page);
@@ -90,73 +132,67 @@ impl ShardCopy {
     /// Returns the number of keys that it has examined.
     fn continue_walk(&mut self, store: &Store, page: &mut Vec<u8>) -> usize {
         let Some((partition, from)) = self.walk else { return 0 };
-        let found = store.table(partition).page(from, u64::MAX, PAGE_KEYS / 8);
+        let scanned = store.table(partition).page(from, u64::MAX, PAGE_KEYS / 8);
         let next_partition = (partition.0 + 1 < PARTITIONS).then_some((Partition(partition.0 + 1), 0));
-        self.walk = found.next.map(|place| (partition, place)).or(next_partition);
-        let mut last_place = from;
-        for held in found.held.iter().filter(|held| held.packed.version() < self.below) {
+        self.walk = scanned.next.map(|hash| (partition, hash)).or(next_partition);
+
+        let mut last_hash = from;
+        for held in scanned.held.iter().filter(|held| held.packed.version() < self.below) {
             // Keys with equal hashes stay on one page.
-            if page.len() >= PAGE_BYTES && held.place > last_place {
+            if page.len() >= PAGE_BYTES && held.place > last_hash {
                 self.walk = Some((partition, held.place));
                 break;
             }
-            last_place = held.place;
+            last_hash = held.place;
             self.collections.add(held.packed, page);
         }
-        found.held.len()
+        scanned.held.len()
     }
 }
 
 impl StateMachine {
     pub(super) fn read_copy(&mut self, id: u64, page: u64, now: UnixMs) -> Result<ShardPage, &'static str> {
         self.keep_overwritten();
-        if page == 0 && self.copies.0.len() >= COPIES_MAX {
-            self.copies.0.retain(|_, copy| now < copy.read_at + ABANDONED_MS);
-        }
-        let mut copy = match self.copies.0.remove(&id) {
-            _ if self.copies.0.len() >= COPIES_MAX => return Err("BUSY too many backups are reading this shard"),
-            _ if page == 0 => {
-                ShardCopy { below: self.store.next_stamp(0), walk: Some((Partition(0), 0)), ..ShardCopy::default() }
-            }
-            copy => copy.filter(|copy| copy.next_page == page).ok_or(INTERRUPTED)?,
-        };
+        let mut copy = self.copies.take_or_start(id, page, self.store.next_stamp(0), now)?;
+
         if copy.unsent.is_empty() {
             copy.unsent = copy.next_page(&self.store).into();
         }
         let snapshot = copy.unsent.split_to(copy.unsent.len().min(CHUNK_BYTES));
         let is_aligned = copy.unsent.is_empty();
         let is_last = is_aligned && copy.is_done();
+
         if !is_last {
-            self.copies.0.insert(id, ShardCopy { next_page: page + 1, read_at: now, ..copy });
+            self.copies.by_id.insert(id, ShardCopy { next_page: page + 1, read_at: now, ..copy });
         }
-        self.store.data.undo.copied_below = self.copies.below();
+        self.store.data.keep_for_copies(self.copies.below());
         Ok(ShardPage { snapshot, is_aligned, changes: Bytes::new(), is_last })
     }
 
     /// Gives the copies the entries that the batch has replaced or removed since the last call.
     pub(super) fn keep_overwritten(&mut self) {
-        let mut undo = std::mem::take(&mut self.store.data.undo);
-        if std::mem::take(&mut undo.interrupts_copies) {
-            self.copies.clear();
-        }
-        let mut kept = HashSet::default();
-        let is_needed = !self.copies.0.is_empty();
-        for old in undo.newly_saved().take_while(|_| is_needed) {
-            // A write that failed has left its entry, and a collection that was emptied is saved twice.
-            if self.store.version(old.key()) == old.version() || !kept.insert((old.key(), old.version())) {
-                continue;
-            }
-            let place = (Partition::of(old.key()), stable_hash(old.key()));
-            for copy in self.copies.0.values_mut() {
-                if old.version() < copy.below && copy.walk.is_some_and(|next| next <= place) {
-                    copy.overwritten_bytes += copy.overwritten.last().map_or(0, |last| last.get().memory());
-                    copy.overwritten.push(old.to_packed());
+        let mut offered = HashSet::default();
+        match self.store.data.overwritten() {
+            None => self.copies.clear(),
+            Some(_) if self.copies.by_id.is_empty() => {}
+            Some(entries) => {
+                for old in entries {
+                    // A write that failed has left its entry.
+                    if self.store.version(old.key()) == old.version() {
+                        continue;
+                    }
+                    // A collection that was emptied is saved twice.
+                    let is_first = offered.insert((old.key(), old.version()));
+                    if is_first {
+                        self.copies.offer(old);
+                    }
                 }
             }
         }
-        drop(kept);
-        self.copies.0.retain(|_, copy| copy.overwritten_bytes <= UNREAD_BYTES_MAX);
-        self.store.data.undo = undo;
+        drop(offered);
+
+        self.store.data.acknowledge_overwritten();
+        self.copies.by_id.retain(|_, copy| copy.overwritten_bytes <= UNREAD_BYTES_MAX);
     }
 }
 

@@ -59,6 +59,7 @@ impl StateMachine {
         if !Arc::ptr_eq(&self.listeners, listeners)
             && let Some(keyspace) = self.store.policy.keyspaces().get(self.group.keyspace).cloned()
         {
+            // Two prefixes overlap if the longer one starts with the shorter one.
             let overlaps =
                 |prefix: &&Bytes| keyspace.has_database(0) && prefix.iter().zip(&keyspace.prefix).all(|(a, b)| a == b);
             self.store.watch_log().set_prefixes(listeners.watched.iter().filter(overlaps));
@@ -67,6 +68,7 @@ impl StateMachine {
             self.collect_changes();
             self.listeners = listeners.clone();
         }
+
         // Watch streams need the flushes among the invalidations.
         self.store.invalidated().is_enabled = listeners.is_tracking || self.store.watch_log().is_active();
     }
@@ -83,13 +85,16 @@ impl StateMachine {
             self.store.report_new_expiries(now);
             self.collect_changes();
         }
+
         let invalidated = std::mem::take(self.store.invalidated());
         let log = self.store.watch_log();
         let (changes, overflow) = log.take_changes();
         let has_flushed = !invalidated.flushed.is_empty();
+        let flush_gap = (has_flushed && log.is_active()).then_some(Gap::Flush);
+
         BatchEvents {
             changes,
-            gap: overflow.or((has_flushed && log.is_active()).then_some(Gap::Flush)),
+            gap: overflow.or(flush_gap),
             notifications: self.store.take_events(),
             messages: std::mem::take(&mut self.store.scripts.messages),
             invalidated: if self.listeners.is_tracking { invalidated.keys } else { Vec::new() },

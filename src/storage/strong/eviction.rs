@@ -13,6 +13,8 @@ use crate::storage::table::{Access, Stamp};
 const EVICTED_PER_BATCH: usize = 1_000;
 /// Loaded keys are spread over this many ticks of the access clock.
 const LOADED_AGES: usize = 128;
+/// The versions that are sampled to estimate the rank of a loaded key.
+const SAMPLED_VERSIONS_MAX: usize = 4_096;
 
 impl StateMachine {
     /// Follows the node's policy, and counts some protected keys if it has changed.
@@ -42,17 +44,30 @@ impl StateMachine {
 
     /// Evicts what a call has added above the limit, so that no rate of writes can outrun eviction.
     pub(super) fn evict_growth(&mut self, bytes_before: usize) {
-        while self.store.policy.is_evicted_by_leader
-            && self.store.live_bytes() > bytes_before
-            && !self.fits(0)
-            && self.store.evict_one(EntryLocation::NOWHERE)
-        {}
+        if !self.store.policy.is_evicted_by_leader {
+            return;
+        }
+
+        while self.store.live_bytes() > bytes_before && !self.fits(0) {
+            let has_evicted = self.store.evict_one(EntryLocation::NOWHERE);
+            if !has_evicted {
+                break;
+            }
+        }
     }
 
     /// Evicts up to `keys_max` keys until `bytes` more fit.
     pub(super) fn evict_for(&mut self, bytes: usize, keys_max: usize) {
-        for _ in 0..if self.store.policy.is_evicted_by_leader { keys_max } else { 0 } {
-            if self.fits(bytes) || !self.store.evict_one(EntryLocation::NOWHERE) {
+        if !self.store.policy.is_evicted_by_leader {
+            return;
+        }
+
+        for _ in 0..keys_max {
+            if self.fits(bytes) {
+                break;
+            }
+            let has_evicted = self.store.evict_one(EntryLocation::NOWHERE);
+            if !has_evicted {
                 break;
             }
         }
@@ -67,21 +82,28 @@ impl Store {
     /// Orders the keys for eviction by their last writes. A snapshot has them in no useful order.
     pub(crate) fn stamp_by_version(&mut self) {
         let entries = self.data.tables.iter().flat_map(|table| table.segments()).flat_map(|segment| segment.iter());
-        let mut sample: Vec<Version> = entries.step_by(1 + self.len() / 4_096).map(|entry| entry.version()).collect();
+        let stride = 1 + self.len() / SAMPLED_VERSIONS_MAX;
+        let mut sample: Vec<Version> = entries.step_by(stride).map(|entry| entry.version()).collect();
         sample.sort_unstable();
+
         for table in 0..self.data.tables.len() {
             for segment in 0..self.data.tables[table].segments().len() {
-                for slot in Vec::from_iter(self.data.tables[table].segments()[segment].live().indices()) {
-                    let Some(entry) = self.data.tables[table].at((segment, slot)) else { continue };
-                    let newer = sample.len() - sample.partition_point(|other| *other <= entry.version());
-                    let age = (newer * LOADED_AGES / sample.len()) as u16;
-                    self.data.tables.touch(
-                        table,
-                        (segment, slot),
-                        Access::at(Stamp::default().after(Stamp::COUNT - age)),
-                    );
-                }
+                self.stamp_segment(table, segment, &sample);
             }
+        }
+    }
+
+    /// Gives each key an age in proportion to the share of the sorted `sample` that is newer.
+    fn stamp_segment(&mut self, table: usize, segment: usize, sample: &[Version]) {
+        let slots = Vec::from_iter(self.data.tables[table].segments()[segment].live().indices());
+        for slot in slots {
+            let Some(entry) = self.data.tables[table].at((segment, slot)) else { continue };
+            let newer = sample.len() - sample.partition_point(|other| *other <= entry.version());
+            let age = (newer * LOADED_AGES / sample.len()) as u16;
+
+            // Stamps wrap around, so this is `age` ticks before the first stamp.
+            let stamp = Stamp::default().after(Stamp::COUNT - age);
+            self.data.tables.touch(table, (segment, slot), Access::at(stamp));
         }
     }
 }

@@ -8,10 +8,11 @@ use crate::base::hlc::UnixMs;
 use crate::base::limits::{BATCH_REPLY_BYTES_MAX, ENTRY_BYTES_MAX, SCRIPT_TIME_MAX};
 use crate::base::mutex::lock;
 use crate::base::op::Op;
-use crate::base::reply::{REPLIES_TOO_LARGE, ReplyRef, ReplySink};
+use crate::base::reply::{REPLIES_TOO_LARGE, ReplyRef, ReplySink, Wire};
 use crate::commands::database_op;
-use crate::commands::eval::is_script;
+use crate::commands::eval::{Sources, is_script};
 use crate::commands::hash::expiry::purge_op;
+use crate::commands::request::ClusterOp;
 use crate::protocol::key_range::{KeyRange, Search, SearchCursor};
 use crate::protocol::native::encode_payload;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -96,20 +97,16 @@ impl StateMachine {
         self.aborted.take_if(|(id, _)| *id == call.id).map(|(_, error)| error)
     }
 
+    /// Executes a call, or the rest of it. Returns `None` if it has paused or needs a thread that may block.
     pub(super) fn continue_call(&mut self, call: &Call, now: UnixMs) -> Option<GroupResponse> {
         if let Some(response) = self.sessions.recall(call.id) {
             return Some(response);
         }
-        let aborted = self.take_abort(call);
+        if let Some(error) = self.take_abort(call) {
+            return Some(self.answer_aborted(call, error));
+        }
+
         let replies = match &call.task {
-            Task::Ops { ops, wire, .. } if let Some(error) = &aborted => {
-                let mut replies = ReplyBuf::new(*wire);
-                for _ in ops {
-                    replies.push_error(error.as_bytes());
-                }
-                replies
-            }
-            _ if let Some(error) = aborted => return Some(GroupResponse::Failed(error)),
             Task::Keys(KeysTask::List(_)) | Task::KeysIn(_, KeysTask::List(_) | KeysTask::Flush)
                 if self.store.scripts.may_change_thread && self.store.len() > SCANNED_KEYS_MAX =>
             {
@@ -131,44 +128,82 @@ impl StateMachine {
             },
             Task::Import(ops) => self.import(ops, now),
             Task::Hooks(task) => self.execute_hook_task(task, now),
-            Task::Ops { ops, .. } if !ops.iter().all(|op| self.holds(&op.key)) => {
-                return Some(GroupResponse::Refused(None));
+            Task::Ops { ops, is_transaction, wire } => {
+                return self.continue_ops(call, ops, *is_transaction, *wire, now);
             }
-            Task::Ops { ops, .. } if self.progress.is_none() && !self.learn_sources(ops) => {
+        };
+        Some(self.complete_call(call, replies))
+    }
+
+    fn answer_aborted(&mut self, call: &Call, error: String) -> GroupResponse {
+        let Task::Ops { ops, wire, .. } = &call.task else { return GroupResponse::Failed(error) };
+
+        let mut replies = ReplyBuf::new(*wire);
+        for _ in ops {
+            replies.push_error(error.as_bytes());
+        }
+        self.complete_call(call, replies)
+    }
+
+    /// Like [`Self::continue_call`], for the operations of a [`Task::Ops`].
+    #[inline]
+    fn continue_ops(
+        &mut self,
+        call: &Call,
+        ops: &[Op],
+        is_transaction: bool,
+        wire: Wire,
+        now: UnixMs,
+    ) -> Option<GroupResponse> {
+        if !ops.iter().all(|op| self.holds(&op.key)) {
+            return Some(GroupResponse::Refused(None));
+        }
+        if self.progress.is_none() {
+            let has_sources = self.learn_sources(ops);
+            if !has_sources {
                 return Some(GroupResponse::NeedsSources);
             }
-            Task::Ops { ops, is_transaction, wire } => {
-                let mut progress = self.progress.take().unwrap_or_else(|| Progress {
-                    replies: ReplyBuf::with_room(*wire, ops.len()),
-                    sequence: Sequence::new(*is_transaction),
-                    live_bytes: self.store.live_bytes(),
-                });
-                match self.execute_ops(ops, *is_transaction, now, &mut progress) {
-                    Ending::Done => {
-                        self.evict_growth(progress.live_bytes);
-                        progress.replies
-                    }
-                    Ending::NeedsThread => {
-                        self.progress = Some(progress);
-                        return None;
-                    }
-                    Ending::Aborted(error) => {
-                        self.aborted = Some((call.id, error));
-                        return Some(GroupResponse::Unknown);
-                    }
-                }
+        }
+
+        let mut progress = self.progress.take().unwrap_or_else(|| Progress {
+            replies: ReplyBuf::with_room(wire, ops.len()),
+            sequence: Sequence::new(is_transaction),
+            live_bytes: self.store.live_bytes(),
+        });
+
+        match self.execute_ops(ops, is_transaction, now, &mut progress) {
+            Ending::Done => {
+                self.evict_growth(progress.live_bytes);
+                Some(self.complete_call(call, progress.replies))
             }
+            Ending::NeedsThread => {
+                self.progress = Some(progress);
+                None
+            }
+            Ending::Aborted(error) => {
+                self.aborted = Some((call.id, error));
+                Some(GroupResponse::Unknown)
+            }
+        }
+    }
+
+    /// Adds the changes of a call to the batch, with the replies that a retry must get.
+    fn complete_call(&mut self, call: &Call, replies: ReplyBuf) -> GroupResponse {
+        let is_write = call.task.writes();
+        let is_too_long_to_log =
+            is_write && call.kept_replies.is_none() && replies.remaining() > LOGGED_REPLY_BYTES_MAX;
+        let shortened = is_too_long_to_log.then(|| EncodedReplies::new(&replies, LOGGED_REPLY_BYTES_MAX));
+        let encoded = if replies.remaining() <= ENTRY_BYTES_MAX {
+            EncodedReplies::from(replies)
+        } else {
+            EncodedReplies::new(&replies, ENTRY_BYTES_MAX)
         };
-        let is_logged = call.task.writes();
-        let has_collected = std::mem::take(&mut self.has_collected);
-        let shortened = (is_logged && call.kept_replies.is_none() && replies.remaining() > LOGGED_REPLY_BYTES_MAX)
-            .then(|| EncodedReplies::new(&replies, LOGGED_REPLY_BYTES_MAX));
-        let encoded = match replies.remaining() {
-            ..=ENTRY_BYTES_MAX => EncodedReplies::from(replies),
-            _ => EncodedReplies::new(&replies, ENTRY_BYTES_MAX),
-        };
+
+        let has_earlier_changes = std::mem::take(&mut self.has_collected);
+        let has_new_changes = self.collect_changes();
+
         // A retry is logged even without changes, because the first attempt may still arrive and make some.
-        if (self.collect_changes() || has_collected || call.is_retry) && is_logged {
+        if is_write && (has_earlier_changes || has_new_changes || call.is_retry) {
             let mut replies = shortened.unwrap_or_else(|| encoded.clone());
             if let Some(kept) = &call.kept_replies {
                 *lock(kept) = std::mem::take(&mut replies);
@@ -177,25 +212,31 @@ impl StateMachine {
             self.sessions.record(finished.clone());
             self.calls.push(finished);
         }
-        Some(GroupResponse::Replies(encoded))
+        GroupResponse::Replies(encoded)
     }
 
     /// Returns false if a script has neither its source nor a known hash.
     fn learn_sources(&mut self, ops: &[Op]) -> bool {
         if self.sources_bytes > SOURCES_BYTES_MAX {
-            (self.sources, self.sources_bytes) = Default::default();
+            self.sources = Sources::default();
+            self.sources_bytes = 0;
         }
-        self.sources.learn(ops).map(|bytes| self.sources_bytes += bytes).is_some()
+
+        let Some(bytes) = self.sources.learn(ops) else { return false };
+        self.sources_bytes += bytes;
+        true
     }
 
     /// A search of the whole keyspace, which precedes a drop, also finds histories and waiting hook events.
     fn search(&self, range: &KeyRange, from: SearchCursor, now: UnixMs) -> Search {
-        let rule = self.store.policy.keyspaces().get(self.group.keyspace);
-        if rule.is_some_and(|rule| {
-            (rule.database, &rule.prefix) == (range.database, &range.prefix)
-                && (rule.history > 0 && self.has_history() || !self.outbox_page().is_empty())
-        }) {
-            return Search::Found;
+        if let Some(rule) = self.store.policy.keyspaces().get(self.group.keyspace)
+            && rule.database == range.database
+            && rule.prefix == range.prefix
+        {
+            let has_history = rule.history > 0 && self.has_history();
+            if has_history || !self.outbox_page().is_empty() {
+                return Search::Found;
+            }
         }
         self.store.search(range, from, now)
     }
@@ -204,8 +245,8 @@ impl StateMachine {
     pub(super) fn purge_fields(&mut self, now: UnixMs) -> Option<UnixMs> {
         let earliest = self.store.earliest_field_expiry()?;
         if earliest <= now {
-            let found = self.store.expired_fields(Cursor::default(), |_| true, now);
-            let ops: Vec<Op> = found.keys.into_iter().map(purge_op).collect();
+            let expired = self.store.expired_fields(Cursor::default(), |_| true, now);
+            let ops: Vec<Op> = expired.keys.into_iter().map(purge_op).collect();
             self.limit_time(false, UnixMs::MAX);
             self.execute_ops(&ops, false, now, &mut Progress::default());
         }
@@ -219,27 +260,37 @@ impl StateMachine {
 
     fn execute_ops(&mut self, ops: &[Op], is_transaction: bool, now: UnixMs, progress: &mut Progress) -> Ending {
         let Progress { replies, sequence, .. } = progress;
-        if is_transaction && !sequence.has_started() && !self.is_swapping() && !self.admit(ops, replies) {
-            return Ending::Done;
+        let begins_transaction = is_transaction && !sequence.has_started() && !self.is_swapping();
+        if begins_transaction {
+            let is_admitted = self.admit(ops, replies);
+            if !is_admitted {
+                return Ending::Done;
+            }
         }
-        while let Some(n) = sequence.next(&mut self.store, ops, replies) {
-            let target = Target::at(sequence.locate(&self.store, ops), &ops[n].key, now);
-            let is_late = n > 0 && n % PREFETCH_BATCH == 0 && !self.is_swapping() && self.has_blocked_too_long();
-            if is_late || !self.execute_op(target, &ops[n], is_transaction, replies) {
+
+        let may_abort = is_transaction && ops.len() > 1;
+        while let Some(index) = sequence.next(&mut self.store, ops, replies) {
+            let op = &ops[index];
+            let target = Target::at(sequence.locate(&self.store, ops), &op.key, now);
+            let checks_clock = index > 0 && index % PREFETCH_BATCH == 0 && !self.is_swapping();
+            let is_late = checks_clock && self.has_blocked_too_long();
+            let has_run = if is_late { false } else { self.execute_op(target, op, is_transaction, replies) };
+            if !has_run {
                 sequence.repeat();
                 return Ending::NeedsThread;
             }
+
             if let Some(error) = self.store.scripts.stopped.take()
-                && is_transaction
-                && ops.len() > 1
+                && may_abort
                 && !injected_bug!(ExtraBug::PartialTransaction)
             {
                 return Ending::Aborted(String::from_utf8_lossy(&error.0).replace(['\r', '\n'], " "));
             }
-            if is_transaction && ops.len() > 1 && !is_script(&ops[n]) && lacks_memory(replies, n) {
+            if may_abort && !is_script(op) && lacks_memory(replies, index) {
                 return Ending::Aborted(OUT_OF_MEMORY.into());
             }
         }
+
         if is_transaction && self.store.execution.is_history_full {
             return Ending::Aborted(ENTRY_TOO_LARGE.into());
         }
@@ -252,34 +303,41 @@ impl StateMachine {
     }
 
     /// Returns false, and has no effect, if the operation must run on another thread. A swap may also pause.
-    fn execute_op(&mut self, to: Target<'_>, op: &Op, is_transaction: bool, replies: &mut ReplyBuf) -> bool {
+    fn execute_op(&mut self, target: Target<'_>, op: &Op, is_transaction: bool, replies: &mut ReplyBuf) -> bool {
         if !is_transaction && replies.remaining() > BATCH_REPLY_BYTES_MAX {
             replies.reply(ReplyRef::Error(REPLIES_TOO_LARGE.into()));
         } else if !is_transaction && self.blocked.must_queue(&self.store, op) {
             replies.push_null_array();
         } else if let Some(op) = database_op::decode(op) {
-            if let Some(pair) =
-                op.swapped().filter(|pair| self.is_swapping() || self.store.logs_swap_as_operation(*pair))
-            {
-                let is_done = self.continue_swap(pair, to.now);
+            if let Some(pair) = self.swap_logged_as_operation(&op) {
+                let is_done = self.continue_swap(pair, target.now);
                 if is_done {
                     replies.reply(ReplyRef::Ok);
                 }
                 return is_done;
-            } else if self.store.scripts.may_change_thread && self.store.is_slow_on_databases(&op) {
+            }
+            if self.store.scripts.may_change_thread && self.store.is_slow_on_databases(&op) {
                 return false;
             }
-            replies.push_value(&self.execute_on_databases(&op, to.now));
+            let reply = self.execute_on_databases(&op, target.now);
+            replies.push_value(&reply);
         } else if self.store.scripts.may_change_thread && self.store.is_slow(op) {
             return false;
         } else if is_transaction || self.admit(std::slice::from_ref(op), replies) {
             let op = self.sources.complete(op);
-            self.store.execute_with_history(to, &op, replies, &mut |key, _| self.blocked.note_write(key));
+            self.store.execute_with_history(target, &op, replies, &mut |key, _| self.blocked.note_write(key));
         }
-        !std::mem::take(&mut self.store.scripts.needs_thread)
+
+        let needs_thread = std::mem::take(&mut self.store.scripts.needs_thread);
+        !needs_thread
+    }
+
+    /// The two databases, if `op` is a swap for [`Self::continue_swap`].
+    fn swap_logged_as_operation(&self, op: &ClusterOp) -> Option<[u8; 2]> {
+        op.swapped().filter(|pair| self.is_swapping() || self.store.logs_swap_as_operation(*pair))
     }
 }
 
-fn lacks_memory(replies: &ReplyBuf, n: usize) -> bool {
-    replies.error(n).is_some_and(|error| error.kind == Kind::OutOfMemory)
+fn lacks_memory(replies: &ReplyBuf, index: usize) -> bool {
+    replies.error(index).is_some_and(|error| error.kind == Kind::OutOfMemory)
 }

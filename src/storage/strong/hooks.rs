@@ -18,6 +18,7 @@ use crate::storage::jobs::DuePolicy;
 const PAGE_JOBS_MAX: usize = 1_024;
 const PAGE_BYTES: usize = 1 << 20;
 
+/// Selects the oldest jobs of every route, without delay.
 struct Oldest;
 
 impl DuePolicy for Oldest {
@@ -37,7 +38,6 @@ impl DuePolicy for Oldest {
 impl StateMachine {
     pub(super) fn execute_hook_task(&mut self, task: &HookTask, now: UnixMs) -> ReplyBuf {
         let mut jobs = Vec::new();
-        let mut replies = ReplyBuf::new(Wire::Resp3);
         match task {
             HookTask::SetTable(table) => self.store_hooks(table, now),
             HookTask::ReadOutbox => jobs = self.outbox_page(),
@@ -47,6 +47,8 @@ impl StateMachine {
                 }
             }
         }
+
+        let mut replies = ReplyBuf::new(Wire::Resp3);
         replies.reply(ReplyRef::Bulk(&encode(&jobs)));
         replies
     }
@@ -54,26 +56,32 @@ impl StateMachine {
     /// Logs a newer hook table, so that every later leader has it.
     pub(super) fn store_hooks(&mut self, table: &HookTable, now: UnixMs) {
         if table.revision > self.store.hooks().revision {
-            self.store.data.undo.mark_incomplete();
+            self.store.data.forbid_undo();
             self.store.put_system(&hook::table_key(hook::PRIMARY), &encode(table), None, now);
         }
     }
 
     pub(crate) fn has_hook_jobs(&self) -> bool {
-        self.store.due_jobs(&Oldest, 0).1 < UnixMs::MAX
+        let (_, earliest_due) = self.store.due_jobs(&Oldest, 0);
+        earliest_due < UnixMs::MAX
     }
 
+    /// The keys and records of the oldest jobs.
     pub(super) fn outbox_page(&self) -> Vec<(Bytes, Bytes)> {
-        let mut jobs: Vec<_> =
-            self.store.due_jobs(&Oldest, UnixMs::MAX).0.into_iter().flat_map(|(_, jobs)| jobs).collect();
+        let (by_route, _) = self.store.due_jobs(&Oldest, UnixMs::MAX);
+        let mut jobs: Vec<_> = by_route.into_iter().flat_map(|(_, jobs)| jobs).collect();
         jobs.sort_unstable();
+
+        let mut page = Vec::new();
         let mut bytes = 0;
-        let records = jobs.into_iter().map_while(|job| {
-            let (table, key) = self.store.find(&job.key);
-            let record = self.store.data.tables[table].peek(key).filter(|_| bytes < PAGE_BYTES)?.value();
-            bytes += record.len();
-            Some((job.key, Bytes::copy_from_slice(record)))
-        });
-        records.collect()
+        for job in jobs {
+            if bytes >= PAGE_BYTES {
+                break;
+            }
+            let Some(record) = self.store.stored(&job.key) else { break };
+            bytes += record.value().len();
+            page.push((job.key, Bytes::copy_from_slice(record.value())));
+        }
+        page
     }
 }

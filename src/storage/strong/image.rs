@@ -72,10 +72,14 @@ impl ShardImage {
 
     /// Adds the reply to a read. Returns whether the image is complete, or `None` if the reply is malformed.
     pub fn add(&mut self, reply: &Json) -> Option<bool> {
-        let page: ShardPage = decode_payload(&base64::decode(reply["page"].as_str()?.as_bytes())?).ok()?;
+        let encoded = base64::decode(reply["page"].as_str()?.as_bytes())?;
+        let page: ShardPage = decode_payload(&encoded).ok()?;
+        drop(encoded);
+
         self.store.wall = WallOffset(reply["wall_offset_ms"].as_i64().unwrap_or(0));
         self.snapshot.extend_from_slice(&page.snapshot);
         self.changes.extend_from_slice(&page.changes);
+
         if page.is_aligned {
             let mut changes = std::mem::take(&mut self.snapshot);
             if let Some(passed) = &mut self.passed {
@@ -84,37 +88,47 @@ impl ShardImage {
             let changes = Bytes::from(changes);
             shared::within(&changes, || self.store.replay_committed(&changes))?;
         }
-        if page.is_last {
-            self.store.replay_committed(&std::mem::take(&mut self.changes))?;
+        if !page.is_last {
+            return Some(false);
         }
-        (!page.is_last || self.store.lost_keys() == 0).then_some(page.is_last)
+
+        self.store.replay_committed(&std::mem::take(&mut self.changes))?;
+        if self.store.lost_keys() > 0 {
+            return None;
+        }
+        Some(true)
     }
 
-    /// Takes the keys so far, once there are many, or any if the image `is_complete`. Only for the main shard: in a copy
-    /// from an older release, later pages may change the keys of earlier ones.
+    /// Takes the keys so far, once there are many, or any if the image `is_complete`. Only for the main shard: in a
+    /// copy from an older release, later pages may change the keys of earlier ones.
     #[doc(hidden)]
     pub fn take_part(&mut self, is_complete: bool, hash_seed: u64) -> Option<Self> {
         let has_entries = self.store.partitions().any(|partition| self.store.is_filled(partition));
         let is_due = is_complete || self.store.live_bytes() >= PART_BYTES;
-        let is_within = self.store.awaits_parts() || self.passed.as_ref().is_some_and(|it| it.is_within_collection);
-        (has_entries && is_due && !is_within).then(|| {
-            let mut part = Self::new(hash_seed);
-            std::mem::swap(&mut part.store, &mut self.store);
-            part
-        })
+        let is_within_collection =
+            self.store.awaits_parts() || self.passed.as_ref().is_some_and(|passed| passed.is_within_collection);
+        if !has_entries || !is_due || is_within_collection {
+            return None;
+        }
+
+        let mut part = Self::new(hash_seed);
+        std::mem::swap(&mut part.store, &mut self.store);
+        Some(part)
     }
 
     /// The selected users' keys, with their entries as a backup has them.
     #[doc(hidden)]
     pub fn values(&self, selects: &dyn Fn(&[u8]) -> bool) -> Vec<(Bytes, Result<Entry, &'static str>)> {
         let segments = self.store.data.tables.iter().flat_map(|table| table.segments());
-        let value = |stored: PackedRef<'_>| {
-            let mut entry = self.entry(stored.key())?;
-            let payload = self.payload(stored);
-            let prepared = payload.map(|payload| prepare_for_restore(&mut entry, payload));
-            Some((Bytes::copy_from_slice(stored.key()), prepared.map(|()| entry)))
-        };
-        segments.flat_map(|segment| segment.iter()).filter(|stored| selects(stored.key())).filter_map(value).collect()
+        let selected = segments.flat_map(|segment| segment.iter()).filter(|stored| selects(stored.key()));
+
+        let mut values = Vec::new();
+        for stored in selected {
+            let Some(entry) = self.entry(stored.key()) else { continue };
+            let prepared = self.payload(stored).map(|payload| prepared_for_restore(entry, payload));
+            values.push((Bytes::copy_from_slice(stored.key()), prepared));
+        }
+        values
     }
 
     /// The number of users' keys.
@@ -125,7 +139,9 @@ impl ShardImage {
     /// Converts a complete image. Chains precede their keys, which may expire as soon as they are restored.
     pub fn blocks(&self, has_history: bool) -> impl Iterator<Item = Result<ImageBlock, &'static str>> {
         let events = self.blocks_of(|key| Section::of(key) == Some(Section::Jobs), false);
-        events.chain(self.blocks_of(is_history, true)).chain(self.blocks_of(|key| !is_system(key), has_history))
+        let histories = self.blocks_of(is_history, true);
+        let keys = self.blocks_of(|key| !is_system(key), has_history);
+        events.chain(histories).chain(keys)
     }
 
     /// A key's entry, with wall times.
@@ -134,7 +150,9 @@ impl ShardImage {
         let wall = self.store.wall;
         if let Body::Live { value, deadline, .. } = &mut entry.body {
             *deadline = deadline.map(|at| wall.to_wall(at));
-            *value = job::shift_record(key, value, wall.0).map_or_else(|| value.clone(), Bytes::from);
+            if let Some(shifted) = job::shift_record(key, value, wall.0) {
+                *value = Bytes::from(shifted);
+            }
         }
         Some(entry)
     }
@@ -151,41 +169,66 @@ impl ShardImage {
 
     pub(super) fn encode<'a>(
         &'a self,
-        mut entries: Box<dyn Iterator<Item = PackedRef<'a>> + 'a>,
+        entries: Box<dyn Iterator<Item = PackedRef<'a>> + 'a>,
         is_verbatim: bool,
     ) -> impl Iterator<Item = Block> {
-        // The parts of a collection that is too large for one payload. Each is a block of its own.
-        let mut parts: Option<(PackedRef<'_>, Box<dyn Iterator<Item = Bytes>>)> = None;
-        let mut next_block = move || {
-            let mut block = Vec::new();
-            let mut count = 0;
-            while block.len() < BLOCK_BYTES && count < BLOCK_ENTRIES {
-                if let Some((stored, payloads)) = &mut parts {
-                    if count > 0 {
-                        break;
-                    } else if let Some(payload) = payloads.next() {
-                        let expires_at = stored.deadline().map(|at| self.store.wall.to_wall(at));
-                        encode_part(stored.key(), stored.version(), expires_at, &payload, &mut block);
-                        count = 1;
-                        break;
-                    }
-                    parts = None;
+        let mut encoder = BlockEncoder { image: self, entries, is_verbatim, split: None };
+        std::iter::from_fn(move || encoder.next_block().transpose())
+    }
+}
+
+/// Divides entries of an image into blocks.
+struct BlockEncoder<'a> {
+    image: &'a ShardImage,
+    entries: Box<dyn Iterator<Item = PackedRef<'a>> + 'a>,
+    is_verbatim: bool,
+    split: Option<SplitCollection<'a>>,
+}
+
+/// A collection that is too large for one payload, and its remaining parts.
+struct SplitCollection<'a> {
+    stored: PackedRef<'a>,
+    payloads: Box<dyn Iterator<Item = Bytes> + 'a>,
+}
+
+impl BlockEncoder<'_> {
+    fn next_block(&mut self) -> Result<Option<ImageBlock>, &'static str> {
+        let wall = self.image.store.wall;
+        let mut block = Vec::new();
+        let mut count = 0;
+
+        while block.len() < BLOCK_BYTES && count < BLOCK_ENTRIES {
+            if let Some(SplitCollection { stored, payloads }) = &mut self.split {
+                // Each part is a block of its own.
+                if count > 0 {
+                    break;
                 }
-                let Some(stored) = entries.next() else { break };
-                if let Some(collection) = stored.large_collection().filter(|it| it.memory() > dump::WHOLE_BYTES_MAX) {
-                    parts = Some((stored, Box::new(dump::pack_parts(collection.view(), self.store.wall))));
-                } else if let Some(mut entry) = self.entry(stored.key()) {
-                    if !is_verbatim {
-                        prepare_for_restore(&mut entry, self.payload(stored)?);
-                    }
-                    Change::Entry { key: stored.key(), entry: entry.as_ref() }.encode(&mut block);
-                    count += 1;
+                if let Some(payload) = payloads.next() {
+                    let expires_at = stored.deadline().map(|at| wall.to_wall(at));
+                    encode_part(stored.key(), stored.version(), expires_at, &payload, &mut block);
+                    count = 1;
+                    break;
                 }
+                self.split = None;
             }
-            let block = if is_verbatim { ImageBlock::Verbatim(block) } else { ImageBlock::Entries(block, count) };
-            Ok((count > 0).then_some(block))
-        };
-        std::iter::from_fn(move || next_block().transpose())
+
+            let Some(stored) = self.entries.next() else { break };
+            if let Some(collection) = stored.large_collection()
+                && collection.memory() > dump::WHOLE_BYTES_MAX
+            {
+                let payloads = Box::new(dump::pack_parts(collection.view(), wall));
+                self.split = Some(SplitCollection { stored, payloads });
+            } else if let Some(mut entry) = self.image.entry(stored.key()) {
+                if !self.is_verbatim {
+                    entry = prepared_for_restore(entry, self.image.payload(stored)?);
+                }
+                Change::Entry { key: stored.key(), entry: entry.as_ref() }.encode(&mut block);
+                count += 1;
+            }
+        }
+
+        let block = if self.is_verbatim { ImageBlock::Verbatim(block) } else { ImageBlock::Entries(block, count) };
+        Ok((count > 0).then_some(block))
     }
 }
 
@@ -204,11 +247,12 @@ fn encode_part(key: &[u8], version: Version, deadline: Option<UnixMs>, payload: 
 }
 
 /// A backup holds a collection as its Trellis payload, and a string without its CAS unique.
-fn prepare_for_restore(entry: &mut Entry, payload: Option<Bytes>) {
+fn prepared_for_restore(mut entry: Entry, payload: Option<Bytes>) -> Entry {
     if let Body::Live { value, marks, .. } = &mut entry.body {
         match payload {
             Some(payload) => *value = payload,
             None => marks.cas = None,
         }
     }
+    entry
 }

@@ -1,5 +1,5 @@
-//! Converts selected keys of an image to the blocks of a backup. This suits leaderless stores, which also have offloaded
-//! values, siblings and records.
+//! Converts selected keys of an image to the blocks of a backup. This suits leaderless stores, which also have
+//! offloaded values, siblings and records.
 
 use bytes::Bytes;
 
@@ -22,6 +22,7 @@ impl ShardImage {
             let is_flushed = !is_system(stored.key()) && stored.version() <= self.store.flush_version_for(stored.key());
             !(stored.expired(now) || stored.is_empty_set(now) || is_placeholder || is_flushed)
         };
+
         let entries = self.store.table(partition).segments().iter().flat_map(|segment| segment.iter_all());
         let live = entries.filter(|(stored, has_value)| *has_value && is_live(*stored));
         live.map(|(stored, _)| Bytes::copy_from_slice(stored.key())).collect()
@@ -31,6 +32,8 @@ impl ShardImage {
     pub(crate) fn blocks_of_keys<'a>(&'a self, keys: &'a [Bytes], now: UnixMs) -> impl Iterator<Item = Block> {
         let loaded = keys.iter().filter_map(|key| self.store.stored(key)).filter(|stored| !stored.is_cold());
         let (causal, others): (Vec<_>, Vec<_>) = loaded.partition(|stored| stored.last_sibling_expiry().is_some());
+
+        // Each sibling becomes an entry of its own.
         let mut block = Vec::new();
         let mut count = 0;
         for key in causal.into_iter().map(PackedRef::key) {
@@ -41,6 +44,7 @@ impl ShardImage {
                 count += 1;
             }
         }
+
         let siblings = (count > 0).then_some(Ok(ImageBlock::Entries(block, count)));
         self.encode(Box::new(others.into_iter()), false).chain(siblings)
     }

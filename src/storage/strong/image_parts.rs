@@ -37,27 +37,7 @@ impl PassedParts {
                     self.is_first = true;
                 }
                 (Change::Part { key, entry, checksum }, Some(lens)) => {
-                    let EntryRef { version, body: BodyRef::Live { value, deadline, marks } } = entry else {
-                        return None;
-                    };
-                    let Encoding::Collection(kind) = marks.encoding() else { return None };
-                    self.edits.extend_from_slice(value);
-                    if checksum.is_some() || self.edits.len() >= PART_BYTES {
-                        let is_first = std::mem::take(&mut self.is_first);
-                        let edits = &std::mem::take(&mut self.edits);
-                        let payload = Part { is_first, checksum, edits, wall }.pack(kind);
-                        let key = Bytes::copy_from_slice(key);
-                        let expires_at = deadline.map(|at| wall.to_wall(at));
-                        self.ready.push_back(CollectionPart {
-                            key,
-                            version,
-                            expires_at,
-                            payload,
-                            lens,
-                            is_last: checksum.is_some(),
-                        });
-                        self.outline = checksum.is_none().then_some(lens);
-                    }
+                    self.add_part(key, entry, checksum, lens, wall)?
                 }
                 _ => others.extend_from_slice(&before[..before.len() - page.len()]),
             }
@@ -65,7 +45,43 @@ impl PassedParts {
         Some(others)
     }
 
+    /// Collects a part's edits, and queues them once they fill a part of a backup. Only the last part has a checksum.
+    fn add_part(
+        &mut self,
+        key: &[u8],
+        entry: EntryRef<'_>,
+        checksum: Option<u64>,
+        lens: [usize; SECTIONS_MAX],
+        wall: WallOffset,
+    ) -> Option<()> {
+        let BodyRef::Live { value, deadline, marks } = entry.body else { return None };
+        let Encoding::Collection(kind) = marks.encoding() else { return None };
+
+        self.edits.extend_from_slice(value);
+        let is_last = checksum.is_some();
+        if !is_last && self.edits.len() < PART_BYTES {
+            return Some(());
+        }
+
+        let is_first = std::mem::take(&mut self.is_first);
+        let edits = std::mem::take(&mut self.edits);
+        self.ready.push_back(CollectionPart {
+            key: Bytes::copy_from_slice(key),
+            version: entry.version,
+            expires_at: deadline.map(|at| wall.to_wall(at)),
+            payload: Part { is_first, checksum, edits: &edits, wall }.pack(kind),
+            lens,
+            is_last,
+        });
+        if is_last {
+            self.outline = None;
+        }
+        Some(())
+    }
+
     pub(super) fn take(&mut self) -> Option<CollectionPart> {
-        self.ready.pop_front().inspect(|part| self.is_within_collection = !part.is_last)
+        let part = self.ready.pop_front()?;
+        self.is_within_collection = !part.is_last;
+        Some(part)
     }
 }

@@ -21,10 +21,11 @@ impl StateMachine {
     /// `database` is that of the group's rule unless it is given. Only a flush may cover all databases.
     pub(super) fn execute_on_all_keys(&mut self, database: Option<u8>, task: &KeysTask, now: UnixMs) -> ReplyBuf {
         let rule = self.store.policy.keyspaces().get(self.group.keyspace).cloned();
-        let only = database.or(rule.as_ref().filter(|rule| !rule.is_built_in()).map(|rule| rule.database));
-        let database = only.unwrap_or(0);
-        let mut reply = ReplyBuf::default();
-        reply.write(&match task {
+        let rule_database = rule.as_ref().filter(|rule| !rule.is_built_in()).map(|rule| rule.database);
+        let only_database = database.or(rule_database);
+        let database = only_database.unwrap_or(0);
+
+        let payload = match task {
             KeysTask::Count => encode_payload(&self.store.count_all(database).keys),
             KeysTask::List(pattern) => encode_payload(&self.store.all_keys(pattern, now)),
             KeysTask::Scan { partitions, from, count, pattern } => {
@@ -33,14 +34,19 @@ impl StateMachine {
             KeysTask::Random(draw) => encode_payload(&self.store.random_key_in(database, |_| true, *draw, now)),
             KeysTask::Query(_) => unreachable!("`search_index` answers this"),
             KeysTask::Flush => {
-                if rule.is_some_and(|rule| rule.history == 0 && rule.signers.is_empty() && !rule.is_immutable()) {
-                    self.store.flush_databases(&selected(only), now);
+                let may_flush =
+                    rule.is_some_and(|rule| rule.history == 0 && rule.signers.is_empty() && !rule.is_immutable());
+                if may_flush {
+                    self.store.flush_databases(&selected(only_database), now);
                     self.blocked.note_all_written();
                 }
                 // The reply is the number of keys that remain.
                 encode_payload(&self.store.count_all(database).keys)
             }
-        });
+        };
+
+        let mut reply = ReplyBuf::default();
+        reply.write(&payload);
         reply.close(ReplyKind::Value);
         reply
     }
@@ -50,10 +56,12 @@ impl StateMachine {
         let Ok(request) = decode_payload(request) else {
             return Some(GroupResponse::Failed("ERR invalid search request".into()));
         };
+
         let scripts = &self.store.scripts;
         let pause_at = scripts.deadline.filter(|_| scripts.may_change_thread).unwrap_or(UnixMs::MAX);
         // A group offloads no values.
         let Searched::Reply(reply) = self.store.search_index(&request, None, now, pause_at) else { return None };
+
         let mut replies = EncodedReplies::default();
         replies.bytes = encode_payload(&reply).into();
         Some(GroupResponse::Replies(replies))
@@ -66,7 +74,9 @@ impl StateMachine {
 
     /// Begins or continues a swap that is logged as an operation. Returns false if its time is up.
     pub(super) fn continue_swap(&mut self, pair: [u8; 2], now: UnixMs) -> bool {
+        // The journal must read its deferred values before their keys move.
         self.has_collected |= self.collect_changes();
+
         let first = self.swap_at.take().unwrap_or(Partition(0));
         for partition in Partition::all().skip(first.index()) {
             if partition > first && self.has_blocked_too_long() {
@@ -75,6 +85,7 @@ impl StateMachine {
             }
             self.store.swap_partition(pair, partition, now);
         }
+
         self.store.invalidate_all();
         self.blocked.note_all_written();
         true
@@ -85,13 +96,17 @@ impl StateMachine {
         if let Some(query) = KeyQuery::of_read(op) {
             let draw = self.store.execution.rng().random();
             return self.store.list(op, query, draw, now);
-        } else if let Some(pair) = op.swapped() {
+        }
+
+        if let Some(pair) = op.swapped() {
             if let Err(error) = self.store.swap_key_by_key(pair, now) {
                 return Value::error(error);
             }
         } else {
-            self.store.flush_databases(&selected(database_op::query(op).map(|query| query.database)), now);
+            let database = database_op::query(op).map(|query| query.database);
+            self.store.flush_databases(&selected(database), now);
         }
+
         self.store.invalidate_all();
         self.blocked.note_all_written();
         Value::OK

@@ -41,21 +41,19 @@ impl StateMachine {
     /// Checks that operations fit together. If they do not, answers each with an error.
     pub(super) fn admit(&mut self, ops: &[Op], replies: &mut ReplyBuf) -> bool {
         if self.store.is_disk_full && ops.iter().any(adds_data) {
-            for _ in ops {
-                replies.reply(ReplyRef::Error(DISK_FULL.into()));
-            }
+            refuse_all(ops, DISK_FULL, replies);
             return false;
         }
+
         // A script on its own can be undone, so one that frees memory still runs. History grows after that check.
         let is_undoable = matches!(ops, [op] if is_script(op) && !self.records_history(op));
         self.store.memory.shard_limit = self.memory_bytes_max;
         let evictable = self.store.memory_bytes().saturating_sub(self.unevictable_bytes());
         self.store.scripts.memory_bytes_max = self.memory_bytes_max.filter(|_| is_undoable).map(|max| max + evictable);
+
         let admitted = if self.memory_bytes_max.is_none() || is_undoable { Ok(()) } else { self.make_room_for(ops) };
         if let Err(error) = admitted {
-            for _ in ops {
-                replies.reply(ReplyRef::Error(error.into()));
-            }
+            refuse_all(ops, error, replies);
         }
         admitted.is_ok()
     }
@@ -76,6 +74,8 @@ impl StateMachine {
     /// Estimates the memory that an operation adds. Returns 0 for those that Redis allows at its memory limit.
     fn growth(&self, op: &Op) -> usize {
         use OpKind::*;
+
+        // A write beyond the end of a string fills the gap with zeros.
         let padding =
             |offset: usize| offset.min(self.store.value_bytes_max).saturating_sub(self.store.value_bytes(&op.key));
         let extra = match op.act {
@@ -88,5 +88,11 @@ impl StateMachine {
             _ => return 0,
         };
         (op.key.len() + op.value.len() + extra).max(1)
+    }
+}
+
+fn refuse_all(ops: &[Op], error: &'static str, replies: &mut ReplyBuf) {
+    for _ in ops {
+        replies.reply(ReplyRef::Error(error.into()));
     }
 }

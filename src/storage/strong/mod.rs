@@ -81,10 +81,12 @@ impl StateMachine {
         store.policy.has_string_deltas = true;
         store.data.hooks.unlogged_expiries = Some(Vec::new());
         store.recovery.is_raft_log = true;
+
         // An empty table's digest is built at no cost, and is then kept up to date.
         for table in 0..store.data.tables.len() {
             store.data.digests.of_users(&store.data.tables, table);
         }
+
         Self {
             store,
             group,
@@ -108,19 +110,23 @@ impl StateMachine {
 
     /// Removes expired keys and hash fields on the leader, and evicts above the limit. Returns when to call it again.
     pub(crate) fn expire(&mut self, now: UnixMs) -> Option<UnixMs> {
-        let next_key = (self.store.with_deadline() > 0).then(|| self.store.tick(now).next).flatten();
-        let next = next_key.into_iter().chain(self.purge_fields(now)).min();
+        let next_key = if self.store.with_deadline() > 0 { self.store.tick(now).next } else { None };
+        let next_field = self.purge_fields(now);
         self.evict_excess();
         self.collect_changes();
-        next
+
+        next_key.into_iter().chain(next_field).min()
     }
 
     /// A hash of the users' keys and their versions. It omits system keys, which the leader sweeps without a log entry.
     pub(crate) fn digest(&mut self) -> u64 {
         let data = &mut self.store.data;
-        let sums =
-            (0..data.tables.len()).map(|table| data.digests.of_users(&data.tables, table).root(Version::ZERO).sum);
-        sums.fold(0, u64::wrapping_add)
+        let mut sum = 0u64;
+        for table in 0..data.tables.len() {
+            let root = data.digests.of_users(&data.tables, table).root(Version::ZERO);
+            sum = sum.wrapping_add(root.sum);
+        }
+        sum
     }
 
     /// Returns true even if everything that was written has been deleted since.
@@ -145,8 +151,11 @@ impl StateMachine {
         let before = self.changes.len();
         self.store.complete_history();
         self.store.append_journal(&mut self.changes);
-        for (key, version) in self.store.data.hooks.unlogged_expiries.iter_mut().flat_map(|keys| keys.drain(..)) {
-            Change::Gone { key: &key, version, evicted: false }.encode(&mut self.changes);
+
+        if let Some(expiries) = &mut self.store.data.hooks.unlogged_expiries {
+            for (key, version) in expiries.drain(..) {
+                Change::Gone { key: &key, version, evicted: false }.encode(&mut self.changes);
+            }
         }
         self.changes.len() > before
     }
@@ -158,7 +167,10 @@ impl StateMachine {
     /// Takes the batch's log entry, if it has effects.
     pub(crate) fn take_effects(&mut self) -> Option<Vec<u8>> {
         self.has_entry = !self.calls.is_empty() || !self.changes.is_empty();
-        self.has_entry.then(|| Effects::encode(&self.calls, std::mem::take(&mut self.changes)))
+        if !self.has_entry {
+            return None;
+        }
+        Some(Effects::encode(&self.calls, std::mem::take(&mut self.changes)))
     }
 
     /// Returns true if a log entry may flush one database of many keys, which takes a scan.
@@ -182,6 +194,7 @@ impl StateMachine {
         if entry.is_empty() {
             return Some(0);
         }
+
         self.copies.clear();
         let Effects { calls, changes } = decode_payload(entry).ok()?;
         for call in calls {
@@ -195,23 +208,28 @@ impl StateMachine {
         let mut rest = &entry[start..];
         while *budget > 0 && !rest.is_empty() {
             let before = rest.len();
-            let is_swap = matches!(Change::take(&mut rest)?, Change::Entry { key, .. } if Self::may_swap(key));
+            let change = Change::take(&mut rest)?;
+            let is_swap = matches!(change, Change::Entry { key, .. } if Self::may_swap(key));
             *budget = if is_swap { 0 } else { budget.saturating_sub(before - rest.len()) };
         }
+
         let end = entry.len() - rest.len();
-        shared::within(entry, || self.store.replay_committed(&entry[start..end])).map(|()| end)
+        shared::within(entry, || self.store.replay_committed(&entry[start..end]))?;
+        Some(end)
     }
 
     /// Returns the first block of a snapshot. The store's pages follow it, and may include later changes, which
     /// replay then skips. See `storage/persistence/snapshot.rs`.
     pub(crate) fn begin_snapshot(&mut self) -> (Vec<u8>, SnapshotCursor) {
-        (encode_payload(&(self.store.next_stamp(0), &self.sessions)), self.store.begin_snapshot(0))
+        let first_block = encode_payload(&(self.store.next_stamp(0), &self.sessions));
+        let cursor = self.store.begin_snapshot(0);
+        (first_block, cursor)
     }
 
     /// Loads the first block of a snapshot.
     pub(crate) fn restore(&mut self, block: &[u8]) -> Option<()> {
-        let newest: Version;
-        (newest, self.sessions) = decode_payload(block).ok()?;
+        let (newest, sessions): (Version, Sessions) = decode_payload(block).ok()?;
+        self.sessions = sessions;
         self.store.hlc.observe(0, newest).ok()
     }
 }

@@ -27,31 +27,38 @@ impl StateMachine {
             response = self.continue_call(call, at);
         }
         self.store.reads.set_on_follower(false);
+
         debug_assert!(self.changes.is_empty(), "a read on a follower has changed its data");
         response
     }
 
     /// Returns true if the operations suit [`Self::read_committed`].
     pub(crate) fn may_read_committed(&self, ops: &[Op]) -> bool {
-        let keyspaces = self.store.policy.keyspaces();
         let is_simple = |op: &Op| {
             op.act == OpKind::Get
                 || is_plain_read(op) && !is_script(op) && database_op::decode(op).is_none() && !self.store.is_slow(op)
         };
-        ops.iter().all(is_simple)
-            && (keyspaces.has_only_main_shard() && keyspaces.main_shard() == Some(self.group)
-                || ops.iter().all(|op| self.holds(&op.key) && !self.records_history(op)))
+        if !ops.iter().all(is_simple) {
+            return false;
+        }
+
+        let keyspaces = self.store.policy.keyspaces();
+        let holds_all_keys = keyspaces.has_only_main_shard() && keyspaces.main_shard() == Some(self.group);
+        holds_all_keys || ops.iter().all(|op| self.holds(&op.key) && !self.records_history(op))
     }
 
     /// Answers reads on the leader. Returns `None` if they need a batch after all, because they take long or have found
     /// an expired key. Its removal must commit first, or a leader with a slower clock would bring the key back.
     pub(crate) fn read_committed(&mut self, ops: &[Op], wire: Wire, now: UnixMs) -> Option<ReplyBuf> {
         let counts = [Counter::Hits, Counter::Misses].map(|counter| (counter, self.store.counters.count(counter)));
+
         self.limit_time(true, now + BLOCKING_MS_MAX);
         self.store.reads.expired = ExpiredKeys::Keep;
         let replies = self.execute_reads(ops, wire, now);
         self.store.reads.expired = ExpiredKeys::Remove;
+
         if replies.is_none() {
+            // The batch will count and report these reads again.
             for (counter, count) in counts {
                 self.store.counters.set(counter, count);
             }
@@ -67,6 +74,7 @@ impl StateMachine {
             if replies.replies() > 0 && self.has_blocked_too_long() {
                 return None;
             }
+
             let locations = self.store.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer);
             self.store.prefetch_for(ops, locations);
             for (op, location) in ops.iter().zip(locations) {

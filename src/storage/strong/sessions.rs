@@ -19,12 +19,14 @@ const REPLY_FREED: &str = "TIMEOUT the reply to the first attempt is no longer a
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Sessions {
     by_router: BTreeMap<u64, Session>,
+    /// The number of recorded calls, which orders the sessions by their last use.
     calls: u64,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Session {
     finished_below: u64,
+    /// By sequence number. `None` once a sweep has freed the replies.
     replies: BTreeMap<u64, Option<EncodedReplies>>,
     last_call: u64,
     #[serde(skip)]
@@ -34,10 +36,14 @@ struct Session {
 impl Sessions {
     /// The response to a call that must not be executed.
     pub(super) fn recall(&self, id: RequestId) -> Option<GroupResponse> {
-        let session = self.by_router.get(&id.router).filter(|_| !injected_bug!(RepeatedCall))?;
+        let session = self.by_router.get(&id.router)?;
+        if injected_bug!(RepeatedCall) {
+            return None;
+        }
         if id.sequence < session.finished_below {
             return Some(GroupResponse::Unknown);
         }
+
         let replies = session.replies.get(&id.sequence)?.clone();
         Some(replies.map_or_else(|| GroupResponse::Failed(REPLY_FREED.into()), GroupResponse::Replies))
     }
@@ -47,11 +53,13 @@ impl Sessions {
         let session = self.by_router.entry(call.id.router).or_default();
         session.last_call = self.calls;
         session.sweeps = 0;
+
         session.finished_below = session.finished_below.max(call.finished_below);
         session.replies.insert(call.id.sequence, Some(call.replies));
         while let Some(oldest) = session.replies.first_entry().filter(|oldest| *oldest.key() < session.finished_below) {
             oldest.remove();
         }
+
         if self.by_router.len() > SESSIONS_MAX {
             let oldest = self.by_router.values().map(|session| session.last_call).min();
             self.by_router.retain(|_, session| Some(session.last_call) != oldest);
@@ -60,7 +68,9 @@ impl Sessions {
 
     /// Forgets the replies to a call that was undone.
     pub(super) fn forget(&mut self, id: RequestId) {
-        self.by_router.get_mut(&id.router).and_then(|session| session.replies.remove(&id.sequence));
+        if let Some(session) = self.by_router.get_mut(&id.router) {
+            session.replies.remove(&id.sequence);
+        }
     }
 
     pub(super) fn sweep(&mut self) {

@@ -183,8 +183,8 @@ impl Entries {
         self.lines.iter().enumerate().flat_map(|(n, line)| {
             // Callers usually read the entries, so prefetch them.
             if let Some(next) = self.lines.get(n + WALK_AHEAD) {
-                for item in &next.0 {
-                    item.prefetch();
+                for slot in &next.0 {
+                    slot.prefetch();
                 }
             }
             line.0.iter().filter(|slot| slot.is_full())
@@ -250,8 +250,8 @@ impl Entries {
         let mut lines = self.lines;
         (0..lines.len()).flat_map(move |n| {
             if let Some(next) = lines.get(n + WALK_AHEAD) {
-                for item in &next.0 {
-                    item.prefetch();
+                for slot in &next.0 {
+                    slot.prefetch();
                 }
             }
             std::mem::replace(&mut lines[n], Line::new()).0.into_iter().filter(Slot::is_full)
@@ -279,8 +279,8 @@ impl Entries {
         let mut taken = Vec::new();
         for at in 0..self.lines.len() {
             if let Some(next) = self.lines.get(at + WALK_AHEAD) {
-                for item in next.0.iter().filter(|slot| wanted(slot)) {
-                    item.prefetch();
+                for slot in next.0.iter().filter(|slot| wanted(slot)) {
+                    slot.prefetch();
                 }
             }
             for n in 0..LINE_SLOTS {
@@ -316,8 +316,8 @@ impl Entries {
             });
         }
         if let Some(next) = self.lines.get(line + WALK_AHEAD) {
-            for item in &next.0 {
-                item.prefetch();
+            for slot in &next.0 {
+                slot.prefetch();
             }
         }
         for slot in &mut self.lines[line].0 {

@@ -42,6 +42,15 @@ pub(in crate::storage) struct Usage {
 }
 
 impl Usage {
+    /// Asserts, in a debug build, that no part exceeds its total.
+    #[inline]
+    pub(crate) fn debug_check(&self) {
+        debug_assert!(self.with_deadline <= self.live, "more expiring keys than keys");
+        debug_assert!(self.protected <= self.live, "more protected keys than keys");
+        debug_assert!(self.protected_bytes <= self.live_bytes, "protected values outweigh all values");
+        debug_assert!(self.protected_tombstone_bytes <= self.tombstone_bytes, "protected tombstones outweigh all");
+    }
+
     pub(crate) fn unevictable_bytes(&self) -> usize {
         // Evicting a document also frees its part of the indexes.
         let indexed = match self.index_bytes {

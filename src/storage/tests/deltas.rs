@@ -125,7 +125,7 @@ fn replay_of_a_log_and_a_concurrent_snapshot_reproduces_the_store() {
                 load(&mut store, &cold, key.as_bytes());
                 call(&mut store, &random_command(&mut rng, key), now);
                 if rng.random_ratio(1, 20) {
-                    store.data.journal.defer(key.as_bytes(), store.version(key.as_bytes()));
+                    store.data.defer(key.as_bytes(), store.version(key.as_bytes()));
                 }
             }
             log.extend(store.take_journal());

@@ -16,7 +16,7 @@ use crate::types::collection::{Collection, CollectionRef};
 impl Store {
     /// Returns true if replicas or the log need the content of a change. Otherwise its entry has an empty value.
     pub(in crate::storage) fn records_changes(&self) -> bool {
-        self.policy.is_replicated() || self.data.journal.is_enabled()
+        self.policy.is_replicated() || self.data.is_journal_enabled()
     }
 
     /// Like [`Store::peek_owned`], but encodes a large collection, which takes time in proportion to its size.
@@ -116,7 +116,7 @@ impl Store {
             DeltaChange::Copy { .. } | DeltaChange::Swap(_) | DeltaChange::Outline(_) => return None,
         }
         if uses_format_7 {
-            self.data.formats.insert(Formats::V7);
+            self.data.note_format(Formats::V7);
         }
         if !is_valid {
             self.counters.inc(Counter::ChecksumMismatches);

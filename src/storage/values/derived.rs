@@ -48,11 +48,11 @@ impl Store {
         let delta = Delta { base: source.version(), change: DeltaChange::Copy { from: source.key() } }.encode();
         let record = delta_record(&delta, source.deadline());
         // Replay of a leaderless log may not have the source: each partition is replayed on its own.
-        let is_logged = self.recovery.is_raft_log && !self.data.journal.large.contains_key(source.key());
+        let is_logged = self.recovery.is_raft_log && !self.data.deferred().contains_key(source.key());
         let write = Write::new(Cause::Command, table, key).logged_as(is_logged.then_some(&record));
         self.insert_versioned(write, copied_body(source, source.deadline()), version);
         if is_logged {
-            self.note_logged_copy(key.bytes);
+            self.data.note_logged_copy(key.bytes);
         }
         mutated(key.bytes, EntryRef { version, body: record });
     }
@@ -67,17 +67,10 @@ impl Store {
     ) -> Option<()> {
         let BodyRef::Live { deadline, .. } = entry.body else { return None };
         if self.recovery.is_raft_log {
-            self.note_logged_copy(write.key.bytes);
+            self.data.note_logged_copy(write.key.bytes);
         }
         let source = self.copy_version(from, base)?;
         self.insert_versioned(write, copied_body(source.0.get(), deadline), entry.version);
         Some(())
-    }
-
-    fn note_logged_copy(&mut self, key: &[u8]) {
-        self.data.formats.insert(Formats::V7);
-        if let Some(operations) = &mut self.data.journal.operations {
-            operations.copied_to.push(key.into());
-        }
     }
 }

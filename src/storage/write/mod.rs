@@ -1,22 +1,31 @@
 //! The write path: the only code that changes a stored value.
 //!
 //! Every change has a [`Cause`]. [`Data::before`] shows the old entry to the undo log and the indexes, and
-//! [`Data::after`] updates the digest, the indexes, the journal, `WATCH` and client-side caches. `remove.rs` does both for
-//! entries that are removed. The callers choose versions, and enforce the memory limit (`memory/limit.rs`).
+//! [`Data::after`] updates the digest, the indexes, the journal, `WATCH` and client-side caches. `remove.rs` does both
+//! for entries that are removed. The callers choose versions, and enforce the memory limit (`memory/limit.rs`).
+//!
+//! The journal, the undo log and the formats in use are private. The rest of the store uses them through `log.rs`,
+//! `roll_back.rs` and `batch.rs`.
 
+mod batch;
+mod journal;
+mod log;
 mod remove;
 mod roll_back;
 mod tables;
-pub(super) mod undo;
+mod undo;
 
 use std::borrow::Cow;
 
+pub(super) use self::batch::BatchUndo;
+use self::journal::{Journal, Mode};
+pub(super) use self::journal::{Operations, gc_state};
 pub(super) use self::roll_back::Savepoint;
 use self::tables::Tables;
 use self::undo::{Origin, Patch, UndoLog};
 use super::observers::{
-    Cause, Digests, EventQueue, ExpiringSets, Hooks, Index, Invalidated, JobIndexes, Journal, SearchIndexes, Trackers,
-    Watched,
+    Cause, ColdBases, Digests, EventQueue, ExpiringSets, Hooks, Index, Invalidated, JobIndexes, SearchIndexes,
+    Trackers, Watched,
 };
 use super::table::{
     AccessClock, At, Content, ContentBody, Header, Key, KeyHash, Put, Table, Usage, Value, body_of, decode_large,
@@ -62,7 +71,9 @@ impl<'a> Write<'a> {
         'a: 'b,
     {
         let Self { cause, table, key, is_system, mutated, .. } = self;
-        Write { cause, table, key, is_system, record, mutated: mutated.map(|mutated| -> Mutated<'b> { mutated }) }
+        // The compiler does not shorten the callback's lifetime inside an `Option`.
+        let mutated = mutated.map(|mutated| -> Mutated<'b> { mutated });
+        Write { cause, table, key, is_system, record, mutated }
     }
 }
 
@@ -78,13 +89,21 @@ pub(super) struct Edited<'a> {
     pub(super) delta: Cow<'a, [u8]>,
 }
 
+/// The versions of a key's entry in its table around a change. `None` means neither a value nor a tombstone.
+#[derive(Clone, Copy)]
+struct Versions {
+    old: Option<Version>,
+    new: Option<Version>,
+}
+
 /// A store's tables, and everything that must learn of their changes.
 #[derive(Default)]
 pub(super) struct Data {
     pub(super) tables: Tables,
     pub(super) uses: AccessClock,
-    pub(super) undo: UndoLog,
-    pub(super) journal: Journal,
+    undo: UndoLog,
+    journal: Journal,
+    pub(super) cold_bases: ColdBases,
     pub(super) digests: Digests,
     /// The index of system keys.
     pub(super) jobs: JobIndexes,
@@ -100,7 +119,7 @@ pub(super) struct Data {
     pub(super) events: EventQueue,
     pub(super) hooks: Hooks,
     /// The formats of all entries and log records so far, even without persistence.
-    pub(super) formats: Formats,
+    formats: Formats,
 }
 
 impl Data {
@@ -112,6 +131,12 @@ impl Data {
             jobs: JobIndexes::new(tables),
             ..Self::default()
         }
+    }
+
+    /// Returns false while writes may still be undone, and while the log is replayed.
+    #[inline]
+    pub(super) fn may_evict_after_write(&self) -> bool {
+        !self.undo.is_recording() && self.journal.mode != Mode::Replaying
     }
 
     /// Stores a value. `stamp` derives its version from the previous one.
@@ -143,9 +168,10 @@ impl Data {
     pub(super) fn patch(&mut self, write: Write<'_>, patch: &[Splice<'_>], header: Header) -> bool {
         let Header { version, deadline, marks } = header;
         self.before(&write, Some(patch));
+
         let old = self.tables.list[write.table].take_string(write.key, &mut self.tables.usage);
-        let body =
-            ContentBody::Live { value: Value::Owned(&patch::apply(old.unwrap_or_default(), patch)), deadline, marks };
+        let patched = patch::apply(old.unwrap_or_default(), patch);
+        let body = ContentBody::Live { value: Value::Owned(&patched), deadline, marks };
         let put = self.put_in_table(&write, version, &body);
         self.after_put(write, put, body);
         put.stamp_changed
@@ -153,9 +179,10 @@ impl Data {
 
     /// Gives a value a new version or expiry time.
     pub(super) fn restamp(&mut self, write: Write<'_>, version: Version, deadline: Option<UnixMs>) {
+        // With an empty patch, the undo log saves only the header of a large string.
         self.before(&write, Some(&[]));
         let old = self.tables.list[write.table].restamp(write.key, version, deadline, &mut self.tables.usage);
-        self.after(write, (old, old.and(Some(version))), version, None);
+        self.after(write, Versions { old, new: old.and(Some(version)) }, version, None);
     }
 
     /// Edits the large collection at a location. If `edit` empties it, it must return `None`, and a delete must follow.
@@ -169,29 +196,36 @@ impl Data {
         let Some(old) = self.tables[write.table].at(at) else { return };
         let old_version = old.version();
         let old_deadline = old.deadline();
-        let saved = self.undo.position();
+        let undo_position = self.undo.position();
+        self.before(&write, None);
+
         let mut edited = None;
         let mut repacked = None;
         let mut is_empty = false;
-        self.before(&write, None);
         self.tables.list[write.table].edit_collection(at, &mut self.tables.usage, |collection| {
             edited = edit(collection);
             repacked = collection.repacked();
             is_empty = edited.is_none() && collection.view().is_empty();
             edited.as_ref().map(|edited| edited.version)
         });
-        let (version, deadline) = edited.as_ref().map_or((old_version, old_deadline), |it| (it.version, it.deadline));
+
+        let (version, deadline) =
+            edited.as_ref().map_or((old_version, old_deadline), |edited| (edited.version, edited.deadline));
         if let Some(packed) = repacked {
             self.put_in_table(&write, version, &body_of(&packed, deadline));
         } else if deadline != old_deadline {
             self.tables.list[write.table].restamp(write.key, version, deadline, &mut self.tables.usage);
         }
+
         if let Some(Edited { delta, .. }) = edited {
-            let versions = (Some(old_version), Some(version));
-            return self.after(write, versions, version, Some(delta_record(&delta, deadline)));
+            let versions = Versions { old: Some(old_version), new: Some(version) };
+            self.after(write, versions, version, Some(delta_record(&delta, deadline)));
+            return;
         }
+
+        // An emptied collection keeps its undo record, because the delete that follows saves only what is left of it.
         if !is_empty {
-            self.undo.split_off(saved);
+            self.undo.split_off(undo_position);
         }
         self.index_new(&write);
     }
@@ -199,13 +233,15 @@ impl Data {
     /// Deletes a key, with or without a tombstone of this version.
     pub(super) fn delete(&mut self, write: Write<'_>, version: Version, keeps_tombstone: bool) {
         self.before(&write, None);
+
         let table = &mut self.tables.list[write.table];
         let usage = &mut self.tables.usage;
         let versions = if keeps_tombstone {
-            (table.insert_tombstone(write.key, version, usage), Some(version))
+            Versions { old: table.insert_tombstone(write.key, version, usage), new: Some(version) }
         } else {
-            (table.remove_key(write.key, usage).map(|old| old.get().version()), None)
+            Versions { old: table.remove_key(write.key, usage).map(|old| old.get().version()), new: None }
         };
+
         self.after(write, versions, version, Some(BodyRef::Tombstone));
     }
 
@@ -221,14 +257,16 @@ impl Data {
         }
     }
 
+    /// Saves the old entry in the undo log, and takes it out of the indexes.
     #[inline(never)]
     fn show_old(&mut self, cause: Cause, table: usize, key: Key<'_>, patch: Patch<'_>) {
         let old = self.tables[table].packed(key);
         let watched = (cause == Cause::Command).then(|| self.watched.newest(key.hash, Version::ZERO));
         self.undo.save(Origin { cause, table, watched }, key.bytes, old, patch);
+
         if self.is_indexed(is_system(key.bytes), key.bytes) {
-            self.update_index(table, is_system(key.bytes), &mut |index, table_itself| {
-                if let Some(old) = table_itself.peek(key) {
+            self.update_index(table, is_system(key.bytes), &mut |index, entries| {
+                if let Some(old) = entries.peek(key) {
                     index.remove(cause, table, old);
                 }
             });
@@ -246,8 +284,9 @@ impl Data {
             self.formats.insert(Formats::of(marks.encoding()));
             self.expiring_sets.track(write.key.bytes, body);
         }
+
         let entry = Content { version: put.version, body }.entry();
-        self.after(write, (put.old, Some(put.version)), put.version, Some(entry.body));
+        self.after(write, Versions { old: put.old, new: Some(put.version) }, put.version, Some(entry.body));
     }
 
     /// Call this after an entry has changed, with its old and new version in the table. The change is logged with
@@ -256,11 +295,14 @@ impl Data {
     fn after(
         &mut self,
         write: Write<'_>,
-        (old, new): (Option<Version>, Option<Version>),
+        Versions { old, new }: Versions,
         version: Version,
         body: Option<BodyRef<'_>>,
     ) {
         let Write { cause, table, key, record, .. } = write;
+        debug_assert!(new.is_none() || self.tables[table].version(key) == new, "the table lacks the reported version");
+        self.tables.usage.debug_check();
+
         self.digests.change(table, key.bytes, old, new);
         self.index_new(&write);
         if let Some(BodyRef::Live { marks, .. }) = record {
@@ -269,15 +311,16 @@ impl Data {
         if cause == Cause::Command {
             self.watched.written(key.hash, version);
         }
-        if cause.is_logged() {
-            self.note_change(key.bytes);
-            let Some(body) = record.copied().or(body).or_else(|| Some(self.tables[table].entry(key)?.body)) else {
-                return;
-            };
-            self.journal.entry(key.bytes, EntryRef { version, body });
-            if let Some(mutated) = write.mutated {
-                mutated(key.bytes, EntryRef { version, body });
-            }
+        if !cause.is_logged() {
+            return;
+        }
+
+        self.note_change(key.bytes);
+        let stored_body = || Some(self.tables[table].entry(key)?.body);
+        let Some(body) = record.copied().or(body).or_else(stored_body) else { return };
+        self.journal.entry(key.bytes, EntryRef { version, body }, &mut self.cold_bases);
+        if let Some(mutated) = write.mutated {
+            mutated(key.bytes, EntryRef { version, body });
         }
     }
 
@@ -290,8 +333,8 @@ impl Data {
     #[inline]
     fn index_new(&mut self, &Write { cause, table, key, is_system, .. }: &Write<'_>) {
         if self.is_indexed(is_system, key.bytes) {
-            self.update_index(table, is_system, &mut move |index, table_itself| {
-                if let Some(new) = table_itself.peek(key) {
+            self.update_index(table, is_system, &mut move |index, entries| {
+                if let Some(new) = entries.peek(key) {
                     index.insert(cause, table, new);
                 }
             });

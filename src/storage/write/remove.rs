@@ -34,7 +34,8 @@ impl Data {
     pub(crate) fn sweep(
         &mut self,
         cause: Cause,
-        (table, segment): (usize, usize),
+        table: usize,
+        segment: usize,
         now: UnixMs,
         limit: usize,
         is_replicated: bool,
@@ -79,6 +80,7 @@ impl Data {
                 memory.free_later(segment);
             }
         }
+
         self.tables.protect(table, &memory.protection);
         self.cleared(table, Keys::Users);
     }
@@ -90,6 +92,7 @@ impl Data {
             memory.free_later(segment);
         }
         self.cleared(table, Keys::System);
+
         self.clear(table, memory);
         self.note_flush(partition, Change::Given { partition: partition.0 });
     }
@@ -108,18 +111,25 @@ impl Data {
 
     /// Tells the observers of entries that have left their table.
     fn removed(&mut self, cause: Cause, table: usize, entries: &[Packed], is_replicated: bool) {
+        self.tables.usage.debug_check();
+
         for old in entries.iter().map(Packed::get) {
             let key = old.key();
             let version = old.version();
+            debug_assert!(self.tables[table].version(self.tables[table].key(key)).is_none(), "a key had two entries");
+
             self.undo.save(Origin { cause, table, watched: None }, key, Some(old), None);
             if self.is_indexed(is_system(key), key) && !old.is_tombstone() {
                 self.update_index(table, is_system(key), &mut |index, _| index.remove(cause, table, old));
             }
+
+            // The tombstone has the version of the value, so it leaves the digest unchanged.
             if is_replicated && version > self.tables[table].gc.up_to {
                 self.tables.list[table].leave_tombstone(old, &mut self.tables.usage);
             } else {
                 self.digests.change(table, key, Some(version), None);
             }
+
             if cause == Cause::Expiry {
                 self.events.record(Classes::EXPIRED, "expired", key);
                 self.invalidated.key(key);
@@ -127,6 +137,7 @@ impl Data {
             } else if cause == Cause::Eviction {
                 self.tables.gc_mut(table).note_evicted(version);
             }
+
             if cause.is_logged() {
                 self.note_change(key);
                 self.journal.record(Change::Gone { key, version, evicted: cause == Cause::Eviction });

@@ -34,12 +34,14 @@ impl Tables {
     /// See `Segment::touch`.
     #[inline]
     pub(crate) fn touch(&mut self, table: usize, at: At, used: Access) -> bool {
-        self.list[table].segment_mut(at.0).is_some_and(|segment| segment.touch(at.1, used))
+        let (segment, slot) = at;
+        self.list[table].segment_mut(segment).is_some_and(|segment| segment.touch(slot, used))
     }
 
     /// See `Segment::mark_hit`.
     pub(crate) fn mark_hit(&mut self, table: usize, at: At) -> bool {
-        self.list[table].segment_mut(at.0).is_some_and(|segment| segment.mark_hit(at.1))
+        let (segment, slot) = at;
+        self.list[table].segment_mut(segment).is_some_and(|segment| segment.mark_hit(slot))
     }
 
     /// See [`Table::protect`].
@@ -47,7 +49,7 @@ impl Tables {
         self.list[table].protect(protection, &mut self.usage);
     }
 
-    pub(crate) fn bound_age(&mut self, (table, segment): (usize, usize), now: Stamp, ticks_max: u16) {
+    pub(crate) fn bound_age(&mut self, table: usize, segment: usize, now: Stamp, ticks_max: u16) {
         if let Some(segment) = self.list[table].segment_mut(segment) {
             segment.bound_age(now, ticks_max);
         }
@@ -60,7 +62,13 @@ impl Tables {
     }
 
     /// Offers a line for relocation. Returns whether the segment has that line, or `None` if there is no such segment.
-    pub(crate) fn defragment(&mut self, [table, segment, line]: [usize; 3], pages: &mut PageUsage) -> Option<bool> {
+    pub(crate) fn defragment(
+        &mut self,
+        table: usize,
+        segment: usize,
+        line: usize,
+        pages: &mut PageUsage,
+    ) -> Option<bool> {
         Some(self.list[table].segment_mut(segment)?.defragment(line, pages))
     }
 
@@ -73,9 +81,12 @@ impl Tables {
         pages: &mut PageUsage,
     ) -> Option<PairPosition> {
         let table = &mut self.list[table];
-        let mut next = None;
+        // The key may have changed since it was queued.
         table.peek(key)?.large_collection()?;
-        table.edit_collection(table.locate(key)?, &mut self.usage, |collection| {
+        let at = table.locate(key)?;
+
+        let mut next = None;
+        table.edit_collection(at, &mut self.usage, |collection| {
             next = pages.visit_collection(collection, from);
             None
         });

@@ -25,12 +25,34 @@ pub(super) struct Origin {
     pub(super) watched: Option<Version>,
 }
 
+/// A key's state before a change.
 pub(super) enum Saved {
     /// A value or tombstone.
     Entry(Packed),
     Absent(Box<[u8]>),
-    /// The key, inverse patch and header of a large string. Sharing its buffer would make the patch copy all of it.
-    Patched(Box<(Bytes, Vec<u8>, Header)>),
+    Patched(Box<PatchedString>),
+}
+
+impl Saved {
+    pub(super) fn key(&self) -> &[u8] {
+        match self {
+            Self::Entry(old) => old.get().key(),
+            Self::Absent(key) => key,
+            Self::Patched(old) => &old.key,
+        }
+    }
+}
+
+/// What restores a large string. Sharing its buffer would make the patch copy all of it.
+pub(super) struct PatchedString {
+    key: Bytes,
+    pub(super) inverse: Vec<u8>,
+    pub(super) header: Header,
+}
+
+pub(super) struct Record {
+    pub(super) origin: Origin,
+    pub(super) saved: Saved,
 }
 
 #[derive(Clone, Copy)]
@@ -40,63 +62,60 @@ pub(super) struct Position {
 }
 
 #[derive(Default)]
-pub(in crate::storage) struct UndoLog {
+pub(super) struct UndoLog {
     /// Oldest first.
-    pub(super) records: Vec<(Origin, Saved)>,
+    pub(super) records: Vec<Record>,
     /// The first version of the innermost batch or savepoint. `None` if nothing is recorded.
     pub(super) since: Option<Version>,
     /// The keys that were saved as a patch.
     patched: BTreeSet<Bytes>,
     /// The memory of the records, counting shared strings too.
-    pub(crate) bytes: usize,
+    pub(super) bytes: usize,
     /// Set after a change that was not saved: a flush, or a new hook table.
     pub(super) is_incomplete: bool,
     /// Backups need the whole of each entry below this version.
-    pub(crate) copied_below: Version,
+    pub(super) copied_below: Version,
     /// Such an entry was removed without being saved.
-    pub(crate) interrupts_copies: bool,
-    /// The number of records at the last call of [`Self::newly_saved`].
+    pub(super) interrupts_copies: bool,
+    /// The number of records at the last call of [`Self::mark_seen`].
     seen: usize,
 }
 
 impl UndoLog {
     /// Starts the log of a Raft batch whose writes have the version `since` or a higher one.
-    pub(crate) fn for_batch(since: Version, copied_below: Version) -> Self {
+    pub(super) fn for_batch(since: Version, copied_below: Version) -> Self {
         Self { since: Some(since), copied_below, ..Self::default() }
     }
 
     #[inline]
-    pub(crate) fn is_recording(&self) -> bool {
+    pub(super) fn is_recording(&self) -> bool {
         self.since.is_some()
     }
 
     /// Call this for a change that cannot be undone.
-    pub(crate) fn mark_incomplete(&mut self) {
+    pub(super) fn mark_incomplete(&mut self) {
         self.is_incomplete = true;
     }
 
-    /// Stops saving entries until [`Self::resume`], for a change that is too large to undo or to keep from backups.
-    pub(crate) fn suspend(&mut self) -> Option<Version> {
-        self.is_incomplete = true;
-        self.interrupts_copies = true;
-        self.since.take()
+    /// The whole entries that were saved since [`Self::mark_seen`].
+    pub(super) fn unseen_entries(&self) -> impl Iterator<Item = PackedRef<'_>> {
+        self.records[self.seen..].iter().filter_map(|record| match &record.saved {
+            Saved::Entry(packed) => Some(packed.get()),
+            Saved::Absent(_) | Saved::Patched(_) => None,
+        })
     }
 
-    pub(crate) fn resume(&mut self, since: Option<Version>) {
-        self.since = since;
+    pub(super) fn mark_seen(&mut self) {
+        self.seen = self.records.len();
     }
 
-    /// The whole entries that were saved since the last call.
-    pub(crate) fn newly_saved(&mut self) -> impl Iterator<Item = PackedRef<'_>> {
-        let new = self.records[std::mem::replace(&mut self.seen, self.records.len())..].iter();
-        new.filter_map(|(_, saved)| if let Saved::Entry(packed) = saved { Some(packed.get()) } else { None })
-    }
-
-    /// Saves entries for [`Self::newly_saved`] before they are flushed.
-    pub(crate) fn save_flushed(&mut self, entries: Vec<Packed>) {
+    /// Saves entries for [`Self::unseen_entries`] before they are flushed.
+    pub(super) fn save_flushed(&mut self, entries: Vec<Packed>) {
         for entry in entries {
             self.mark_incomplete();
-            self.records.push((Origin { cause: Cause::Flush, table: 0, watched: None }, Saved::Entry(entry)));
+            // The table does not matter, because an incomplete batch is never restored.
+            let origin = Origin { cause: Cause::Flush, table: 0, watched: None };
+            self.records.push(Record { origin, saved: Saved::Entry(entry) });
         }
     }
 
@@ -105,7 +124,8 @@ impl UndoLog {
     }
 
     /// Removes and returns the records after `position`.
-    pub(super) fn split_off(&mut self, position: Position) -> Vec<(Origin, Saved)> {
+    pub(super) fn split_off(&mut self, position: Position) -> Vec<Record> {
+        debug_assert!(position.bytes <= self.bytes, "the undo log was cut before this position");
         self.bytes = position.bytes;
         self.records.split_off(position.records)
     }
@@ -114,22 +134,24 @@ impl UndoLog {
     pub(super) fn reset(&mut self) {
         self.records.clear();
         self.records.shrink_to(SPARE_RECORDS_MAX);
-        (self.bytes, self.patched) = Default::default();
+        self.bytes = 0;
+        self.patched = BTreeSet::new();
     }
 
     /// Saves the entry of `key` before it changes.
     #[inline]
     pub(super) fn save(&mut self, origin: Origin, key: &[u8], old: Option<PackedRef<'_>>, patch: Patch<'_>) {
-        match (self.since, origin.cause) {
-            (None, _) | (_, Cause::Undo) => {}
-            (_, Cause::Flush) => self.mark_incomplete(),
-            (Some(since), _) if old.is_some_and(|old| self.has_whole_record(old, since)) => {}
-            (Some(_), _) => self.push(origin, key, old, patch),
+        let Some(since) = self.since else { return };
+        match origin.cause {
+            Cause::Undo => {}
+            Cause::Flush => self.mark_incomplete(),
+            _ if old.is_some_and(|old| self.has_whole_record(old, since)) => {}
+            _ => self.push(origin, key, old, patch),
         }
     }
 
-    /// Returns true if an earlier record restores the key, whatever becomes of `entry`. An inverse patch applies only to
-    /// the string that the patch left, so every later change of that key must be undone first.
+    /// Returns true if an earlier record restores the key, whatever becomes of `entry`. An inverse patch applies only
+    /// to the string that the patch left, so every later change of that key must be undone first.
     fn has_whole_record(&self, entry: PackedRef<'_>, since: Version) -> bool {
         is_written_since(entry.version(), since.max(self.copied_below))
             && (entry.collection_type().is_some() || !self.patched.contains(entry.key()))
@@ -146,12 +168,13 @@ impl UndoLog {
                 let key = Bytes::copy_from_slice(key);
                 let bytes = inverse.len();
                 self.patched.insert(key.clone());
-                (Saved::Patched(Box::new((key, inverse, Header::of(old)))), bytes)
+                (Saved::Patched(Box::new(PatchedString { key, inverse, header: Header::of(old) })), bytes)
             }
             Some(old) => (Saved::Entry(old.to_packed()), old.value().len()),
         };
-        self.bytes += key.len() + bytes + size_of::<(Origin, Saved)>();
-        self.records.push((origin, saved));
+
+        self.bytes += key.len() + bytes + size_of::<Record>();
+        self.records.push(Record { origin, saved });
     }
 }
 

@@ -131,7 +131,7 @@ impl<'a> ScriptHost<'a> {
         let clock = if store.scripts.needs_quorum { store.scripts.clock.as_ref() } else { None };
         Self {
             started_ms: clock.map(|clock| clock() / 1_000),
-            initial_bytes: store.memory_bytes() + store.data.undo.bytes,
+            initial_bytes: store.memory_bytes() + store.data.undo_bytes(),
             store,
             writes: SmallVec::new(),
             messages: Vec::new(),
@@ -357,7 +357,7 @@ impl<'a> ScriptHost<'a> {
 
     fn check_memory(&self, reply_bytes: usize) -> Result<(), ErrorText> {
         let held =
-            (self.store.memory_bytes() + self.store.data.undo.bytes).saturating_sub(self.initial_bytes) + reply_bytes;
+            (self.store.memory_bytes() + self.store.data.undo_bytes()).saturating_sub(self.initial_bytes) + reply_bytes;
         if held <= HELD_BYTES_MAX && self.effect_bytes <= ATOMIC_BATCH_BYTES_MAX {
             Ok(())
         } else {

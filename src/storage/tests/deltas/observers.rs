@@ -187,7 +187,7 @@ fn a_script_changes_a_large_string_in_place() {
         let mut replies = Replies::default();
         store.execute(&script(source), T0, &mut replies, &mut |_, _| {});
         assert_eq!(run(&mut store, &parse("BITCOUNT bits", T0), T0).0, "1000", "{:?}", replies.0);
-        assert!(address(&store) == before && store.data.undo.bytes < 200_000);
+        assert!(address(&store) == before && store.data.undo_bytes() < 200_000);
         store.data.roll_back(savepoint);
         assert_eq!(run(&mut store, &parse("BITCOUNT bits", T0), T0).0, "0");
         assert_eq!(address(&store), before);
@@ -203,7 +203,7 @@ fn a_small_string_is_saved_once_beside_a_patched_one() {
     for key in ["large", "small"].repeat(10) {
         call(&mut store, &format!("APPEND {key} x"), T0);
     }
-    assert!(store.data.undo.bytes < 20_000);
+    assert!(store.data.undo_bytes() < 20_000);
     store.data.roll_back(savepoint);
     assert_eq!([store.value_bytes(b"large"), store.value_bytes(b"small")], [LARGE_VALUE_BYTES, 10_000]);
 }
