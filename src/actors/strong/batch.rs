@@ -35,6 +35,7 @@ impl Output {
         if last.is_some_and(|call| machine.has_aborted(call)) {
             return None;
         }
+
         let events = machine.take_events(now);
         Some(Self { events, effects: machine.take_effects() })
     }
@@ -42,15 +43,15 @@ impl Output {
 
 impl Calls {
     pub(super) fn enqueue(&mut self, request: Arc<GroupRequest>, respond: Respond) {
-        self.queue.push_back(Queued(request, respond));
+        self.queue.push_back(Queued { request, respond });
     }
 
     pub(super) fn drop_abandoned(&mut self) {
-        self.queue.retain(|Queued(_, respond)| !respond.is_closed());
+        self.queue.retain(|queued| !queued.respond.is_closed());
     }
 
     fn last_executed(&self) -> Option<&Call> {
-        self.executing.last().and_then(|(Queued(request, _), _)| as_call(request))
+        self.executing.last().and_then(|(queued, _)| as_call(&queued.request))
     }
 }
 
@@ -68,30 +69,28 @@ impl Group {
     }
 
     pub(super) fn execute_batch(&mut self) -> Result<(), Exit> {
+        debug_assert!(self.calls.executing.is_empty(), "the previous batch is still open");
+
         let clock = self.groups.clock;
         let term = self.replica.term();
-        let mut reply_bytes = 0;
         let now = clock.unix_ms();
-        self.refresh_keyspaces();
-        self.machine.store.wall = clock.wall_offset();
-        self.machine.store.policy.allowed_formats = self.groups.view.load().allowed_formats();
-        self.machine.reset_simulated_time();
-        self.machine.begin_batch();
-        self.machine.begin_events(&self.listeners.load(), now);
-        if self.expire_at == 0 {
-            let next = self.machine.expire(now).unwrap_or(UnixMs::MAX);
-            // A backlog of expired keys continues with the next batch.
-            self.expire_at = if next <= now + 1 && self.machine.batch_bytes() > 0 { 0 } else { next };
-        }
-        while let Some(Queued(request, respond)) = self.calls.queue.pop_front() {
+        self.begin_batch(now);
+
+        let mut reply_bytes = 0;
+        while let Some(Queued { request, respond }) = self.calls.queue.pop_front() {
             if let GroupRequest::ReadIndex(_) = *request {
+                // `propose_batch` fills in the index.
                 let response = GroupResponse::ReadIndex(ReadIndex { term, index: 0, now });
-                self.calls.executing.push((Queued(request, respond), response));
+                self.calls.executing.push((Queued { request, respond }, response));
                 continue;
             }
-            let (Some(call), false) = (as_call(&request), respond.is_closed()) else { continue };
+            let Some(call) = as_call(&request) else { continue };
+            if respond.is_closed() {
+                continue;
+            }
+
             let Some(response) = self.machine.execute(call, now) else {
-                self.finish_on_other_thread(Queued(request, respond), term, now);
+                self.finish_on_other_thread(Queued { request, respond }, term, now);
                 return Ok(());
             };
             if let GroupResponse::Replies(replies) = &response {
@@ -101,37 +100,68 @@ impl Group {
                 let _ = respond.send(response);
                 continue;
             }
+
             let is_last = self.machine.has_aborted(call)
                 || self.machine.batch_bytes() + reply_bytes >= BATCH_BYTES_TARGET
                 || clock.unix_ms() >= now + BATCH_MS_TARGET;
-            self.calls.executing.push((Queued(request, respond), response));
+            self.calls.executing.push((Queued { request, respond }, response));
             if is_last {
                 break;
             }
         }
+
         let output = Output::collect(&mut self.machine, self.calls.last_executed(), now);
         self.propose_batch(output, now)
     }
 
+    /// Prepares the state machine, and expires keys if that is due.
+    fn begin_batch(&mut self, now: UnixMs) {
+        self.refresh_keyspaces();
+        self.machine.store.wall = self.groups.clock.wall_offset();
+        self.machine.store.policy.allowed_formats = self.groups.view.load().allowed_formats();
+        self.machine.reset_simulated_time();
+        self.machine.begin_batch();
+        self.machine.begin_events(&self.listeners.load(), now);
+
+        if self.expire_at == 0 {
+            let next = self.machine.expire(now).unwrap_or(UnixMs::MAX);
+            // A backlog of expired keys continues with the next batch.
+            let has_backlog = next <= now + 1 && self.machine.batch_bytes() > 0;
+            self.expire_at = if has_backlog { 0 } else { next };
+        }
+    }
+
+    /// Lends the data to a slow call. Its batch is then proposed, or undone if the replica no longer serves in `term`.
     fn finish_on_other_thread(&mut self, queued: Queued, term: u64, now: UnixMs) {
-        let request = queued.0.clone();
+        let request = queued.request.clone();
         self.calls.executing.push((queued, GroupResponse::Unknown));
         self.replica.is_executing = true;
+
         let work = move |groups: &Arc<Groups>, mut machine: Box<StateMachine>| -> LocalBoxFuture<'static, _> {
             let groups = groups.clone();
             Box::pin(async move {
                 let mut response = None;
-                while let (Some(call), true) = (as_call(&request), machine.is_swapping()) {
+                while let Some(call) = as_call(&request)
+                    && machine.is_swapping()
+                {
                     yield_now().await;
                     response = machine.resume(call, now, groups.clock.unix_ms());
                 }
+
                 let finish = move || {
-                    let response = response.or_else(|| as_call(&request).map(|call| machine.finish(call, now)));
-                    ((response, Output::collect(&mut machine, as_call(&request), now)), machine)
+                    let call = as_call(&request);
+                    if response.is_none()
+                        && let Some(call) = call
+                    {
+                        response = Some(machine.finish(call, now));
+                    }
+                    let output = Output::collect(&mut machine, call, now);
+                    ((response, output), machine)
                 };
                 groups.on_own_thread(finish).await
             })
         };
+
         self.lend_to(work, move |group, (response, output)| {
             group.replica.is_executing = false;
             let still_leads = group.replica.is_serving() && group.replica.term() == term && !group.replica.is_rewound();
@@ -145,58 +175,77 @@ impl Group {
 
     fn propose_batch(&mut self, output: Option<Output>, now: UnixMs) -> Result<(), Exit> {
         let Some(Output { events, effects }) = output else { return self.discard_batch(now) };
+
         let bytes = effects.as_ref().map_or(0, Vec::len);
         if bytes > ENTRY_BYTES_MAX {
             if let Some(call) = self.calls.last_executed() {
                 self.machine.abort_oversized(call);
             }
             return self.discard_batch(now);
-        } else if bytes > LARGE_ENTRY_BYTES {
+        }
+        if bytes > LARGE_ENTRY_BYTES {
             let sent_bytes = bytes * self.replica.members().nodes.len();
             let transfer = Duration::from_secs_f64(sent_bytes as f64 / LINK_BYTES_PER_SEC_MIN as f64);
             self.groups.clock.busy.report_blocked_until(self.groups.clock.uptime() + transfer);
         }
+
         let is_confirmed = effects.is_none() && self.is_confirmed();
         let mut responses: Vec<_> =
-            self.calls.executing.drain(..).map(|(Queued(_, respond), response)| (respond, response)).collect();
+            self.calls.executing.drain(..).map(|(queued, response)| (queued.respond, response)).collect();
         if effects.is_some() || !responses.is_empty() {
+            debug_assert!(self.calls.proposed.len() < BATCHES_MAX, "too many uncommitted batches");
+            debug_assert!(
+                self.calls.proposed.iter().all(|earlier| self.replica.has_executed(earlier.barrier)),
+                "a batch must see the effects of those before it"
+            );
+
             let events = self.hold_events(events);
             let barrier = self.replica.propose(effects, is_confirmed)?;
             for (_, response) in &mut responses {
-                if let GroupResponse::ReadIndex(at) = response {
-                    at.index = self.replica.executed();
+                if let GroupResponse::ReadIndex(read_index) = response {
+                    read_index.index = self.replica.executed();
                 }
             }
             self.calls.proposed.push_back(Proposed { barrier, events, responses });
         }
+
         self.machine.end_batch(self.replica.executed());
         Ok(())
     }
 
     /// Returns true if the batch needs no round trip to confirm the leadership. Call this after it has read its data.
     fn is_confirmed(&mut self) -> bool {
-        let requests = || self.calls.executing.iter().map(|(Queued(request, _), _)| &**request);
+        let requests = || self.calls.executing.iter().map(|(queued, _)| &*queued.request);
         let confirms = |request: &GroupRequest| match *request {
             GroupRequest::ReadIndex(follower) => self.replica.is_majority_with(follower),
             _ => false,
         };
+        if requests().all(confirms) {
+            return true;
+        }
+
         // A write never relies on a lease, even if it has changed nothing.
-        let only_reads = || !requests().filter_map(as_call).any(|call| call.task.writes());
-        requests().all(confirms) || (only_reads() && self.use_lease())
+        if requests().filter_map(as_call).any(|call| call.task.writes()) {
+            return false;
+        }
+        self.use_lease()
     }
 
     /// Undoes the batch and queues its calls again.
     fn discard_batch(&mut self, now: UnixMs) -> Result<(), Exit> {
-        if self.machine.discard_batch(now).is_some() {
+        let is_undone = self.machine.discard_batch(now).is_some();
+        if is_undone {
             for (queued, _) in self.calls.executing.drain(..).rev() {
                 self.calls.queue.push_front(queued);
             }
             return Ok(());
         }
+
         tracing::warn!(group = ?self.id, "reloading a shard, because a batch with a flush must be undone");
         // The reload forgets why the call has failed.
-        if let Some((Queued(request, respond), _)) = self.calls.executing.pop()
-            && let Some(error) = as_call(&request).and_then(|call| self.machine.take_abort(call))
+        if let Some((Queued { request, respond }, _)) = self.calls.executing.pop()
+            && let Some(call) = as_call(&request)
+            && let Some(error) = self.machine.take_abort(call)
         {
             let _ = respond.send(GroupResponse::Failed(error));
         }
@@ -207,13 +256,16 @@ impl Group {
     pub(super) fn release_batches(&mut self) {
         let is_decided = |batch: &mut Proposed| self.replica.has_passed(batch.barrier) != Some(false);
         while let Some(batch) = self.calls.proposed.pop_front_if(is_decided) {
-            if self.replica.has_passed(batch.barrier).is_some() {
-                if let Some(event) = batch.events {
-                    event.release();
-                }
-                for (respond, response) in batch.responses {
-                    let _ = respond.send(response);
-                }
+            let has_lost_leadership = self.replica.has_passed(batch.barrier).is_none();
+            if has_lost_leadership {
+                continue;
+            }
+
+            if let Some(events) = batch.events {
+                events.release();
+            }
+            for (respond, response) in batch.responses {
+                let _ = respond.send(response);
             }
         }
     }
@@ -221,7 +273,7 @@ impl Group {
     /// Refuses the calls that have not been proposed.
     pub(super) fn refuse_calls(&mut self) {
         let executing = self.calls.executing.drain(..).map(|(queued, _)| queued);
-        for Queued(_, respond) in executing.chain(self.calls.queue.drain(..)) {
+        for Queued { respond, .. } in executing.chain(self.calls.queue.drain(..)) {
             let _ = respond.send(GroupResponse::Refused(self.replica.leader().cloned()));
         }
     }

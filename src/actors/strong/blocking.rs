@@ -27,8 +27,13 @@ impl Groups {
 impl Group {
     pub(super) fn wake_blocked(&mut self) {
         let StateMachine { blocked, store, .. } = &mut *self.machine;
-        let (Some(waker), false) = (&self.blocked_waker, blocked.is_empty()) else { return };
-        for (node, waits) in blocked.take_ready(self.groups.clock.unix_ms(), |key| store.describe_collection(key)) {
+        let Some(waker) = &self.blocked_waker else { return };
+        if blocked.is_empty() {
+            return;
+        }
+
+        let ready = blocked.take_ready(self.groups.clock.unix_ms(), |key| store.describe_collection(key));
+        for (node, waits) in ready {
             waker.do_send(WakeWaits(PeerIx(node), waits));
         }
     }

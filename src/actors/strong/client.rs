@@ -75,9 +75,11 @@ impl Groups {
         if *node == self.node {
             return self.ask_local(group, request.clone()).await;
         }
+
         let Some(peer) = self.view.load().find(node).map(|(peer, _)| peer) else { return GroupResponse::Refused(None) };
         // A late attempt is harmless, so the call may fail as soon as the link is silent.
         let call = frame::Call::group(&(group, &**request), &request.large_values()).begun_before(Some(Duration::ZERO));
+
         let is_overloaded = |line: &str| RequestError::parse(line.as_bytes()).reason == Reason::Overloaded;
         match call_peer(links, peer, call).await {
             Ok(answer) => match frame::decode_answer(&answer) {
@@ -97,12 +99,18 @@ impl Groups {
         let wanted = || wanted_nodes(&self.view.load(), group);
         let mut founder = wanted().into_iter().next();
         let mut request = Arc::new(if founder.is_some() { GroupRequest::Bootstrap } else { GroupRequest::Status });
+
         loop {
-            for node in founder.clone().map_or_else(wanted, |founder| vec![founder]) {
+            let nodes = match &founder {
+                Some(founder) => vec![founder.clone()],
+                None => wanted(),
+            };
+            for node in nodes {
                 match self.ask(&node, group, &request).await {
                     GroupResponse::Status(status) if status.is_placed => return,
                     GroupResponse::Refused(_) => {}
                     _ => {
+                        // The group may have started, so from now on only its status is requested.
                         founder = None;
                         request = Arc::new(GroupRequest::Status);
                     }
@@ -130,11 +138,15 @@ pub(crate) enum CallError {
 }
 
 /// Marks a call as finished when it ends or is cancelled.
-struct Unfinished<'a>(&'a GroupClient, (GroupId, u64));
+struct Unfinished<'a> {
+    client: &'a GroupClient,
+    group: GroupId,
+    sequence: u64,
+}
 
 impl Drop for Unfinished<'_> {
     fn drop(&mut self) {
-        self.0.unfinished.borrow_mut().remove(&self.1);
+        self.client.unfinished.borrow_mut().remove(&(self.group, self.sequence));
     }
 }
 
@@ -154,7 +166,7 @@ impl GroupClient {
     fn begin_call(&self, group: GroupId) -> (RequestId, Unfinished<'_>) {
         let sequence = self.sequence.replace(self.sequence.get() + 1);
         self.unfinished.borrow_mut().insert((group, sequence));
-        (RequestId { router: self.router, sequence }, Unfinished(self, (group, sequence)))
+        (RequestId { router: self.router, sequence }, Unfinished { client: self, group, sequence })
     }
 
     /// Runs a read on this node's replica of the main shard. Returns `None` if it must go to the leader.
@@ -167,6 +179,7 @@ impl GroupClient {
         if !task.may_run_on_follower() || !self.groups.view.load().keyspaces.is_main_shard(group) {
             return None;
         }
+
         let (id, _unfinished) = self.begin_call(group);
         let request = Arc::new(GroupRequest::Call(Call::new(id, task.clone())));
         match self.groups.clock.timeout_at(deadline, self.groups.post_request(group, request, Input::Read)).await {
@@ -198,43 +211,37 @@ impl GroupClient {
     ) -> Result<EncodedReplies, CallError> {
         let (id, _unfinished) = self.begin_call(group);
         let writes = task.writes();
-        let mut applied = Applied::No;
         let finished_below =
             self.unfinished.borrow().range((group, 0)..).next().map_or(id.sequence, |(_, first)| *first);
         let kept = (writes && matches!(task, Task::Ops { .. })).then(Arc::<Mutex<EncodedReplies>>::default);
         let call = Call { finished_below, kept_replies: kept.clone(), ..Call::new(id, task) };
         let mut request = Arc::new(GroupRequest::Call(call));
+
+        let mut applied = Applied::No;
         let mut next = self.leaders.borrow().get(&group).cloned();
         let mut untried = Vec::new();
         let mut omits_sources = true;
         let mut backoff = Backoff::until_deadline(|retries| RETRY_DELAY_MAX.min(RETRY_STEP * retries));
         for attempt in 0.. {
-            if let GroupRequest::Call(Call { task: Task::Ops { ops, .. }, is_retry: false, .. }) = &*request
-                && attempt > 0
-                && ops.iter().any(|op| self.groups.view.load().keyspaces.group_of(&op.key) != Some(group))
-            {
+            if attempt > 0 && self.has_moved(group, &request) {
                 return Err(CallError::Moved);
             }
-            if self.groups.view.load().keyspaces.is_dropped(group.keyspace) {
-                let error = Kind::NoQuorum.error("the keyspace was dropped").with_outcome(applied);
-                return Err(CallError::Failed(error.into()));
-            }
-            if matches!(&*request, GroupRequest::Call(Call { task: Task::Ops { .. }, .. }))
-                && self.groups.clock.was_frozen_during(deadline, self.groups.clock.monotonic())
-                && self.groups.view.load().is_replicated()
-            {
-                return Err(CallError::Failed(FROZEN.with_outcome(applied).into()));
-            }
+            self.check_may_attempt(group, &request, deadline, applied)?;
+
             if next.is_none() && untried.is_empty() {
                 untried = self.candidates(group);
             }
             let Some(node) = next.take().or_else(|| untried.pop()) else { break };
-            let short = if omits_sources { self.without_sources(&node, &request) } else { None };
-            let response = self.groups.ask_through(&self.links, &node, group, short.as_ref().unwrap_or(&request));
+
+            let shortened = if omits_sources { self.without_sources(&node, &request) } else { None };
+            let response = self.groups.ask_through(&self.links, &node, group, shortened.as_ref().unwrap_or(&request));
             match self.groups.clock.timeout_at(deadline, response).await {
                 Ok(GroupResponse::Replies(replies)) => {
                     self.leaders.borrow_mut().insert(group, node);
-                    return Ok(kept.filter(|_| replies.is_empty()).map_or(replies, |kept| lock(&kept).clone()));
+                    return Ok(match kept {
+                        Some(kept) if replies.is_empty() => lock(&kept).clone(),
+                        _ => replies,
+                    });
                 }
                 Ok(GroupResponse::Failed(line)) => return Err(CallError::Failed(OwnedError::decode(line.into()))),
                 Ok(GroupResponse::Refused(leader)) => next = leader.filter(|leader| *leader != node),
@@ -250,16 +257,49 @@ impl GroupClient {
                 }
                 _ => {}
             }
+
             let is_late = self.groups.clock.is_due_within(deadline, self.groups.clock.allow(ATTEMPT_MIN, 2));
             if is_late || !backoff.wait().await {
                 break;
             }
         }
-        let error = Kind::NoQuorum.error(match self.groups.view.load().keyspaces.is_main_shard(group) {
-            true => "the cluster has no leader that can reach a majority",
-            false => "no leader of the strong keyspace can reach a majority",
-        });
-        Err(CallError::Failed(error.with_outcome(applied).into()))
+
+        let reason = if self.groups.view.load().keyspaces.is_main_shard(group) {
+            "the cluster has no leader that can reach a majority"
+        } else {
+            "no leader of the strong keyspace can reach a majority"
+        };
+        Err(CallError::Failed(Kind::NoQuorum.error(reason).with_outcome(applied).into()))
+    }
+
+    /// Returns true if a key no longer belongs to the group, and no attempt can have been applied.
+    fn has_moved(&self, group: GroupId, request: &GroupRequest) -> bool {
+        let GroupRequest::Call(Call { task: Task::Ops { ops, .. }, is_retry: false, .. }) = request else {
+            return false;
+        };
+        ops.iter().any(|op| self.groups.view.load().keyspaces.group_of(&op.key) != Some(group))
+    }
+
+    /// Fails if the keyspace is gone, or this node was frozen during the request. `applied` is the outcome so far.
+    fn check_may_attempt(
+        &self,
+        group: GroupId,
+        request: &GroupRequest,
+        deadline: Instant,
+        applied: Applied,
+    ) -> Result<(), CallError> {
+        if self.groups.view.load().keyspaces.is_dropped(group.keyspace) {
+            let error = Kind::NoQuorum.error("the keyspace was dropped").with_outcome(applied);
+            return Err(CallError::Failed(error.into()));
+        }
+
+        if matches!(request, GroupRequest::Call(Call { task: Task::Ops { .. }, .. }))
+            && self.groups.clock.was_frozen_during(deadline, self.groups.clock.monotonic())
+            && self.groups.view.load().is_replicated()
+        {
+            return Err(CallError::Failed(FROZEN.with_outcome(applied).into()));
+        }
+        Ok(())
     }
 
     /// The request with only the hashes of its scripts, if it has any and goes to a member that keeps their sources.
@@ -270,6 +310,7 @@ impl GroupClient {
         if *node == self.groups.node || !self.groups.view.load().supports(Feature::StrongMode) {
             return None;
         }
+
         let ops = without_sources(ops)?;
         let task = Task::Ops { ops, is_transaction: *is_transaction, wire: *wire };
         Some(Arc::new(GroupRequest::Call(Call { task, kept_replies: None, ..*call })))
@@ -282,10 +323,14 @@ impl GroupClient {
         let is_alive = |node: &NodeId| view.find(node).is_some_and(|(peer, _)| view.is_alive(peer));
         let (mut nodes, mut down): (Vec<_>, Vec<_>) = wanted_nodes(&view, group).into_iter().partition(is_alive);
         nodes.append(&mut down);
+
         let others: Vec<_> =
             view.peers().filter(|(ix, peer)| view.may_answer(*ix) && !nodes.contains(&peer.member.id)).collect();
-        let turn = self.sequence.replace(self.sequence.get() + 1) as usize % others.len().max(1);
-        nodes.extend(others.get(turn).map(|(_, peer)| peer.member.id.clone()));
+        let round = self.sequence.replace(self.sequence.get() + 1) as usize;
+        if let Some((_, peer)) = others.get(round % others.len().max(1)) {
+            nodes.push(peer.member.id.clone());
+        }
+
         nodes.reverse();
         nodes
     }

@@ -51,15 +51,24 @@ impl Group {
 
     /// A new leader also announces the jobs that its predecessor may have left.
     pub(super) fn announce_hook_jobs(&mut self) {
-        let term = self.replica.term();
-        if self.replica.is_serving()
-            && (std::mem::replace(&mut self.announced_term, term) != term
-                || self.machine.store.system.take_new_due() < UnixMs::MAX)
-        {
-            let running = &self.groups.running;
-            running.filled_outboxes.rcu(|filled| filled.iter().copied().chain([self.id]).collect::<BTreeSet<_>>());
-            running.outbox_filled.notify_one();
+        if !self.replica.is_serving() {
+            return;
         }
+
+        let term = self.replica.term();
+        let is_new_leader = self.announced_term != term;
+        self.announced_term = term;
+
+        if !is_new_leader {
+            let new_due = self.machine.store.system.take_new_due();
+            if new_due == UnixMs::MAX {
+                return;
+            }
+        }
+
+        let running = &self.groups.running;
+        running.filled_outboxes.rcu(|filled| filled.iter().copied().chain([self.id]).collect::<BTreeSet<_>>());
+        running.outbox_filled.notify_one();
     }
 
     /// Reports that the keys are gone with their keyspace.

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use super::batch::{BATCH_MS_TARGET, as_call};
 use super::state::{FollowerReads, Group, Queued};
 use crate::base::feature::Feature;
+use crate::base::hlc::UnixMs;
+use crate::base::id::NodeId;
 use crate::base::limits::REQUEST_TIMEOUT;
-use crate::protocol::strong::call::{GroupRequest, GroupResponse, ReadIndex};
+use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::script::timer::Kind;
 use crate::storage::strong::StateMachine;
 
@@ -22,7 +24,7 @@ impl FollowerReads {
 }
 
 fn refuse(reads: impl IntoIterator<Item = Queued>) {
-    for Queued(_, respond) in reads {
+    for Queued { respond, .. } in reads {
         let _ = respond.send(GroupResponse::Refused(None));
     }
 }
@@ -34,17 +36,15 @@ impl Group {
     }
 
     pub(super) fn has_runnable_read(&self) -> bool {
-        self.reads
-            .confirmed
-            .front()
-            .is_some_and(|(at, _)| !self.machine.is_lent() && self.replica.has_reached(at.index))
+        let Some((read_index, _)) = self.reads.confirmed.front() else { return false };
+        !self.machine.is_lent() && self.replica.has_reached(read_index.index)
     }
 
     /// Call this before the replica advances.
     pub(super) fn commit_for_reads(&mut self) {
         let ends = [self.reads.confirmed.front(), self.reads.confirmed.back()];
-        for (at, _) in ends.into_iter().flatten() {
-            self.replica.commit_to(*at);
+        for (read_index, _) in ends.into_iter().flatten() {
+            self.replica.commit_to(*read_index);
         }
     }
 
@@ -52,65 +52,93 @@ impl Group {
         if self.reads.is_empty() {
             return;
         }
+
         let is_supported = self.groups.view.load().supports(Feature::StrongReads) && !self.is_stopped;
         let Some(leader) = self.replica.leader_for_reads().filter(|_| is_supported).cloned() else {
-            return self.refuse_reads();
+            self.refuse_reads();
+            return;
         };
+
         if !self.reads.is_asking && !self.reads.waiting.is_empty() {
-            let groups = self.groups.clone();
-            let id = self.id;
-            let reads = std::mem::take(&mut self.reads.waiting);
-            let request = Arc::new(GroupRequest::ReadIndex(self.replica.id()));
-            let ask = async move {
-                let deadline = groups.clock.monotonic() + REQUEST_TIMEOUT;
-                groups.clock.timeout_at(deadline, groups.ask(&leader, id, &request)).await
-            };
-            self.reads.is_asking = true;
-            self.spawn(ask, |group, response| {
-                group.reads.is_asking = false;
-                match response {
-                    // The leader may have counted this replica as a confirmation of its term.
-                    Ok(GroupResponse::ReadIndex(at)) if at.term == group.replica.term() => {
-                        group.reads.confirmed.extend(reads.into_iter().map(|read| (at, read)));
-                    }
-                    _ => refuse(reads),
-                }
-                Ok(())
-            });
+            self.request_read_index(leader);
         }
         if self.has_runnable_read() {
             self.execute_reads();
         }
     }
 
+    /// Asks for the reads that wait now. A later read needs another index, because this one may predate it.
+    fn request_read_index(&mut self, leader: NodeId) {
+        let groups = self.groups.clone();
+        let id = self.id;
+        let reads = std::mem::take(&mut self.reads.waiting);
+        let request = Arc::new(GroupRequest::ReadIndex(self.replica.id()));
+        let ask = async move {
+            let deadline = groups.clock.monotonic() + REQUEST_TIMEOUT;
+            groups.clock.timeout_at(deadline, groups.ask(&leader, id, &request)).await
+        };
+
+        self.reads.is_asking = true;
+        self.spawn(ask, |group, response| {
+            debug_assert!(group.reads.is_asking, "only one request for a read index is in flight");
+            group.reads.is_asking = false;
+            match response {
+                // The leader may have counted this replica as a confirmation of its term.
+                Ok(GroupResponse::ReadIndex(read_index)) if read_index.term == group.replica.term() => {
+                    group.reads.confirmed.extend(reads.into_iter().map(|read| (read_index, read)));
+                }
+                _ => refuse(reads),
+            }
+            Ok(())
+        });
+    }
+
     fn execute_reads(&mut self) {
+        debug_assert!(self.replica.leader_for_reads().is_some(), "only a trusted voter answers follower reads");
+
         let clock = self.groups.clock;
         let now = self.groups.clock.unix_ms();
         self.apply_limits();
         self.prepare_reads();
         self.reads.stalled_ticks = 0;
+
         while self.has_runnable_read()
             && clock.unix_ms() < now + BATCH_MS_TARGET
-            && let Some((ReadIndex { now: at, .. }, Queued(request, respond))) = self.reads.confirmed.pop_front()
+            && let Some((read_index, read)) = self.reads.confirmed.pop_front()
         {
-            let (Some(call), false) = (as_call(&request), respond.is_closed()) else { continue };
-            if let Some(response) = self.machine.read(call, at, now, false) {
-                let _ = respond.send(response);
+            let Some(call) = as_call(&read.request) else { continue };
+            if read.respond.is_closed() {
                 continue;
             }
-            let work = move |machine: &mut StateMachine| machine.read(as_call(&request)?, at, now, true);
-            self.reads.slow = Some(respond);
-            return self.lend(work, |group, response| {
-                if let Some((respond, response)) = group.reads.slow.take().zip(response) {
-                    let _ = respond.send(response);
-                }
-                // Their time is out of date.
-                group.reads.waiting.extend(group.reads.confirmed.drain(..).map(|(_, read)| read));
-                group.release_read_events();
-                Ok(())
-            });
+
+            debug_assert_eq!(self.replica.executed(), self.replica.applied().index, "a read sees uncommitted data");
+            let Some(response) = self.machine.read(call, read_index.now, now, false) else {
+                self.read_on_other_thread(read, read_index.now, now);
+                return;
+            };
+            let _ = read.respond.send(response);
         }
+
         self.release_read_events();
+    }
+
+    fn read_on_other_thread(&mut self, Queued { request, respond }: Queued, leader_now: UnixMs, now: UnixMs) {
+        debug_assert!(self.reads.slow.is_none(), "only one slow read runs at a time");
+        self.reads.slow = Some(respond);
+
+        let work = move |machine: &mut StateMachine| machine.read(as_call(&request)?, leader_now, now, true);
+        self.lend(work, |group, response| {
+            if let Some(respond) = group.reads.slow.take()
+                && let Some(response) = response
+            {
+                let _ = respond.send(response);
+            }
+
+            // The other reads need a new index, because the leader's time in theirs is out of date.
+            group.reads.waiting.extend(group.reads.confirmed.drain(..).map(|(_, read)| read));
+            group.release_read_events();
+            Ok(())
+        });
     }
 
     /// Call this before reads outside a batch, and [`Self::release_read_events`] after them.
@@ -122,8 +150,8 @@ impl Group {
 
     pub(super) fn release_read_events(&mut self) {
         let events = self.machine.take_read_events();
-        if let Some(event) = self.hold_events(events) {
-            event.release();
+        if let Some(held) = self.hold_events(events) {
+            held.release();
         }
     }
 
@@ -132,10 +160,11 @@ impl Group {
         if self.reads.slow.is_some() && self.replica.holds_up_writes() {
             let scripts = &self.groups.settings.scripts;
             let is_killed = scripts.kill(Kind::Script) || scripts.kill(Kind::Function);
-            if let Some(respond) = self.reads.slow.take_if(|_| is_killed) {
+            if is_killed && let Some(respond) = self.reads.slow.take() {
                 let _ = respond.send(GroupResponse::Failed(STOPPED.into()));
             }
         }
+
         let is_stalled = !self.reads.confirmed.is_empty() && !self.machine.is_lent();
         self.reads.stalled_ticks = if is_stalled { self.reads.stalled_ticks + 1 } else { 0 };
         if self.reads.stalled_ticks >= STALLED_TICKS_MAX {
@@ -144,6 +173,7 @@ impl Group {
     }
 
     fn refuse_reads(&mut self) {
-        refuse(self.reads.waiting.drain(..).chain(self.reads.confirmed.drain(..).map(|(_, read)| read)));
+        refuse(self.reads.waiting.drain(..));
+        refuse(self.reads.confirmed.drain(..).map(|(_, read)| read));
     }
 }

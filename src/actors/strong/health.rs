@@ -41,13 +41,16 @@ impl LocalGroup {
             let outage = "the leader cannot commit: too few voters are up to date";
             return if self.survey.can_commit() { None } else { Some(outage.into()) };
         }
+
         let lost = Vec::from_iter(self.survey.lost_voters().into_iter().map(|node| format!("`{node}`")));
-        let (Some((best, _)), false) = (self.survey.best(), lost.is_empty()) else {
-            return Some("there is no leader".into());
+        let best = match self.survey.best() {
+            Some((node, _)) if !lost.is_empty() => node,
+            _ => return Some("there is no leader".into()),
         };
+
         Some(format!(
-            "there is no leader, and the disks of {} are empty, older or repaired; bring back the latest disks or, if a \
-             majority of them is permanently lost, run `trellis-cli keyspace recover {}` to continue \
+            "there is no leader, and the disks of {} are empty, older or repaired; bring back the latest disks or, \
+             if a majority of them is permanently lost, run `trellis-cli keyspace recover {}` to continue \
              with the data of `{best}`",
             lost.join(", "),
             self.keyspace,
@@ -74,9 +77,12 @@ impl LocalGroup {
     /// A node does not wait for a group without a majority: the other voters may start only once it is ready.
     fn not_ready(&self, me: &NodeId) -> Option<String> {
         let survey = &self.survey;
+        if let Some(error) = survey.errors.get(me) {
+            return Some(self.problem(&error.to_string()));
+        }
+
         let is_behind = self.wanted.contains(me) && survey.has_majority() && !survey.is_current(me);
-        let error = survey.errors.get(me).map(OwnedError::to_string);
-        error.as_deref().or(is_behind.then_some("the replica is catching up")).map(|problem| self.problem(problem))
+        is_behind.then(|| self.problem("the replica is catching up"))
     }
 }
 
@@ -87,6 +93,7 @@ impl Groups {
         let mut survey = Survey::default();
         let likely: BTreeSet<_> = wanted_nodes(&view, group).into_iter().chain([self.node.clone()]).collect();
         self.extend_survey(&mut survey, group, likely.iter()).await;
+
         let others: BTreeSet<_> = match survey.leader() {
             Some(leader) => leader.members.iter().map(|member| member.node.clone()).collect(),
             None => {
@@ -108,7 +115,9 @@ impl Groups {
             view.find(node).filter(|(peer, _)| view.may_answer(*peer))?;
             timeout(self.clock.allow(STATUS_TIMEOUT, 2), self.ask(node, group, &request)).await.ok()
         };
-        for (node, response) in join_all(nodes.map(async |node| (node.clone(), ask(node).await))).await {
+
+        let responses = join_all(nodes.map(async |node| (node.clone(), ask(node).await))).await;
+        for (node, response) in responses {
             match response {
                 Some(GroupResponse::NoReplica) => {}
                 Some(GroupResponse::Status(status)) => drop(survey.replicas.insert(node, *status)),
@@ -124,8 +133,8 @@ impl Groups {
         let surveys = view.keyspaces.groups().filter_map(|id| {
             let keyspace = view.keyspaces.get(id.keyspace)?.name.clone();
             let wanted = wanted_nodes(&view, id);
-            (hosted.contains(&id) || wanted.contains(&self.node))
-                .then_some(async move { LocalGroup { keyspace, id, survey: self.survey(id).await, wanted } })
+            let is_local = hosted.contains(&id) || wanted.contains(&self.node);
+            is_local.then_some(async move { LocalGroup { keyspace, id, survey: self.survey(id).await, wanted } })
         });
         join_all(surveys).await
     }

@@ -35,9 +35,10 @@ pub(super) fn register(shared: &Rc<RefCell<Group>>) {
 impl Groups {
     /// Returns `None` unless the operations are reads that can be answered at once. Their keys may count as used.
     pub(crate) fn read_leased(&self, id: GroupId, ops: &[Op], wire: Wire) -> Option<ReplyBuf> {
-        if self.settings.strong_reads != StrongReads::Lease {
+        if self.settings.services.strong_reads != StrongReads::Lease {
             return None;
         }
+
         let is_wanted = |replica: &&Registered| replica.id == id && std::ptr::eq(replica.node, self);
         let group = REPLICAS.with_borrow(|replicas| replicas.iter().find(is_wanted)?.group.upgrade())?;
         group.try_borrow_mut().ok()?.read_leased(ops, wire)
@@ -50,13 +51,17 @@ impl Group {
         if self.machine.is_lent() || self.is_stopped || self.replica.is_idle() || !self.replica.has_only_committed() {
             return None;
         }
+
         let now = self.groups.clock.unix_ms();
         // Nothing can change the data between this check and the reads, so they take effect here.
         let has_lease = self.machine.may_read_committed(ops) && self.use_lease();
+        // `use_lease` may have queued a renewal, and no step of the event loop follows this read.
         self.send_messages();
         if !has_lease {
             return None;
         }
+
+        debug_assert!(self.calls.executing.is_empty(), "a leased read must not see an open batch");
         self.replica.wake();
         self.prepare_reads();
         let replies = self.machine.read_committed(ops, wire, now);
@@ -66,8 +71,11 @@ impl Group {
 
     /// Returns true if no other replica can have become the leader. Renews the lease when that is due.
     pub(super) fn use_lease(&mut self) -> bool {
-        self.groups.settings.strong_reads == StrongReads::Lease
-            && self.groups.view.load().supports(Feature::StrongReads)
-            && self.replica.use_lease(self.groups.clock.lease_us())
+        let uses_leases = self.groups.settings.services.strong_reads == StrongReads::Lease
+            && self.groups.view.load().supports(Feature::StrongReads);
+        if !uses_leases {
+            return false;
+        }
+        self.replica.use_lease(self.groups.clock.lease_us())
     }
 }

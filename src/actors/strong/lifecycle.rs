@@ -49,6 +49,14 @@ struct Lifecycle {
     disk_error: Option<String>,
 }
 
+/// A replica as it was read from disk.
+struct Loaded {
+    log: Log,
+    was_repaired: bool,
+    files: ReplicaFiles,
+    machine: StateMachine,
+}
+
 pub(super) async fn run(
     groups: Arc<Groups>,
     id: GroupId,
@@ -61,11 +69,13 @@ pub(super) async fn run(
     let rng = SmallRng::seed_from_u64(seed);
     let mut lifecycle =
         Lifecycle { groups, id, files, is_first_load: true, was_active, rng, inbox, installed: None, disk_error: None };
+
     loop {
         let mut result = lifecycle.run_once().await;
         if let Err(Exit::Disk(error)) = &result {
             tracing::error!(group = %id, %error, "Raft replica stopped by a disk error; retrying");
             lifecycle.groups.running.disk_errors.fetch_add(1, Ordering::Relaxed);
+
             let is_repeated = lifecycle.disk_error.replace(error.to_string()).is_some();
             // The pages of a failed sync must be read before the system drops them.
             if is_repeated || !lifecycle.files.has_failed_sync() {
@@ -96,7 +106,9 @@ impl Lifecycle {
                 biased;
                 result = &mut work => return Ok(result),
                 input = self.inbox.recv() => match input {
-                    Some(Input::Request(request, respond) | Input::Read(request, respond)) => drop(respond.send(self.refusal(&request))),
+                    Some(Input::Request(request, respond) | Input::Read(request, respond)) => {
+                        let _ = respond.send(self.refusal(&request));
+                    }
                     Some(Input::Report(respond)) => {
                         let report = LocalReport { disk_error: self.disk_error.clone(), ..LocalReport::default() };
                         let _ = respond.send(report);
@@ -121,30 +133,39 @@ impl Lifecycle {
         if groups.view.load().keyspaces.is_dropped(id.keyspace) {
             return self.remove_dropped().await;
         }
-        let (mut log, was_repaired, files, machine) = self.load().await?;
-        let has_restarted = std::mem::take(&mut self.is_first_load) && log.state.replica != 0;
+
+        let Loaded { mut log, was_repaired, files, machine } = self.load().await?;
+        // A replica without files has no ID yet.
+        let has_restarted = self.is_first_load && log.state.replica != 0;
+        self.is_first_load = false;
         let start = Start { restart_draw: if has_restarted { Some(self.rng.random()) } else { None }, was_repaired };
         if log.state.replica == 0 {
             log.state.replica = self.rng.random_range(1..=u64::MAX);
         }
+
         let placement = Placement::new(&groups.view.load(), id);
         let mut replica = Replica::new(groups.node.clone(), log, placement, start).map_err(io::Error::other)?;
-        self.installed.take().map(|offer| replica.accept_snapshot(offer)).transpose()?;
+        if let Some(offer) = self.installed.take() {
+            replica.accept_snapshot(offer)?;
+        }
         self.disk_error = None;
+
         let shared = Rc::new(RefCell::new(Group::new(groups, id, replica, machine, files)));
         let Err(exit) = Group::run(&shared, &mut self.inbox).await;
+
         let mut group = Rc::into_inner(shared).expect("readers keep no reference").into_inner();
         self.was_active |= group.was_active;
         self.refuse_during(group.finish()).await??;
         self.clean_up(group, exit).await
     }
 
-    /// Returns the log, whether the files have been repaired, the files and the data.
-    async fn load(&mut self) -> Result<(Log, bool, ReplicaFiles, StateMachine), Exit> {
+    /// Reads the files on another thread, and stores their content on this one.
+    async fn load(&mut self) -> Result<Loaded, Exit> {
         let groups = self.groups.clone();
         let id = self.id;
         let mut files = self.files.clone();
         let mut machine = StateMachine::new(id, groups.value_bytes_max, self.rng.random(), self.rng.random());
+
         let data_dir = groups.data_dir.clone().unwrap_or_default();
         let shard = groups.shard_name(id);
         // The simulator has no other thread, so it cannot wait for room.
@@ -153,6 +174,7 @@ impl Lifecycle {
             files.set_aside_lone_logs(&data_dir, &format!("logs of {shard}, because their snapshot is missing"))?;
             Ok((loading::read(&mut files, &sender)?, files))
         });
+
         let limit = groups.settings.memory.limit();
         let is_main_shard = groups.view.load().keyspaces.main_shard() == Some(id);
         let store = async move {
@@ -171,17 +193,19 @@ impl Lifecycle {
             }
             Some(machine)
         };
+
         let (read, stored) = self.refuse_during(Box::pin(join(read, store))).await?;
         let (log, mut files) = read?;
         let evicts = groups.policy_of(id).eviction.evicts();
         let mut machine = stored.ok_or_else(|| damaged(&format!("a file of Raft group {id}")))?;
-        let Some(mut log) = log else { return Ok((Log::default(), false, files, machine)) };
+        let Some(mut log) = log else { return Ok(Loaded { log: Log::default(), was_repaired: false, files, machine }) };
+
         self.blocking(move || {
             if evicts {
                 machine.store.stamp_by_version();
             }
             let was_repaired = loading::finish(&mut files, &mut log, &mut machine)?;
-            Ok((log, was_repaired, files, machine))
+            Ok(Loaded { log, was_repaired, files, machine })
         })
         .await
     }
@@ -192,11 +216,18 @@ impl Lifecycle {
         let files = self.files.clone();
         let data_dir = if is_kept { self.groups.data_dir.clone() } else { None };
         let reason = format!("Raft group {}, because members with older disks have dropped its keyspace", self.id);
-        let work =
-            move || data_dir.map_or(Ok(()), |dir| files.set_aside(&dir, &reason)).and_then(|()| files.remove_all());
-        self.blocking(work).await.and(Err(Exit::Closed))
+
+        let work = move || {
+            if let Some(data_dir) = data_dir {
+                files.set_aside(&data_dir, &reason)?;
+            }
+            files.remove_all()
+        };
+        self.blocking(work).await?;
+        Err(Exit::Closed)
     }
 
+    /// Changes the files as `exit` requires. Fails with [`Exit::Closed`] if the replica must not be loaded again.
     async fn clean_up(&mut self, group: Group, exit: Exit) -> Result<(), Exit> {
         let cause = match exit {
             Exit::Reset(Reset::Install(_, cause) | Reset::Removed(cause)) => cause,
@@ -204,6 +235,7 @@ impl Lifecycle {
             _ => None,
         };
         let set_aside = cause.map(|cause| group.describe_files(cause)).zip(self.groups.data_dir.clone());
+
         let Group { mut files, machine, snapshots, replica, .. } = group;
         let machine = machine.into_inner();
         let is_final = matches!(exit, Exit::Closed | Exit::Reset(Reset::Removed(_)));
@@ -211,35 +243,45 @@ impl Lifecycle {
         let replica = replica.id();
         let download;
         (self.installed, download) = snapshots.transfers.downloaded.unzip();
+
         // The closure also frees the data, which can take long.
         let work = move || {
             if let Some((reason, data_dir)) = set_aside {
                 files.set_aside(&data_dir, &reason)?;
             }
+
             match exit {
                 Exit::Disk(error) => return Err(error),
                 Exit::Dropped => return Ok(()),
                 Exit::Closed | Exit::Reset(Reset::Reload) => {
-                    return last_block.map_or(Ok(()), |block| files.append(&block, false)).and(files.sync());
+                    // The log is synced even if the last block cannot be written.
+                    let appended = match last_block {
+                        Some(block) => files.append(&block, false),
+                        None => Ok(()),
+                    };
+                    let synced = files.sync();
+                    return appended.and(synced);
                 }
                 Exit::Reset(Reset::Removed(_) | Reset::Superseded) => return files.remove_all(),
                 Exit::Reset(Reset::Install(state, _)) => {
                     let new = download.expect("a replica installs only what it has downloaded");
                     files.install(new, &LogBlock { state, entries: Vec::new() })?;
                 }
-                Exit::Bootstrap(at) => {
-                    let mut log = Log::new(at);
+                Exit::Bootstrap(checkpoint) => {
+                    let mut log = Log::new(checkpoint);
                     log.state = HardState { replica, term: log.applied.term, vote: 0, commit: 0 };
-                    replace_files(
-                        &mut files,
-                        &log,
-                        &mut machine.expect("a replica starts a group only with its data"),
-                    )?;
+                    let mut machine = machine.expect("a replica starts a group only with its data");
+                    replace_files(&mut files, &log, &mut machine)?;
                 }
             }
             files.remove_marker(Marker::Repaired)
         };
-        self.blocking(work).await.inspect_err(|_| self.installed = None)?;
+
+        if let Err(exit) = self.blocking(work).await {
+            self.installed = None;
+            return Err(exit);
+        }
+
         // Another thread has freed this thread's memory, and the next load must not come on top of it.
         purge_free_pages();
         if is_final { Err(Exit::Closed) } else { Ok(()) }

@@ -43,6 +43,8 @@ impl Piece {
 /// Sends the pieces of the snapshot and the log. Returns `None` if the replica has no files.
 pub(super) fn read(files: &mut ReplicaFiles, to: &mpsc::Sender<Vec<Piece>>) -> io::Result<Option<Log>> {
     let Some(mut snapshot) = files.recover()? else { return Ok(None) };
+
+    // `blocking_send` panics on a runtime's thread, where the simulator runs this. Its channel is never full.
     let send = |batch| match to.try_send(batch) {
         Err(TrySendError::Full(batch)) => to.blocking_send(batch).ok(),
         sent => sent.ok(),
@@ -58,9 +60,11 @@ pub(super) fn read(files: &mut ReplicaFiles, to: &mpsc::Sender<Vec<Piece>>) -> i
         }
         Some(())
     };
+
     let (mut log, _) = read_pieces(&mut snapshot, &mut add)?;
     files.replay(&snapshot, |block| log.recover(block, |effects| add(Piece::Entry(effects.clone()))))?;
-    send(batch).map(|()| Some(log)).ok_or_else(|| damaged(&snapshot.name))
+    send(batch).ok_or_else(|| damaged(&snapshot.name))?;
+    Ok(Some(log))
 }
 
 /// Call this once the machine has all pieces. Returns whether the replica must copy a leader because it was repaired.
@@ -70,6 +74,7 @@ pub(super) fn finish(files: &mut ReplicaFiles, log: &mut Log, machine: &mut Stat
         log.snapshot = log.applied.clone();
     }
     files.remove_obsolete()?;
+
     let members = &log.applied.members;
     if members.voters == [log.state.replica] && members.outgoing.is_empty() {
         // No other replica can have more.
@@ -85,12 +90,19 @@ pub(crate) fn read_snapshot(snapshot: &mut BlockReader, machine: &mut StateMachi
 
 fn read_pieces(snapshot: &mut BlockReader, add: &mut dyn FnMut(Piece) -> Option<()>) -> io::Result<(Log, Option<u64>)> {
     let name = snapshot.name.clone();
-    let at: Checkpoint = decode_payload(&snapshot.expect_block()?).map_err(|_| damaged(&name))?;
+    let checkpoint: Checkpoint = decode_payload(&snapshot.expect_block()?).map_err(|_| damaged(&name))?;
     add(Piece::Head(snapshot.expect_block()?)).ok_or_else(|| damaged(&name))?;
-    while let Some(page) = Some(snapshot.expect_block()?).filter(|page| !page.is_empty()) {
+
+    // An empty block ends the pages.
+    loop {
+        let page = snapshot.expect_block()?;
+        if page.is_empty() {
+            break;
+        }
         add(Piece::Page(page.into())).ok_or_else(|| damaged(&name))?;
     }
-    let mut log = Log::new(at);
+
+    let mut log = Log::new(checkpoint);
     let Some(block) = snapshot.trailer()? else { return Ok((log, None)) };
     let Trailer { lineage, complete_at } = decode_payload(&block).map_err(|_| damaged(&name))?;
     log.lineage = lineage;
@@ -101,6 +113,7 @@ fn read_pieces(snapshot: &mut BlockReader, add: &mut dyn FnMut(Piece) -> Option<
 pub(crate) fn replace_files(files: &mut ReplicaFiles, log: &Log, machine: &mut StateMachine) -> io::Result<()> {
     let new = files.create_files()?;
     new.snapshot.append(&encode_payload(&log.applied))?;
+
     let (mut block, mut cursor) = machine.begin_snapshot();
     while !block.is_empty() {
         new.snapshot.append(&block)?;
@@ -108,6 +121,8 @@ pub(crate) fn replace_files(files: &mut ReplicaFiles, log: &Log, machine: &mut S
         machine.store.continue_snapshot(&mut cursor, &mut block);
     }
     new.snapshot.append(&[])?;
-    new.snapshot.append(&encode_payload(&Trailer { lineage: log.lineage.clone(), complete_at: log.applied.index }))?;
+
+    let trailer = Trailer { lineage: log.lineage.clone(), complete_at: log.applied.index };
+    new.snapshot.append(&encode_payload(&trailer))?;
     files.install(new, &log.unapplied())
 }

@@ -49,14 +49,16 @@ impl LogThread {
                 }
             }
         };
+
         let thread = thread::Builder::new().name("raft log".into()).spawn(run).ok()?.thread().clone();
         Some(Self { jobs, thread, id: id.recv().ok()?, processor: Cell::new(None), in_use: Arc::default() })
     }
 
     fn move_to_this_processor(&self) -> nix::Result<()> {
         let processor = sched_getcpu()?;
-        let mut set = CpuSet::new();
-        if self.processor.replace(Some(processor)) != Some(processor) {
+        let previous = self.processor.replace(Some(processor));
+        if previous != Some(processor) {
+            let mut set = CpuSet::new();
             set.set(processor)?;
             sched_setaffinity(self.id, &set)?;
         }
@@ -80,6 +82,7 @@ pub(super) fn start(write: Write) -> Result<oneshot::Receiver<io::Result<Replica
         };
         // On another processor, the write is only slower.
         let _ = log.move_to_this_processor();
+
         let (respond, result) = oneshot::channel();
         let in_use = log.in_use.clone();
         let _ = log.jobs.send(Box::new(move || {
@@ -90,6 +93,7 @@ pub(super) fn start(write: Write) -> Result<oneshot::Receiver<io::Result<Replica
         log.thread.unpark();
         Ok(result)
     })?;
+
     for _ in 0..YIELDS_MAX {
         if result.is_empty() {
             thread::yield_now();

@@ -27,6 +27,9 @@ pub(super) const SLICE_BYTES: usize = 256 << 10;
 /// The simulated clock stands still while a script runs, so each reading counts as this much work instead.
 const SIMULATED_US_PER_READING: u64 = 100;
 
+/// Work that has the state machine, and returns it with its result.
+type LoanFuture<T> = LocalBoxFuture<'static, io::Result<(T, Box<StateMachine>)>>;
+
 impl Machine {
     pub(super) fn new(mut machine: StateMachine, groups: &Groups) -> Self {
         let clock = groups.clock;
@@ -34,6 +37,7 @@ impl Machine {
         let is_simulated = groups.arbiters.is_empty();
         let worked_us = simulated_us.clone();
         let work_us = move || if is_simulated { worked_us.fetch_add(SIMULATED_US_PER_READING, Relaxed) } else { 0 };
+
         machine.store.scripts.clock = Some(Box::new(move || clock.unix_us() + work_us()));
         machine.store.search_setup = Some(groups.settings.search_setup());
         machine.store.scripts.control = groups.settings.scripts.clone();
@@ -55,18 +59,21 @@ impl Machine {
 
     /// While the machine is lent, these are the counts from before.
     pub(super) fn key_counts(&self) -> KeyCounts {
-        self.loan.as_ref().map(|loan| loan.counts.clone()).unwrap_or_else(|| {
-            let store = &self.store;
-            let mut databases = Vec::new();
-            let mut left = store.len();
-            while left > 0 && databases.len() < usize::from(DATABASES) {
-                let count = store.count_all(databases.len() as u8);
-                left = left.saturating_sub(count.keys);
-                databases.push(count);
-            }
-            let all = KeyCount { keys: store.len(), expiring: store.with_deadline(), ..KeyCount::default() };
-            KeyCounts { databases, all }
-        })
+        if let Some(loan) = &self.loan {
+            return loan.counts.clone();
+        }
+
+        let store = &self.store;
+        let mut databases = Vec::new();
+        let mut left = store.len();
+        while left > 0 && databases.len() < usize::from(DATABASES) {
+            let count = store.count_all(databases.len() as u8);
+            left = left.saturating_sub(count.keys);
+            databases.push(count);
+        }
+
+        let all = KeyCount { keys: store.len(), expiring: store.with_deadline(), ..KeyCount::default() };
+        KeyCounts { databases, all }
     }
 
     pub(super) fn reset_simulated_time(&self) {
@@ -93,12 +100,14 @@ impl Group {
     /// Like [`Self::lend`], for the future that `start` returns.
     pub(super) fn lend_to<T: 'static>(
         &mut self,
-        start: impl FnOnce(&Arc<Groups>, Box<StateMachine>) -> LocalBoxFuture<'static, io::Result<(T, Box<StateMachine>)>>,
+        start: impl FnOnce(&Arc<Groups>, Box<StateMachine>) -> LoanFuture<T>,
         then: impl FnOnce(&mut Self, T) -> Result<(), Exit> + 'static,
     ) {
+        debug_assert!(self.machine.loan.is_none(), "the previous loan has not ended");
         let counts = self.machine.key_counts();
         let machine = self.machine.present.take().expect("the state machine is not lent yet");
         let done = start(&self.groups, machine);
+
         let simulated_us = self.machine.simulated_us.clone();
         let work = async move {
             let result = done.await;
@@ -111,6 +120,7 @@ impl Group {
                 then(group, output)
             }) as Continuation
         };
+
         let since = self.groups.clock.monotonic();
         self.machine.loan = Some(Loan { since, counts, work: Box::pin(work), deferred: Vec::new() });
     }
@@ -137,47 +147,50 @@ impl Group {
         if self.machine.is_lent() {
             return Ok(());
         }
+
         let updates = self.replica.take_updates();
         let applied = self.replica.applied().index;
         if updates.iter().any(|update| matches!(update, Update::UndoAfter(_))) {
             self.snapshots.is_invalid = true;
         }
-        let is_slow = |update: &Update| {
-            update.bytes() as u64 >= self.groups.compaction_bytes / SLOW_ENTRY_SHARE
-                || matches!(update, Update::Apply(entry) if self.machine.is_slow_to_apply(entry))
-        };
-        let is_slow = updates.iter().any(is_slow);
-        let is_sliced = updates.iter().map(Update::bytes).sum::<usize>() as u64
-            >= self.groups.compaction_bytes / SLICED_ENTRIES_SHARE
-            || updates.iter().any(|update| matches!(update, Update::Apply(entry) if StateMachine::may_swap(entry)));
-        let finish = |group: &mut Self, result: Result<Digest, Reset>| {
-            result.map(|digest| {
-                if let Some((index, digest)) = digest {
-                    group.replica.report_digest(index, digest);
-                }
-            })
-        };
-        let work = move |machine: &mut StateMachine, updates: VecDeque<Update>| {
-            let mut digest = None;
-            for update in updates {
-                apply(machine, update, &mut digest)?;
-            }
-            machine.confirm(applied);
-            Ok(digest)
-        };
-        if is_slow {
-            self.lend(move |machine| work(machine, updates), move |group, result| Ok(finish(group, result)?));
-        } else if is_sliced {
+
+        if updates.iter().any(|update| self.needs_own_thread(update)) {
+            self.lend(
+                move |machine| apply_all(machine, updates, applied),
+                |group, result| Ok(group.finish_update(result)?),
+            );
+        } else if self.needs_slices(&updates) {
             let start = move |_: &Arc<Groups>, mut machine: Box<StateMachine>| -> LocalBoxFuture<'static, _> {
                 Box::pin(async move {
                     let result = apply_in_slices(&mut machine, updates).await;
-                    Ok((result.inspect(|_| machine.confirm(applied)), machine))
+                    if result.is_ok() {
+                        machine.confirm(applied);
+                    }
+                    Ok((result, machine))
                 })
             };
-            self.lend_to(start, move |group, result| Ok(finish(group, result)?));
+            self.lend_to(start, |group, result| Ok(group.finish_update(result)?));
         } else {
-            let result = work(&mut self.machine, updates);
-            return finish(self, result);
+            let result = apply_all(&mut self.machine, updates, applied);
+            self.finish_update(result)?;
+        }
+        Ok(())
+    }
+
+    fn needs_own_thread(&self, update: &Update) -> bool {
+        update.bytes() as u64 >= self.groups.compaction_bytes / SLOW_ENTRY_SHARE
+            || matches!(update, Update::Apply(entry) if self.machine.is_slow_to_apply(entry))
+    }
+
+    fn needs_slices(&self, updates: &VecDeque<Update>) -> bool {
+        let bytes: usize = updates.iter().map(Update::bytes).sum();
+        bytes as u64 >= self.groups.compaction_bytes / SLICED_ENTRIES_SHARE
+            || updates.iter().any(|update| matches!(update, Update::Apply(entry) if StateMachine::may_swap(entry)))
+    }
+
+    fn finish_update(&mut self, result: Result<Digest, Reset>) -> Result<(), Reset> {
+        if let Some((index, digest)) = result? {
+            self.replica.report_digest(index, digest);
         }
         Ok(())
     }
@@ -195,15 +208,23 @@ fn apply(machine: &mut StateMachine, update: Update, digest: &mut Digest) -> Res
     Ok(())
 }
 
+fn apply_all(machine: &mut StateMachine, updates: VecDeque<Update>, applied: u64) -> Result<Digest, Reset> {
+    let mut digest = None;
+    for update in updates {
+        apply(machine, update, &mut digest)?;
+    }
+    machine.confirm(applied);
+    Ok(digest)
+}
+
 async fn apply_in_slices(machine: &mut StateMachine, updates: VecDeque<Update>) -> Result<Digest, Reset> {
     let mut digest = None;
     let mut budget = SLICE_BYTES;
     for update in updates {
-        let Update::Apply(entry) = update else {
-            apply(machine, update, &mut digest)?;
-            continue;
-        };
-        apply_entry(machine, &entry, &mut budget).await.ok_or(Reset::Reload)?;
+        match update {
+            Update::Apply(entry) => apply_entry(machine, &entry, &mut budget).await.ok_or(Reset::Reload)?,
+            Update::UndoAfter(_) | Update::Digest(_) => apply(machine, update, &mut digest)?,
+        }
     }
     Ok(digest)
 }

@@ -44,10 +44,10 @@ impl Groups {
 impl Group {
     /// Updates the replica's limits, and reports its memory to the node.
     pub(super) fn apply_limits(&mut self) {
-        let data = self.machine.store.memory_bytes();
-        let space = self.groups.space.as_deref();
+        let data_bytes = self.machine.store.memory_bytes();
         self.machine.memory_bytes_max = self.memory.unevictable_max();
         self.machine.set_spare_bytes(self.memory.node.spare_bytes());
+
         if self.is_main_shard {
             self.machine.set_eviction(self.groups.policy_of(self.id));
             if self.machine.must_evict() && self.replica.is_leader() {
@@ -56,15 +56,19 @@ impl Group {
         }
         // Every shard counts accesses, whether or not it evicts, because `redis-cli --hotkeys` stops at an error.
         self.machine.store.frequencies.set_enabled(self.groups.settings.shard_policy().eviction == Eviction::Lfu);
+
+        let space = self.groups.space.as_deref();
         self.machine.store.is_disk_full = space.is_some_and(|space| space.room() >= Room::Full);
-        let log_bytes_max = self.log_bytes_max(data);
+        let log_bytes_max = self.log_bytes_max(data_bytes);
+        let catch_up_share = self.memory.node.limit().unwrap_or(0) / CATCH_UP_SHARE;
         self.replica.set_limits(Limits {
             log_bytes_max: log_bytes_max.min(self.groups.kept_log_bytes_max),
-            catch_up_bytes_max: log_bytes_max.max(data.min(self.memory.node.limit().unwrap_or(0) / CATCH_UP_SHARE)),
+            catch_up_bytes_max: log_bytes_max.max(data_bytes.min(catch_up_share)),
             is_disk_full: self.machine.store.is_disk_full,
             is_disk_exhausted: space.is_some_and(|space| space.is_exhausted()),
         });
-        self.report_memory(data, self.machine.unevictable_bytes(), self.replica.log_bytes());
+
+        self.report_memory(data_bytes, self.machine.unevictable_bytes(), self.replica.log_bytes());
     }
 
     /// Call this once a tick.
@@ -72,27 +76,31 @@ impl Group {
         if self.is_main_shard && !self.replica.is_idle() {
             adjust_purging(self.memory.node.limit());
         }
-        while self.defrag.tick(&mut self.machine.store, now).is_some()
-            && self.groups.clock.unix_ms() < now + DEFRAG_MS_PER_TICK
-        {}
+
+        while self.defrag.tick(&mut self.machine.store, now).is_some() {
+            if self.groups.clock.unix_ms() >= now + DEFRAG_MS_PER_TICK {
+                break;
+            }
+        }
     }
 
     /// A log takes what the other logs leave of their share, and at most half of the memory that data may still use.
-    fn log_bytes_max(&self, data: usize) -> usize {
+    fn log_bytes_max(&self, data_bytes: usize) -> usize {
         let node = &self.memory.node;
-        let own = self.memory.own();
         let Some((limit, data_max)) = node.limit().zip(self.machine.memory_bytes_max) else { return usize::MAX };
-        let all = (limit / LOG_SHARE).min(data_max.saturating_sub(data) / 2);
-        let equal_share = all / self.groups.running.mailboxes.load().len().max(1);
-        all.saturating_sub(node.total().raft_logs - own.raft_logs).max(equal_share).max(LOG_BYTES_MIN)
+
+        let budget = (limit / LOG_SHARE).min(data_max.saturating_sub(data_bytes) / 2);
+        let equal_share = budget / self.groups.running.mailboxes.load().len().max(1);
+        let other_logs = node.total().raft_logs - self.memory.own().raft_logs;
+        budget.saturating_sub(other_logs).max(equal_share).max(LOG_BYTES_MIN)
     }
 
-    fn report_memory(&mut self, data: usize, unevictable: usize, raft_logs: usize) {
+    fn report_memory(&mut self, data_bytes: usize, unevictable: usize, raft_logs: usize) {
         if let Some(space) = &self.groups.space {
             let before = self.memory.own();
-            space.resize_strong_data((before.bytes - before.raft_logs) as u64, data as u64);
+            space.resize_strong_data((before.bytes - before.raft_logs) as u64, data_bytes as u64);
         }
-        self.memory.report(MemoryUse { unevictable, raft_logs, ..MemoryUse::fixed(data + raft_logs) });
+        self.memory.report(MemoryUse { unevictable, raft_logs, ..MemoryUse::fixed(data_bytes + raft_logs) });
     }
 
     /// Removes a stopping replica from the node's totals.
@@ -104,7 +112,8 @@ impl Group {
     pub(super) fn statistics(&mut self) -> ShardStatistics {
         self.report_counters();
         let totals = lock(&self.groups.running.totals).clone();
-        let counters = [Counter::Hits, Counter::Misses, Counter::Expired, Counter::Evicted].map(|it| totals.count(it));
+        let counters =
+            [Counter::Hits, Counter::Misses, Counter::Expired, Counter::Evicted].map(|counter| totals.count(counter));
         ShardStatistics { databases: self.machine.key_counts().databases, counters }
     }
 

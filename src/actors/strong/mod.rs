@@ -64,6 +64,7 @@ impl Groups {
     /// Transfers this node's leaderships before it stops.
     pub(crate) async fn hand_over(&self) {
         self.running.is_stopping.store(true, Ordering::Relaxed);
+
         let still_leads = |Group { replica, .. }: &mut Group| {
             replica.begin_stop();
             replica.is_leader() && replica.members().voters.len() > 1
@@ -102,9 +103,16 @@ impl Groups {
         // A script on another thread would keep its arbiter from stopping.
         self.settings.scripts.kill(timer::Kind::Script);
         self.settings.scripts.kill(timer::Kind::Function);
+
         let mailboxes = self.running.mailboxes.load_full();
-        let closing = mailboxes.values().filter(|mailbox| mailbox.send(Input::Close).is_ok());
-        if timeout(CLOSE_MAX, join_all(closing.map(|mailbox| mailbox.closed()))).await.is_err() {
+        let mut closing = Vec::new();
+        for mailbox in mailboxes.values() {
+            if mailbox.send(Input::Close).is_ok() {
+                closing.push(mailbox.closed());
+            }
+        }
+
+        if timeout(CLOSE_MAX, join_all(closing)).await.is_err() {
             tracing::warn!("final sync of the Raft logs timed out");
         }
     }
@@ -122,16 +130,23 @@ impl Supervisor {
     fn start_missing(&mut self) {
         let groups = &self.groups;
         let view = self.groups.view.load();
-        let (Some(files), false) = (&groups.files, groups.running.is_stopping.load(Ordering::Relaxed)) else { return };
+        let Some(files) = &groups.files else { return };
+        if groups.running.is_stopping.load(Ordering::Relaxed) {
+            return;
+        }
+
         let mut mailboxes = VecMap::clone(&groups.running.mailboxes.load());
         mailboxes.retain(|_, mailbox| !mailbox.is_closed());
         let placed = view
             .keyspaces
             .groups()
             .filter(|id| !mailboxes.contains_key(id) && wanted_nodes(&view, *id).contains(&groups.node));
-        for id in placed.chain(self.stored.drain(..)).collect::<BTreeSet<_>>() {
+        let missing: BTreeSet<_> = placed.chain(self.stored.drain(..)).collect();
+
+        for id in missing {
             let (mailbox, inbox) = mpsc::unbounded_channel();
             mailboxes.insert(id, mailbox);
+
             self.seed = remix(self.seed);
             let shared = groups.clone();
             let files = files.clone();
@@ -143,6 +158,7 @@ impl Supervisor {
                 None => start(),
             }
         }
+
         groups.running.mailboxes.store(Arc::new(mailboxes));
         groups.running.has_started.store(true, Ordering::Release);
     }

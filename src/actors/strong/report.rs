@@ -38,7 +38,8 @@ impl Groups {
     /// Returns false also if a replica cannot tell.
     pub(crate) async fn have_stored_nothing(&self) -> bool {
         let is_unused = |group| self.with(group, |group| !group.machine.has_stored_write());
-        join_all(self.hosted().into_iter().map(is_unused)).await.iter().all(|it| *it == Some(true))
+        let answers = join_all(self.hosted().into_iter().map(is_unused)).await;
+        answers.iter().all(|answer| *answer == Some(true))
     }
 
     /// Adds the Raft files to the status of the node's own log.
@@ -86,6 +87,7 @@ impl Group {
         let lag = self.writing.unsynced_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         let problems = [self.doubt_problem(), self.refusal_problem(), self.difference_problem(), self.space_problem()];
         let with_name = |problem| format!("{}: {problem}", self.groups.shard_name(self.id));
+
         LocalReport {
             unsynced_bytes: self.files.unsynced_bytes(),
             lag_ms: lag.as_millis() as u64,
@@ -135,6 +137,7 @@ impl Group {
             SetAsideCause::Differs => "its data differed from that of the other replicas",
             SetAsideCause::Superseded => "the shard was recovered from another replica",
         };
+
         let keys: usize = self.machine.key_counts().databases.iter().map(|count| count.keys).sum();
         let time = format_time(self.groups.clock.wall_ms());
         format!("{keys} keys of {} as of {time}, because {cause}", self.groups.shard_name(self.id))

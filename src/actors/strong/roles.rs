@@ -47,10 +47,8 @@ impl Group {
 
     pub(super) fn announce_roles(&mut self) {
         let version = self.replica.roles_version();
-        if self.is_main_shard
-            && self.replica.is_serving()
-            && std::mem::replace(&mut self.announced_roles, version) != version
-        {
+        if self.is_main_shard && self.replica.is_serving() && self.announced_roles != version {
+            self.announced_roles = version;
             self.groups.running.unannounced_roles.store(Some(Arc::new((self.id, self.replica.roles()))));
             self.groups.running.roles_changed.notify_one();
         }

@@ -25,23 +25,38 @@ fn merge(earlier: &mut Envelope, next: &mut Envelope) -> bool {
 
 impl Group {
     pub(super) fn send_messages(&mut self) {
-        for (node, mut envelope) in std::mem::take(&mut self.replica.outbox) {
-            let is_confirmation = confirms_reads(&envelope);
-            if (is_confirmation || is_append(&envelope) && !self.sending.has_readers) && self.replica.is_spare(&node) {
-                let Sending { delayed, due, .. } = &mut self.sending;
-                // A confirmation covers all earlier reads.
-                delayed.retain(|(to, earlier)| !(is_confirmation && *to == node && confirms_reads(earlier)));
-                let earlier = delayed.iter_mut().rfind(|(to, earlier)| *to == node && is_append(earlier));
-                if !earlier.is_some_and(|(_, earlier)| merge(earlier, &mut envelope)) {
-                    delayed.push((node, envelope));
-                }
-                due.get_or_insert_with(|| self.groups.clock.monotonic() + DELAY);
+        for (node, envelope) in std::mem::take(&mut self.replica.outbox) {
+            let may_wait = confirms_reads(&envelope) || (is_append(&envelope) && !self.sending.has_readers);
+            if may_wait && self.replica.is_spare(&node) {
+                self.delay(node, envelope);
             } else {
+                // The message must not overtake the delayed ones.
                 if self.sending.delayed.iter().any(|(to, _)| *to == node) {
                     self.send_delayed();
                 }
                 self.send(&node, &envelope);
             }
+        }
+    }
+
+    fn delay(&mut self, node: NodeId, mut envelope: Envelope) {
+        let Sending { delayed, due, .. } = &mut self.sending;
+        if confirms_reads(&envelope) {
+            // A confirmation covers all earlier reads.
+            delayed.retain(|(to, earlier)| !(*to == node && confirms_reads(earlier)));
+        }
+
+        let last_append = delayed.iter_mut().rfind(|(to, earlier)| *to == node && is_append(earlier));
+        let is_merged = match last_append {
+            Some((_, earlier)) => merge(earlier, &mut envelope),
+            None => false,
+        };
+        if !is_merged {
+            delayed.push((node, envelope));
+        }
+
+        if due.is_none() {
+            *due = Some(self.groups.clock.monotonic() + DELAY);
         }
     }
 
@@ -58,6 +73,7 @@ impl Group {
         if envelope.body.feature().is_some_and(|feature| !view.peer_supports(peer, feature)) {
             return;
         }
+
         // A reply checks the link, but doubles the frames. Reads cause many heartbeats, so only one per tick asks.
         let checks_link =
             if confirms_reads(envelope) { self.sending.checked_links.insert(peer) } else { !is_append(envelope) };

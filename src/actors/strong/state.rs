@@ -103,8 +103,11 @@ impl Groups {
         self.running.mailboxes.load().keys().copied().collect()
     }
 
+    /// Returns false if the group has no replica on this node.
     pub(super) fn post(&self, group: GroupId, input: Input) -> bool {
-        self.running.mailboxes.load().get(&group).is_some_and(|mailbox| mailbox.send(input).is_ok())
+        let mailboxes = self.running.mailboxes.load();
+        let Some(mailbox) = mailboxes.get(&group) else { return false };
+        mailbox.send(input).is_ok()
     }
 
     /// Runs `visit` on this node's replica. Returns `None` if there is none or it is loading.
@@ -130,6 +133,7 @@ impl Groups {
                 work()
             });
         }
+
         let task = spawn_blocking(work);
         Box::pin(async { task.await? })
     }
@@ -142,6 +146,7 @@ impl Groups {
         if self.arbiters.is_empty() {
             return self.blocking(|| Ok(work()));
         }
+
         Box::pin(spawn_thread(|| {
             let result = work();
             purge_free_pages();
@@ -210,12 +215,14 @@ pub(super) struct Group {
     pub(super) was_active: bool,
     /// The cluster has stopped for an older one.
     pub(super) is_stopped: bool,
+
     pub(super) replica: Replica,
     pub(super) machine: Machine,
     pub(super) files: ReplicaFiles,
     pub(super) snapshots: Snapshots,
     pub(super) memory: Account,
     pub(super) defrag: Defrag,
+
     pub(super) blocked_waker: Option<actix::Recipient<WakeWaits>>,
     pub(super) calls: Calls,
     pub(super) reads: FollowerReads,
@@ -223,14 +230,16 @@ pub(super) struct Group {
     pub(super) background: FuturesUnordered<LocalBoxFuture<'static, Continuation>>,
     pub(super) ticked_at: Instant,
     pub(super) swept_at: Instant,
+
     pub(super) listeners: Arc<ArcSwap<Listeners>>,
     /// The last term in which this replica announced its hook jobs.
     pub(super) announced_term: u64,
     pub(super) announced_roles: (u64, u64),
     /// The term of the leader that was last logged, or `None` if there was no leader.
     pub(super) logged_term: Option<u64>,
+
     pub(super) sending: Sending,
-    /// When the leader next looks for keys to expire or evict.
+    /// When the leader next looks for keys to expire or evict. 0 asks for a batch at once.
     pub(super) expire_at: UnixMs,
     /// When the search indexes get their next step, if they have work left.
     pub(super) index_due: Option<Instant>,
@@ -243,8 +252,8 @@ impl Group {
         work: impl Future<Output = T> + 'static,
         then: impl FnOnce(&mut Self, T) -> Result<(), Exit> + 'static,
     ) {
-        self.background
-            .push(Box::pin(work.map(|result| Box::new(|group: &mut Self| then(group, result)) as Continuation)));
+        let continuation = work.map(|result| Box::new(|group: &mut Self| then(group, result)) as Continuation);
+        self.background.push(Box::pin(continuation));
     }
 }
 
@@ -307,7 +316,10 @@ pub(super) struct FollowerReads {
 }
 
 /// A call and its caller.
-pub(super) struct Queued(pub(super) Arc<GroupRequest>, pub(super) Respond);
+pub(super) struct Queued {
+    pub(super) request: Arc<GroupRequest>,
+    pub(super) respond: Respond,
+}
 
 /// Executed calls that wait for their commit. Dropping a batch answers them with [`GroupResponse::Unknown`].
 pub(super) struct Proposed {
@@ -378,7 +390,7 @@ pub(super) enum SnapshotStage {
     Writing,
     /// The pages may hold effects up to `executed`, so the snapshot is valid once that entry is committed.
     Written {
-        at: Checkpoint,
+        checkpoint: Checkpoint,
         file: Arc<BlockWriter>,
         executed: u64,
     },
@@ -395,8 +407,13 @@ pub(super) struct Transfers {
     pub(super) lacked_room_at: Option<u64>,
 }
 
-/// The number of a block, the index that the receiver has applied, and where to send the block.
-pub(super) type BlockRequest = (u64, u64, Respond);
+/// A follower's request for the next block of a copy.
+pub(super) struct BlockRequest {
+    pub(super) number: u64,
+    /// The index that this replica had applied when the request arrived.
+    pub(super) applied: u64,
+    pub(super) respond: Respond,
+}
 
 /// The state of one replica, or of all on a node.
 #[derive(Default)]

@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use tokio::sync::mpsc;
 
-use super::state::{BlockRequest, Group, Groups, Respond};
+use super::state::{BlockRequest, Exit, Group, Groups, Respond};
 use crate::actors::runtime::task::spawn_with_result;
 use crate::base::feature::Feature;
 use crate::base::limits::REQUEST_TIMEOUT;
@@ -54,6 +54,7 @@ impl Group {
             let (sender, requests) = mpsc::channel(WINDOW_BLOCKS_MAX);
             self.snapshots.transfers.uploads.retain(|_, sender| !sender.is_closed());
             self.snapshots.transfers.uploads.insert(reader, sender);
+
             let groups = self.groups.clone();
             let last_index = self.replica.status().last_index;
             let task = spawn_with_result(send_blocks(groups, self.files.clone(), index, last_index, requests));
@@ -65,8 +66,9 @@ impl Group {
                 Ok(())
             });
         }
+
         if let Some(upload) = self.snapshots.transfers.uploads.get(&reader) {
-            let _ = upload.try_send((number, self.replica.applied().index, respond));
+            let _ = upload.try_send(BlockRequest { number, applied: self.replica.applied().index, respond });
         }
     }
 
@@ -75,14 +77,18 @@ impl Group {
         let space = self.groups.space.as_deref();
         let free = space.map_or(u64::MAX, Space::free_bytes);
         let keeps_old_files = self.replica.set_aside_cause().is_some();
+
         if transfers.is_downloading {
             return;
-        } else if space.is_some_and(|space| space.room() == Room::Critical) {
+        }
+        if space.is_some_and(|space| space.room() == Room::Critical) {
             transfers.lacked_room_at = if keeps_old_files { transfers.lacked_room_at.or(Some(free)) } else { None };
             return;
-        } else if keeps_old_files && transfers.lacked_room_at.is_some_and(|lacked| free <= lacked + MORE_ROOM_BYTES) {
+        }
+        if keeps_old_files && transfers.lacked_room_at.is_some_and(|lacked| free <= lacked + MORE_ROOM_BYTES) {
             return;
         }
+
         transfers.is_downloading = true;
         transfers.lacked_room_at = None;
         let state = HardState { term: offer.term(), ..self.replica.hard_state() };
@@ -90,23 +96,36 @@ impl Group {
             Download { groups: self.groups.clone(), id: self.id, offer: offer.clone(), state, keeps_old_files };
         self.spawn(download.run(self.files.clone()), move |group, result| {
             let (end, new) = result?;
-            match end {
-                DownloadEnd::Complete => {
-                    if let Err(install) = group.replica.accept_snapshot(offer.clone()) {
-                        group.snapshots.transfers.downloaded = Some((offer, new));
-                        return Err(install.into());
-                    }
-                }
-                DownloadEnd::Interrupted => {}
-                DownloadEnd::NoRoom => group.snapshots.transfers.lacked_room_at = Some(free),
-            }
-            let files = group.files.clone();
-            group.spawn(group.groups.blocking(move || files.discard_files(&new)), |group, result| {
-                group.snapshots.transfers.is_downloading = false;
-                Ok(result?)
-            });
-            Ok(())
+            group.finish_download(offer, end, new, free)
         });
+    }
+
+    /// Stops the replica to install the copy, or else discards it. `free` is the disk space before the download.
+    fn finish_download(
+        &mut self,
+        offer: SnapshotOffer,
+        end: DownloadEnd,
+        new: NewFiles,
+        free: u64,
+    ) -> Result<(), Exit> {
+        debug_assert!(self.snapshots.transfers.is_downloading, "only one download runs at a time");
+        match end {
+            DownloadEnd::Complete => {
+                if let Err(install) = self.replica.accept_snapshot(offer.clone()) {
+                    self.snapshots.transfers.downloaded = Some((offer, new));
+                    return Err(install.into());
+                }
+            }
+            DownloadEnd::Interrupted => {}
+            DownloadEnd::NoRoom => self.snapshots.transfers.lacked_room_at = Some(free),
+        }
+
+        let files = self.files.clone();
+        self.spawn(self.groups.blocking(move || files.discard_files(&new)), |group, result| {
+            group.snapshots.transfers.is_downloading = false;
+            Ok(result?)
+        });
+        Ok(())
     }
 }
 
@@ -120,24 +139,33 @@ async fn send_blocks(
 ) -> io::Result<()> {
     let mut copy = groups.blocking(move || CopyReader::open(&files, last_index)).await?;
     let piece_bytes = if groups.view.load().supports(Feature::LargeValues) { PIECE_BYTES } else { usize::MAX };
+
     let mut rest = Bytes::new();
     for number in 0.. {
         let request = groups.clock.timeout_at(groups.clock.monotonic() + 2 * REQUEST_TIMEOUT, requests.recv()).await;
-        let Some((_, applied, respond)) = request.ok().flatten().filter(|(requested, ..)| *requested == number) else {
+        let Ok(Some(BlockRequest { number: requested, applied, respond })) = request else { break };
+        if requested != number {
             break;
-        };
+        }
+
         // The copy follows the log on disk, so that the log in memory need only outlast the receiver's load.
         copy.last_index = copy.last_index.max(applied);
         if rest.is_empty() {
             (rest, copy) = groups.blocking(move || Ok((Bytes::from(copy.next_block()?), copy))).await?;
         }
-        let is_other = number == 0 && !decode_payload(&rest).is_ok_and(|at: Checkpoint| at.index == index);
+
+        // The first block has the position of the snapshot, which may have been replaced since the offer.
+        if number == 0 && !decode_payload(&rest).is_ok_and(|checkpoint: Checkpoint| checkpoint.index == index) {
+            break;
+        }
+
         let response = if rest.len() > piece_bytes {
             GroupResponse::BlockPiece(rest.split_to(piece_bytes))
         } else {
             GroupResponse::Block(std::mem::take(&mut rest))
         };
-        if is_other || respond.send(response).is_err() || copy.is_complete() && rest.is_empty() {
+        let is_sent = respond.send(response).is_ok();
+        if !is_sent || (copy.is_complete() && rest.is_empty()) {
             break;
         }
     }
@@ -156,33 +184,43 @@ impl Download {
             let request = Arc::new(GroupRequest::ReadSnapshot { reader: state.replica, index: offer.index, block });
             groups.ask_through(&groups.bulk_links, &offer.node, *id, &request).await
         };
+
         let mut numbers = 0..;
         let mut responses = FuturesOrdered::new();
         let mut window = 1_usize;
         let mut pieces = Vec::new();
         let window_bytes = groups.settings.memory.share(WINDOW_SHARE, 4 * PIECE_BYTES, WINDOW_BYTES_MAX);
         while !copy.is_complete() {
-            responses.extend(numbers.by_ref().take(window.saturating_sub(responses.len())).map(&request));
+            for number in numbers.by_ref().take(window.saturating_sub(responses.len())) {
+                responses.push_back(request(number));
+            }
+
             let response = groups.clock.timeout_at(groups.clock.monotonic() + REQUEST_TIMEOUT, responses.next()).await;
-            let (mut bytes, is_last) = match response {
+            let (mut bytes, ends_block) = match response {
                 Ok(Some(GroupResponse::Block(bytes))) => (bytes, true),
                 Ok(Some(GroupResponse::BlockPiece(bytes))) => (bytes, false),
                 _ => return Ok((DownloadEnd::Interrupted, copy.files)),
             };
+
+            // The window grows by one with each response, as far as blocks of this size fit its bytes.
             window = (window + 1).min(window_bytes / bytes.len().max(1)).clamp(1, window_max);
-            if !is_last || !pieces.is_empty() {
+
+            if !ends_block {
                 pieces.extend_from_slice(&bytes);
-                if !is_last {
-                    continue;
-                }
+                continue;
+            }
+            if !pieces.is_empty() {
+                pieces.extend_from_slice(&bytes);
                 bytes = std::mem::take(&mut pieces).into();
             }
+
             let space = if *keeps_old_files { groups.space.clone() } else { None };
             let append = move || {
                 let end = if space.is_some_and(|space| !space.has_room_beside_margin(bytes.len() as u64)) {
                     Some(DownloadEnd::NoRoom)
                 } else {
-                    (!copy.append(&bytes)?).then_some(DownloadEnd::Interrupted)
+                    let belongs_to_copy = copy.append(&bytes)?;
+                    if belongs_to_copy { None } else { Some(DownloadEnd::Interrupted) }
                 };
                 Ok((end, copy))
             };

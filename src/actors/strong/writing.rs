@@ -1,4 +1,5 @@
-//! Writes a replica's log on other threads, syncs it as `--fsync` requires, and bounds the time for which it is unsynced.
+//! Writes a replica's log on other threads, syncs it as `--fsync` requires, and bounds the time for which it is
+//! unsynced.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -24,19 +25,26 @@ impl Group {
         if self.writing.write.is_some() {
             return;
         }
+
+        // A snapshot that is ready requests a synced write, so this precedes `take_write`.
         let snapshot = self.snapshot_to_install();
         let Some(write) = self.replica.take_write() else { return };
-        let mut files = self.files.clone();
-        let sync = write.must_sync || self.groups.fsync == Fsync::Always;
-        let space = self.groups.space.clone();
+        debug_assert!(snapshot.is_none() || write.must_sync, "the log must be synced before a snapshot is installed");
+
         let bytes = write.block.entries.iter().map(|entry| entry.data.len() as u64).sum();
-        let now = *self.writing.write_began.insert(self.groups.clock.monotonic());
+        let now = self.groups.clock.monotonic();
+        self.writing.write_began = Some(now);
         self.writing.write_bytes = bytes;
+
+        let sync = write.must_sync || self.groups.fsync == Fsync::Always;
         let awaits_sync = self.sync_lag(now) > SYNC_LAG_MAX;
         if sync {
             self.groups.running.syncs.fetch_add(1, Ordering::Relaxed);
         }
         let is_short = !(sync || awaits_sync || write.starts_file) && snapshot.is_none() && bytes < SHORT_WRITE_BYTES;
+
+        let mut files = self.files.clone();
+        let space = self.groups.space.clone();
         let work = move || {
             if awaits_sync {
                 files.await_sync()?;
@@ -44,8 +52,15 @@ impl Group {
             if let Some(space) = &space {
                 space.prepare_write(bytes);
             }
-            if write.starts_file { files.start_log(&write.block) } else { files.append(&write.block, sync) }?;
-            snapshot.map_or(Ok(()), |snapshot| files.install_snapshot(&snapshot))?;
+
+            if write.starts_file {
+                files.start_log(&write.block)?;
+            } else {
+                files.append(&write.block, sync)?;
+            }
+            if let Some(snapshot) = snapshot {
+                files.install_snapshot(&snapshot)?;
+            }
             Ok(files)
         };
         self.writing.write = Some(if is_short { self.write_short(Box::new(work)) } else { self.groups.blocking(work) });
@@ -66,16 +81,23 @@ impl Group {
                 }
             });
         }
+
         self.groups.blocking(write)
     }
 
     /// Handles a write or a sync that has finished.
     pub(super) fn poll_disk(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some(Poll::Ready(files)) = self.writing.write.as_mut().map(|write| write.as_mut().poll(cx)) {
+        if let Some(write) = &mut self.writing.write
+            && let Poll::Ready(files) = write.as_mut().poll(cx)
+        {
             return Poll::Ready(self.finish_write(files));
         }
-        let synced = self.writing.sync.as_mut().map_or(Poll::Pending, |sync| sync.as_mut().poll(cx));
-        synced.map(|result| self.finish_sync(result))
+        if let Some(sync) = &mut self.writing.sync
+            && let Poll::Ready(result) = sync.as_mut().poll(cx)
+        {
+            return Poll::Ready(self.finish_sync(result));
+        }
+        Poll::Pending
     }
 
     fn finish_write(&mut self, files: io::Result<ReplicaFiles>) -> io::Result<()> {
@@ -85,6 +107,7 @@ impl Group {
         self.writing.finished_writes += 1;
         self.writing.unsynced_since =
             if self.files.unsynced_bytes() > 0 { self.writing.unsynced_since.or(began) } else { None };
+
         self.replica.finish_write();
         self.finish_snapshot();
         self.start_sync(false);
@@ -114,7 +137,8 @@ impl Group {
     /// Responds once every entry that the replica has now is on disk.
     pub(super) fn sync_for(&mut self, respond: Respond) {
         self.replica.store_commit();
-        self.writing.requested.push((self.writing.finished_writes + self.replica.unfinished_writes(), respond));
+        let after_writes = self.writing.finished_writes + self.replica.unfinished_writes();
+        self.writing.requested.push((after_writes, respond));
         self.start_sync(false);
     }
 
@@ -125,12 +149,17 @@ impl Group {
         self.replica.store_commit();
     }
 
+    /// Starts a background sync if one `is_due` or a request is ready for it, unless one is in flight.
     pub(super) fn start_sync(&mut self, is_due: bool) {
         let Writing { sync, sync_began, syncing, requested, finished_writes, .. } = &mut self.writing;
         if sync.is_some() {
             return;
         }
-        syncing.extend(requested.extract_if(.., |(writes, _)| *writes <= *finished_writes).map(|(_, respond)| respond));
+        debug_assert!(syncing.is_empty(), "requests wait for a sync that is not running");
+
+        let ready = requested.extract_if(.., |(after_writes, _)| *after_writes <= *finished_writes);
+        syncing.extend(ready.map(|(_, respond)| respond));
+
         if is_due || !syncing.is_empty() {
             let files = self.files.clone();
             *sync = Some(self.groups.blocking(move || files.sync()));
@@ -143,6 +172,7 @@ impl Group {
         let began = self.writing.sync_began.take();
         self.writing.sync = None;
         result?;
+
         self.writing.unsynced_since = if self.files.unsynced_bytes() > 0 { began } else { None };
         for respond in std::mem::take(&mut self.writing.syncing) {
             let _ = respond.send(GroupResponse::Status(Box::new(self.replica.status())));

@@ -3,6 +3,7 @@
 //! The leader names the position of its own data. No follower can have passed it, because the request precedes every
 //! message that commits more.
 
+use super::log::Position;
 use super::{Doubt, Replica, Update};
 use crate::base::id::NodeId;
 use crate::protocol::keyspace::ReplicaId;
@@ -11,17 +12,20 @@ use crate::protocol::strong::message::{Body, Comparison};
 /// The interval between comparisons, which is also how long one waits for a slow follower.
 const EVERY_SECONDS: u64 = 10;
 
-type Digests = Vec<(ReplicaId, u64)>;
+/// A comparison for which the leader is collecting digests.
+struct OpenComparison {
+    position: Position,
+    digests: Vec<(ReplicaId, u64)>,
+}
 
 #[derive(Default)]
 pub(super) struct Comparisons {
     /// Since the last comparison began.
     seconds: u64,
     is_due: bool,
-    /// The leader's open comparison: its term and index, and the digests so far.
-    open: Option<(u64, u64, Digests)>,
-    /// The term and index at which a follower owes its digest.
-    requested: Option<(u64, u64)>,
+    open: Option<OpenComparison>,
+    /// Where a follower owes its digest.
+    requested: Option<Position>,
     /// The index of this replica's latest digest.
     digested: u64,
     last: Comparison,
@@ -47,35 +51,40 @@ impl Replica {
         if is_late {
             self.finish_comparison();
         }
-        let is_open = self.comparisons.open.as_ref().is_some_and(|(term, ..)| *term == self.term());
+
+        let is_open = self.comparisons.open.as_ref().is_some_and(|open| open.position.term == self.term());
         let can_compare = self.is_serving()
             && !(self.is_rewound() || self.is_executing || is_open)
             && self.updates.is_empty()
             && self.members().nodes.len() > 1
             && self.placement.unchecked.is_empty();
         if can_compare && (is_late || self.comparisons.is_due) {
-            let term = self.term();
-            let index = self.executed();
-            let own = (self.id(), digest());
-            let Comparisons { seconds, is_due, open, digested, .. } = &mut self.comparisons;
-            *seconds = 0;
-            *is_due = false;
-            *open = Some((term, index, vec![own]));
-            *digested = index;
-            self.broadcast(&Body::Compare { term, index });
+            self.begin_comparison(digest());
         }
+    }
+
+    fn begin_comparison(&mut self, own_digest: u64) {
+        let term = self.term();
+        let index = self.executed();
+        let digests = vec![(self.id(), own_digest)];
+
+        self.comparisons.seconds = 0;
+        self.comparisons.is_due = false;
+        self.comparisons.open = Some(OpenComparison { position: Position { index, term }, digests });
+        self.comparisons.digested = index;
+        self.broadcast(&Body::Compare { term, index });
     }
 
     pub(super) fn request_digest(&mut self, leader: ReplicaId, term: u64, index: u64) {
         if (leader, term) == (self.node.raft.leader_id, self.term()) && !self.must_copy() && !self.is_empty() {
-            self.comparisons.requested = Some((term, index));
+            self.comparisons.requested = Some(Position { index, term });
             self.digest_if_requested();
         }
     }
 
     pub(super) fn digest_if_requested(&mut self) {
         let index = self.applied().index;
-        if self.comparisons.requested == Some((self.term(), index)) && self.executed() == index {
+        if self.comparisons.requested == Some(Position { index, term: self.term() }) && self.executed() == index {
             self.comparisons.requested = None;
             self.updates.push_back(Update::Digest(index));
         }
@@ -90,22 +99,22 @@ impl Replica {
     }
 
     pub(super) fn receive_digest(&mut self, from: ReplicaId, index: u64, digest: u64) {
-        let position = (self.term(), index);
-        let Some((.., digests)) = self.comparisons.open.as_mut().filter(|open| (open.0, open.1) == position) else {
-            return;
-        };
-        digests.retain(|(id, _)| *id != from);
-        digests.push((from, digest));
+        let position = Position { index, term: self.term() };
+        let Some(open) = self.comparisons.open.as_mut().filter(|open| open.position == position) else { return };
+        open.digests.retain(|(id, _)| *id != from);
+        open.digests.push((from, digest));
+
+        let has_answered = |id: &ReplicaId| open.digests.iter().any(|(other, _)| other == id);
         let mut members = self.node.store().applied.members.nodes.iter();
-        if members.all(|(id, node)| digests.iter().any(|(other, _)| other == id) || !self.placement.is_alive(node)) {
+        if members.all(|(id, node)| has_answered(id) || !self.placement.is_alive(node)) {
             self.finish_comparison();
         }
     }
 
     fn finish_comparison(&mut self) {
-        let Some((term, index, digests)) = self.comparisons.open.take() else { return };
-        if term == self.term() && self.is_leader() && digests.len() > 1 {
-            let result = compare(index, &digests, &self.members().voters);
+        let Some(OpenComparison { position, digests }) = self.comparisons.open.take() else { return };
+        if position.term == self.term() && self.is_leader() && digests.len() > 1 {
+            let result = compare(position.index, &digests, &self.members().voters);
             self.broadcast(&Body::Compared(result.clone()));
             self.receive_comparison(self.id(), result);
         }
@@ -115,6 +124,7 @@ impl Replica {
         if from != self.node.raft.leader_id {
             return;
         }
+
         // A replica that has been copied since has no digest at that index.
         if result.has_majority && result.differing.contains(&self.id()) && result.index == self.comparisons.digested {
             self.trust.doubt.get_or_insert(Doubt::Differs);
@@ -124,10 +134,12 @@ impl Replica {
     }
 }
 
+/// Finds the replicas that differ from a majority of the voters. Without a majority, any difference names them all.
 fn compare(index: u64, digests: &[(ReplicaId, u64)], voters: &[ReplicaId]) -> Comparison {
     let votes = |digest: u64| digests.iter().filter(|(id, other)| *other == digest && voters.contains(id)).count();
     let agreed = digests.iter().map(|(_, digest)| *digest).find(|digest| 2 * votes(*digest) > voters.len());
-    let are_equal = digests.windows(2).all(|pair| pair[0].1 == pair[1].1);
+
+    let are_equal = digests.array_windows().all(|[(_, left), (_, right)]| left == right);
     let differing = digests.iter().filter(|(_, digest)| !are_equal && Some(*digest) != agreed).map(|(id, _)| *id);
     Comparison { index, differing: differing.collect(), has_majority: agreed.is_some() }
 }

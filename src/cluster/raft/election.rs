@@ -25,7 +25,9 @@ pub(super) struct Election {
     /// The votes that have arrived before this replica's own is on disk.
     early_votes: Vec<Message>,
     /// The latest term in which this replica was a candidate, and its votes then.
-    votes: (u64, Vec<ReplicaId>),
+    votes_term: u64,
+    votes: Vec<ReplicaId>,
+    /// How long this replica's vote has waited for the disk.
     vote_sync_ticks: u64,
 }
 
@@ -39,7 +41,7 @@ impl Election {
     }
 
     pub(super) fn votes_in(&self, term: u64) -> &[ReplicaId] {
-        if self.votes.0 == term { &self.votes.1 } else { &[] }
+        if self.votes_term == term { &self.votes } else { &[] }
     }
 }
 
@@ -62,12 +64,17 @@ impl Replica {
     /// Call this when the term has changed.
     pub(super) fn skip_terms_if_restarted(&mut self) {
         let raft = &mut self.node.raft;
-        if let Some(skipped) = self.election.skipped_terms.take_if(|_| raft.state == StateRole::Candidate) {
-            raft.term += skipped;
-            let term = raft.term;
-            let requests = raft.msgs.iter_mut().filter(|message| message.msg_type == MessageType::MsgRequestVote);
-            for request in requests {
-                request.term = term;
+        if raft.state != StateRole::Candidate {
+            return;
+        }
+        let Some(skipped) = self.election.skipped_terms.take() else { return };
+
+        // The library has already queued the vote requests, with the term before the skip.
+        raft.term += skipped;
+        let term = raft.term;
+        for message in &mut raft.msgs {
+            if message.msg_type == MessageType::MsgRequestVote {
+                message.term = term;
             }
         }
     }
@@ -76,26 +83,41 @@ impl Replica {
         if self.node.raft.raft_log.last_term() == self.term() {
             self.election.terms_without_entry = 0;
         }
-        // Distinct timeouts avoid split votes, and keep the library's own randomness out of the simulator.
-        let rank = self.members().nodes.range(..self.id()).count()
-            + usize::from(self.is_stopping) * self.members().nodes.len();
-        // Repeated elections wait longer, because slow disks can delay every vote beyond the timeout.
-        let backoff = self.election.terms_without_entry.saturating_sub(1).clamp(1, BACKOFF_MAX);
-        let timeout = backoff as usize * (ELECTION_TICKS as usize + 2 * (rank + 1));
+
         let may_time_out = self.doubt().is_none() && !self.is_only_voter() && !self.has_promised();
-        self.node.raft.set_randomized_election_timeout(if may_time_out { timeout } else { usize::MAX - 1 });
+        // The library requires a timeout below `max_election_tick`, which is `usize::MAX`.
+        let timeout = if may_time_out { self.election_timeout_ticks() } else { usize::MAX - 1 };
+        self.node.raft.set_randomized_election_timeout(timeout);
+
         if self.writes.is_empty() {
             self.lead_if_only_voter();
         }
         self.announce_syncing_vote();
     }
 
+    fn election_timeout_ticks(&self) -> usize {
+        // Distinct timeouts avoid split votes, and keep the library's own randomness out of the simulator.
+        let nodes = &self.members().nodes;
+        let mut rank = nodes.range(..self.id()).count();
+        if self.is_stopping {
+            rank += nodes.len();
+        }
+
+        // Repeated elections wait longer, because slow disks can delay every vote beyond the timeout.
+        let backoff = self.election.terms_without_entry.saturating_sub(1).clamp(1, BACKOFF_MAX);
+        backoff as usize * (ELECTION_TICKS as usize + 2 * (rank + 1))
+    }
+
     /// Keeps the candidate from starting another election while this replica's vote waits for the disk.
     fn announce_syncing_vote(&mut self) {
         let is_vote = |message: &&Message| message.msg_type == MessageType::MsgRequestVoteResponse && !message.reject;
-        let vote = self.writes.messages().filter(is_vote).last().map(|vote| (vote.to, vote.term));
-        self.election.vote_sync_ticks = if vote.is_some() { self.election.vote_sync_ticks + 1 } else { 0 };
-        if let Some((candidate, term)) = vote.filter(|_| self.election.vote_sync_ticks <= VOTE_SYNC_TICKS_MAX)
+        let Some(&Message { to: candidate, term, .. }) = self.writes.messages().filter(is_vote).last() else {
+            self.election.vote_sync_ticks = 0;
+            return;
+        };
+
+        self.election.vote_sync_ticks += 1;
+        if self.election.vote_sync_ticks <= VOTE_SYNC_TICKS_MAX
             && let Some(node) = self.node_of(candidate).cloned()
         {
             self.send(node, Body::VoteSyncing { term });
@@ -110,13 +132,17 @@ impl Replica {
 
     /// Takes a response of the current term. A late vote still counts as support of the leader.
     pub(super) fn receive_vote(&mut self, response: Message) {
-        let (term, votes) = &mut self.election.votes;
-        if std::mem::replace(term, response.term) != response.term {
+        debug_assert_eq!(response.term, self.term(), "a vote counts only in its term");
+
+        let Election { votes_term, votes, .. } = &mut self.election;
+        if *votes_term != response.term {
+            *votes_term = response.term;
             votes.clear();
         }
         if !response.reject && !votes.contains(&response.from) {
             votes.push(response.from);
         }
+
         self.election.early_votes.retain(|earlier| earlier.from != response.from);
         self.election.early_votes.push(response);
         self.count_early_votes();

@@ -8,14 +8,17 @@ const TERMS_MAX: usize = 256;
 
 impl Lineage {
     /// What is known of a history from its latest position alone.
-    pub(crate) fn starting_at(at: &Checkpoint) -> Self {
-        Self { terms: vec![(at.index, at.term)], voter_changes: at.members.voters.len().saturating_sub(1) as u64 }
+    pub(crate) fn starting_at(checkpoint: &Checkpoint) -> Self {
+        // A group starts with one voter, so each further one took at least one change.
+        let voter_changes = checkpoint.members.voters.len().saturating_sub(1) as u64;
+        Self { terms: vec![(checkpoint.index, checkpoint.term)], voter_changes }
     }
 
     /// Adds the next entry.
     pub(super) fn add(&mut self, index: u64, term: u64) {
         if self.terms.last().is_none_or(|(_, last)| *last != term) {
-            self.terms.drain(..(self.terms.len() + 1).saturating_sub(TERMS_MAX));
+            let excess = (self.terms.len() + 1).saturating_sub(TERMS_MAX);
+            self.terms.drain(..excess);
             self.terms.push((index, term));
         }
     }
@@ -39,7 +42,9 @@ impl Lineage {
 
     /// Orders the voters of two histories that contradict each other. The greater ones are the later.
     pub(super) fn rank(&self, members: &Members) -> (u64, usize, Option<ReplicaId>) {
-        (self.voter_changes, members.voters.len(), members.voters.iter().copied().reduce(|all, id| all ^ id))
+        // XOR gives every replica the same value, whatever the order of the voters.
+        let tie_breaker = members.voters.iter().copied().reduce(|combined, id| combined ^ id);
+        (self.voter_changes, members.voters.len(), tie_breaker)
     }
 }
 

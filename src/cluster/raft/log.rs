@@ -13,6 +13,13 @@ use crate::protocol::strong::log::{Checkpoint, HardState, Lineage, LogBlock, Log
 /// Applied entries kept after a restart, so that a follower that is slightly behind needs no snapshot.
 const RECOVERED_BYTES_MAX: usize = 8 << 20;
 
+/// Identifies a log entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Position {
+    pub(super) index: u64,
+    pub(super) term: u64,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Log {
     /// The state that was last written.
@@ -24,9 +31,10 @@ pub(crate) struct Log {
     pub(crate) applied: Checkpoint,
     /// The history up to `applied`.
     pub(crate) lineage: Lineage,
-    /// The index and term of the entry before `entries`.
-    base: (u64, u64),
+    /// The entry before `entries`.
+    base: Position,
     entries: VecDeque<LogEntry>,
+    /// The memory of `entries`.
     pub(super) bytes: usize,
 }
 
@@ -36,7 +44,7 @@ fn size(entry: &LogEntry) -> usize {
 
 impl Log {
     pub(crate) fn new(snapshot: Checkpoint) -> Self {
-        let base = (snapshot.index, snapshot.term);
+        let base = Position { index: snapshot.index, term: snapshot.term };
         let lineage = Lineage::starting_at(&snapshot);
         Self { base, lineage, applied: snapshot.clone(), snapshot, ..Self::default() }
     }
@@ -51,54 +59,74 @@ impl Log {
         self.state = block.state;
         let applied = self.applied.index;
         for entry in block.entries.into_iter().filter(|entry| entry.index > applied) {
-            (entry.index <= self.last() + 1).then(|| self.append(entry))?;
+            if entry.index > self.last() + 1 {
+                return None;
+            }
+            self.append(entry);
         }
+
         for index in applied + 1..=self.state.commit {
             let entry = self.after(index - 1).next()?.clone();
-            if self.mark_applied(&entry).is_none() {
+            let member_changes = self.mark_applied(&entry);
+            if member_changes.is_none() {
                 apply(&entry.data)?;
             }
         }
+
         self.trim(0, RECOVERED_BYTES_MAX);
         Some(())
     }
 
     /// Advances the applied position. Returns the entry's membership changes, if it is of that type.
     pub(super) fn mark_applied(&mut self, entry: &LogEntry) -> Option<Vec<MemberChange>> {
+        debug_assert_eq!(entry.index, self.applied.index + 1, "entries must be applied in order");
         self.applied.index = entry.index;
         self.applied.term = entry.term;
         self.lineage.add(entry.index, entry.term);
-        let changes: Vec<MemberChange> = entry.changes_members.then(|| decode_payload(&entry.data).ok())??;
+        if !entry.changes_members {
+            return None;
+        }
+
+        let changes: Vec<MemberChange> = decode_payload(&entry.data).ok()?;
         self.lineage.count_voter_changes(&self.applied.members, &changes);
         super::members::apply(&mut self.applied.members, &changes);
         Some(changes)
     }
 
     pub(super) fn last(&self) -> u64 {
-        self.base.0 + self.entries.len() as u64
+        self.base.index + self.entries.len() as u64
     }
 
     pub(super) fn after(&self, index: u64) -> impl Iterator<Item = &LogEntry> {
-        self.entries.range((index - self.base.0) as usize..)
+        self.entries.range((index - self.base.index) as usize..)
     }
 
+    /// Adds an entry, which replaces those at its index and after it.
     pub(super) fn append(&mut self, entry: LogEntry) {
-        for old in self.entries.drain((entry.index - self.base.0 - 1) as usize..) {
+        debug_assert!(entry.index <= self.last() + 1, "the log must have no gap");
+        debug_assert!(entry.index > self.applied.index, "an applied entry must not be replaced");
+
+        let kept = (entry.index - self.base.index - 1) as usize;
+        for old in self.entries.drain(kept..) {
             self.bytes -= size(&old);
         }
+
         self.bytes += size(&entry);
         self.entries.push_back(entry);
     }
 
     /// Frees the applied entries up to `index`, and further ones while there are more than `bytes_max`.
     pub(super) fn trim(&mut self, index: u64, bytes_max: usize) {
-        while self.base.0 < self.applied.index
-            && (self.base.0 < index || self.bytes > bytes_max)
+        while self.base.index < self.applied.index
+            && (self.base.index < index || self.bytes > bytes_max)
             && let Some(entry) = self.entries.pop_front()
         {
             self.bytes -= size(&entry);
-            self.base = (entry.index, entry.term);
+            self.base = Position { index: entry.index, term: entry.term };
         }
+
+        debug_assert!(self.base.index <= self.applied.index, "only applied entries are compacted");
+        debug_assert_eq!(self.bytes == 0, self.entries.is_empty(), "miscounted log bytes");
     }
 }
 
@@ -116,27 +144,34 @@ impl Storage for Log {
         bytes_max: impl Into<Option<u64>>,
         _: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        if low <= self.base.0 {
+        if low <= self.base.index {
             return Err(StorageError::Compacted.into());
         }
+
         let bytes_max = bytes_max.into().unwrap_or(u64::MAX);
         let mut bytes = 0;
-        let fitting = self.after(low - 1).take_while(|entry| {
+        let mut entries = Vec::new();
+        for entry in self.after(low - 1) {
             bytes += size(entry) as u64;
-            entry.index < high && (entry.index == low || bytes <= bytes_max)
-        });
-        Ok(fitting.cloned().map(Entry::from).collect())
+            // The library needs at least one entry, whatever its size.
+            let fits = entry.index == low || bytes <= bytes_max;
+            if entry.index >= high || !fits {
+                break;
+            }
+            entries.push(Entry::from(entry.clone()));
+        }
+        Ok(entries)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        match index.checked_sub(self.base.0).ok_or(StorageError::Compacted)? {
-            0 => Ok(self.base.1),
+        match index.checked_sub(self.base.index).ok_or(StorageError::Compacted)? {
+            0 => Ok(self.base.term),
             offset => Ok(self.entries.get(offset as usize - 1).ok_or(StorageError::Unavailable)?.term),
         }
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.base.0 + 1)
+        Ok(self.base.index + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
@@ -144,7 +179,7 @@ impl Storage for Log {
     }
 
     fn snapshot(&self, _: u64, to: u64) -> raft::Result<Snapshot> {
-        if self.snapshot.index >= self.base.0 && self.snapshot.members.nodes.contains_key(&to) {
+        if self.snapshot.index >= self.base.index && self.snapshot.members.nodes.contains_key(&to) {
             return Ok(self.snapshot.to_snapshot());
         }
         self.wants_snapshot.set(true);

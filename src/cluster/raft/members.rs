@@ -17,9 +17,11 @@ use crate::protocol::strong::message::Body;
 /// How long a node must be responsive before leadership returns to it, and the pause between attempts.
 const REBALANCE_TICKS: u64 = 60;
 
+/// Applies one entry's changes. Several changes enter a joint configuration, and an empty list leaves it.
 pub(super) fn apply(members: &mut Members, changes: &[MemberChange]) {
-    let previous = if changes.len() > 1 { members.voters.clone() } else { Vec::new() };
-    let mut removed = std::mem::replace(&mut members.outgoing, previous);
+    let outgoing = if changes.len() > 1 { members.voters.clone() } else { Vec::new() };
+    let mut removed = std::mem::replace(&mut members.outgoing, outgoing);
+
     for change in changes {
         match change {
             MemberChange::AddLearner(id, node) => drop(members.nodes.insert(*id, node.clone())),
@@ -30,6 +32,8 @@ pub(super) fn apply(members: &mut Members, changes: &[MemberChange]) {
             }
         }
     }
+
+    // An outgoing voter stays a member until the joint configuration ends.
     removed.retain(|id| !members.is_voter(*id));
     members.nodes.retain(|id, _| !removed.contains(id));
 }
@@ -43,6 +47,7 @@ pub(super) fn conf_change(changes: &[MemberChange]) -> ConfChangeV2 {
         };
         ConfChangeSingle { change_type, node_id, ..ConfChangeSingle::default() }
     };
+
     let transition = if changes.len() > 1 { ConfChangeTransition::Explicit } else { ConfChangeTransition::Auto };
     ConfChangeV2 { transition, changes: changes.iter().map(single).collect(), ..ConfChangeV2::default() }
 }
@@ -53,11 +58,13 @@ impl Replica {
         if !self.is_serving() || self.node.raft.has_pending_conf() {
             return;
         }
+
         for node in self.placement.wanted.clone() {
             if self.replica_on(&node).is_none() && self.placement.is_alive(&node) {
                 self.send(node, Body::Identify);
             }
         }
+
         if let Some(successor) = self.successor() {
             self.transferred_at = self.ticks;
             self.transfer_leadership(successor);
@@ -85,35 +92,50 @@ impl Replica {
 
     /// Returns true if the member answers and has the entry.
     fn has_log_up_to(&self, id: ReplicaId, index: u64) -> bool {
-        id == self.id()
-            || self.contacts.values().any(|contact| contact.id == id && self.ticks < contact.last + ELECTION_TICKS)
-                && self.node.raft.prs().get(id).is_some_and(|progress| progress.matched >= index.max(1))
+        if id == self.id() {
+            return true;
+        }
+
+        let answers = |contact: &Contact| contact.id == id && self.ticks < contact.heard_at + ELECTION_TICKS;
+        self.contacts.values().any(answers)
+            && self.node.raft.prs().get(id).is_some_and(|progress| progress.matched >= index.max(1))
     }
 
+    /// The next membership entry to propose. In order of priority, it leaves a joint configuration, adds a learner,
+    /// removes an unwanted learner, or changes the voters.
     fn next_changes(&self) -> Option<Vec<MemberChange>> {
         let members = self.members();
         let nodes = &self.placement.wanted;
         if !members.outgoing.is_empty() {
             return Some(Vec::new());
         }
+
         let wanted: Vec<_> = nodes.iter().filter_map(|node| Some((self.replica_on(node)?, node))).collect();
         if let Some((id, node)) = wanted.iter().find(|(id, _)| !members.nodes.contains_key(id)) {
             return Some(vec![MemberChange::AddLearner(*id, (*node).clone())]);
         }
+
         let mut voters: BTreeSet<ReplicaId> = wanted.iter().map(|(id, _)| *id).collect();
         if let Some(id) = members.nodes.keys().find(|id| !members.is_voter(**id) && !voters.contains(id)) {
             return Some(vec![MemberChange::Remove(*id)]);
         }
+
         voters.retain(|id| members.is_voter(*id) || self.is_current(*id));
         if voters.len() < nodes.len().max(1) {
             // The old voters stay until all their replacements are ready.
             voters.extend(&members.voters);
         }
         voters.insert(self.id());
+
+        let current_voters = voters.iter().filter(|id| self.is_current(**id)).count();
+        if 2 * current_voters <= voters.len() {
+            return None;
+        }
+
         let promoted = voters.iter().copied().filter(|id| !members.is_voter(*id)).map(MemberChange::Promote);
         let removed = members.voters.iter().copied().filter(|id| !voters.contains(id)).map(MemberChange::Remove);
-        let has_majority = 2 * voters.iter().filter(|id| self.is_current(**id)).count() > voters.len();
-        Some(promoted.chain(removed).collect::<Vec<_>>()).filter(|changes| has_majority && !changes.is_empty())
+        let changes: Vec<_> = promoted.chain(removed).collect();
+        (!changes.is_empty()).then_some(changes)
     }
 
     /// Starts to transfer leadership, if another wanted voter is ready.
@@ -139,13 +161,16 @@ impl Replica {
         if !self.may_lead() {
             return Some(wanted.chain(self.members().nodes.values()).find_map(ready)?.id);
         }
-        let contact = if self.is_wanted() { ready(wanted.next()?) } else { wanted.find_map(ready) }?;
-        (self.ticks >= contact.since.max(self.transferred_at) + REBALANCE_TICKS).then_some(contact.id)
+
+        // A wanted leader yields only to the preferred node, which comes first.
+        let contact = if self.is_wanted() { ready(wanted.next()?)? } else { wanted.find_map(ready)? };
+        let due_at = contact.eligible_since.max(self.transferred_at) + REBALANCE_TICKS;
+        (self.ticks >= due_at).then_some(contact.id)
     }
 
     /// Changes whenever [`Self::roles`] does.
     pub(crate) fn roles_version(&self) -> (u64, u64) {
-        (self.term(), self.members_changed_at)
+        (self.term(), self.members_index)
     }
 
     /// The roles, given that this replica leads.
@@ -166,22 +191,18 @@ impl Replica {
 
     /// Returns true if every member on a live node knows that `index` is committed.
     pub(super) fn all_committed(&self, index: u64) -> bool {
-        self.members().nodes.iter().filter(|(id, node)| **id != self.id() && self.placement.is_alive(node)).all(
-            |(id, _)| {
-                self.node
-                    .raft
-                    .prs()
-                    .get(*id)
-                    .is_some_and(|progress| progress.committed_index.min(progress.matched) >= index)
-            },
-        )
+        let knows_commit = |id: ReplicaId| {
+            let progress = self.node.raft.prs().get(id);
+            progress.is_some_and(|progress| progress.committed_index.min(progress.matched) >= index)
+        };
+        let mut members = self.members().nodes.iter();
+        members.all(|(id, node)| *id == self.id() || !self.placement.is_alive(node) || knows_commit(*id))
     }
 
     /// Tells a former member to delete its data, once no voter can still need its vote.
     pub(super) fn release(&mut self, node: NodeId, replica: ReplicaId) {
         let is_needed = self.members().nodes.contains_key(&replica) || self.placement.wanted.contains(&node);
-        if !is_needed && self.is_serving() && !self.writes.awaits_sync() && self.all_committed(self.members_changed_at)
-        {
+        if !is_needed && self.is_serving() && !self.writes.awaits_sync() && self.all_committed(self.members_index) {
             self.send(node, Body::Removed { replica, term: self.term(), index: self.applied().index });
         }
     }

@@ -18,7 +18,7 @@ mod timer;
 mod trust;
 mod writes;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use raft::{Config, RawNode, StateRole};
 use self::comparison::Comparisons;
 use self::election::Election;
 pub(crate) use self::log::Log;
+use self::log::Position;
 use self::placement::Placement;
 use self::reads::Leases;
 pub(crate) use self::receive::SnapshotOffer;
@@ -104,19 +105,23 @@ pub(crate) struct Start {
 struct Contact {
     id: ReplicaId,
     may_lead: bool,
-    /// The ticks of the last message, and of the first one after a silence.
-    last: u64,
-    since: u64,
+    /// The tick of the last message.
+    heard_at: u64,
+    /// The tick of the first message after a silence, or after one that declined the leadership.
+    eligible_since: u64,
 }
 
 /// What must happen before the replies to a batch may be sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Barrier {
     term: u64,
+    /// The entry that must be committed.
     index: u64,
+    /// The number of the read request that a majority must confirm, or 0 for none.
     read: u64,
 }
 
+/// One member of a Raft group. Fields whose names end in `_at` hold a value of `ticks`.
 pub(crate) struct Replica {
     node: RawNode<Log>,
     epoch: Epoch,
@@ -133,29 +138,36 @@ pub(crate) struct Replica {
     limits: Limits,
     /// The messages to send, with their receivers.
     pub(crate) outbox: Vec<(NodeId, Envelope)>,
-    /// The index and term of the last entry that this replica executed as leader.
-    executed: (u64, u64),
+
+    /// The last entry that this replica executed as leader.
+    executed: Position,
     /// Updates that the state machine has yet to apply, in order. Other methods treat them as applied.
     updates: VecDeque<Update>,
     update_bytes: usize,
-    /// The index and term of the last entry that was undone but is still in the log.
-    rewound: (u64, u64),
+    /// The last entry that was undone but is still in the log.
+    rewound: Position,
     /// The last tick at which an entry committed, or none waited.
     committed_at: u64,
     /// A call is running on another thread, and would be lost with the leadership.
     pub(crate) is_executing: bool,
+
+    /// The numbers of the latest request to confirm the leadership, and of the latest that a majority has answered.
     reads_started: u64,
     reads_confirmed: u64,
     /// The first voters to respond in this tick, until they make a majority with this replica.
     fastest: Vec<ReplicaId>,
     /// The last log index and `reads_started` when the tick began.
-    at_tick: (u64, u64),
+    last_index_at_tick: u64,
+    reads_started_at_tick: u64,
+
     /// Every member has the log up to this index.
     replicated: u64,
-    members_changed_at: u64,
+    /// The index of the last membership change that was applied, or the index at which the replica was loaded.
+    members_index: u64,
     commit_at_tick: u64,
     /// The commit index at the start of the previous half of an election timeout, and of this one.
     earlier_commits: [u64; 2],
+
     ticks: u64,
     active_at: u64,
     transferred_at: u64,
@@ -178,6 +190,7 @@ impl Replica {
             skip_bcast_commit: true,
             ..Config::default()
         };
+
         let mut replica = Self {
             epoch: log.applied.members.epoch,
             latest_epoch: log.applied.members.epoch.max(placement.epoch),
@@ -197,18 +210,19 @@ impl Replica {
                 is_disk_exhausted: false,
             },
             outbox: Vec::new(),
-            executed: (0, 0),
+            executed: Position::default(),
             updates: VecDeque::new(),
             update_bytes: 0,
-            rewound: (0, 0),
+            rewound: Position::default(),
             committed_at: 0,
             is_executing: false,
             reads_started: 0,
             reads_confirmed: 0,
             fastest: Vec::new(),
-            at_tick: (0, 0),
+            last_index_at_tick: 0,
+            reads_started_at_tick: 0,
             replicated: 0,
-            members_changed_at: config.applied,
+            members_index: config.applied,
             commit_at_tick: config.applied,
             earlier_commits: [config.applied; 2],
             ticks: 0,
@@ -217,6 +231,7 @@ impl Replica {
             is_idle: false,
             is_stopping: false,
         };
+
         replica.lead_if_only_voter();
         replica.broadcast(&Body::Hello);
         Ok(replica)
@@ -236,7 +251,7 @@ impl Replica {
 
     /// The last entry whose effects are in the data. It may be uncommitted.
     pub(crate) fn executed(&self) -> u64 {
-        self.executed.0.max(self.applied().index)
+        self.executed.index.max(self.applied().index)
     }
 
     pub(crate) fn members(&self) -> &Members {
@@ -269,9 +284,12 @@ impl Replica {
     }
 
     pub(crate) fn set_limits(&mut self, limits: Limits) {
-        if std::mem::replace(&mut self.limits, limits).is_disk_full != limits.is_disk_full {
+        let was_disk_full = self.limits.is_disk_full;
+        self.limits = limits;
+        if was_disk_full != limits.is_disk_full {
             self.wake();
         }
+
         if self.node.store().bytes > limits.log_bytes_max {
             let bytes_max = if self.feeds_slowest_member() { limits.catch_up_bytes_max } else { limits.log_bytes_max };
             self.node.mut_store().trim(0, bytes_max);
@@ -280,9 +298,13 @@ impl Replica {
 
     /// Returns true if this replica leads, and the member that is furthest behind is up and has a working disk.
     fn feeds_slowest_member(&self) -> bool {
+        if !self.is_leader() {
+            return false;
+        }
+
         let slowest = self.node.raft.prs().iter().min_by_key(|(id, progress)| (progress.matched, **id));
-        let node = slowest.and_then(|(id, _)| self.members().nodes.get(id)).filter(|_| self.is_leader());
-        node.is_some_and(|node| self.placement.is_alive(node) && self.contacts.get(node).is_none_or(|it| it.may_lead))
+        let Some(node) = slowest.and_then(|(id, _)| self.members().nodes.get(id)) else { return false };
+        self.placement.is_alive(node) && self.contacts.get(node).is_none_or(|contact| contact.may_lead)
     }
 
     /// The memory of the entries that the replica holds.
@@ -300,17 +322,28 @@ impl Replica {
     /// Proposes the effects of an executed batch. For a batch without effects, confirms leadership instead, unless
     /// `is_confirmed` is set.
     pub(crate) fn propose(&mut self, effects: Option<Vec<u8>>, is_confirmed: bool) -> Result<Barrier, Reset> {
+        debug_assert!(self.is_serving(), "only a serving leader proposes");
+        debug_assert!(!self.is_rewound(), "a batch ran on data that lacks proposed entries");
         self.wake();
+
         let mut read = 0;
         if let Some(effects) = effects {
             self.node.propose(Vec::new(), effects).map_err(|_| Reset::Reload)?;
-            self.executed = (self.node.raft.raft_log.last_index(), self.term());
+            let index = self.node.raft.raft_log.last_index();
+            debug_assert!(index > self.executed(), "a proposal must follow every executed entry");
+            self.executed = Position { index, term: self.term() };
         } else if !is_confirmed {
             self.reads_started += 1;
             read = self.reads_started;
             self.node.read_index(read.to_le_bytes().into());
         }
-        Ok(Barrier { term: self.term(), index: self.executed.0, read })
+
+        Ok(Barrier { term: self.term(), index: self.executed.index, read })
+    }
+
+    /// Returns true if a batch was proposed in this term, and the data has its effects.
+    pub(crate) fn has_executed(&self, barrier: Barrier) -> bool {
+        barrier.term == self.term() && barrier.index <= self.executed()
     }
 
     /// Returns whether a batch is committed, or `None` if this replica has lost the leadership meanwhile.
@@ -321,6 +354,11 @@ impl Replica {
 
     /// Takes the changes that the data needs.
     pub(crate) fn take_updates(&mut self) -> VecDeque<Update> {
+        debug_assert_eq!(
+            self.update_bytes,
+            self.updates.iter().map(Update::bytes).sum::<usize>(),
+            "miscounted updates"
+        );
         self.update_bytes = 0;
         std::mem::take(&mut self.updates)
     }
@@ -329,30 +367,21 @@ impl Replica {
     pub(crate) fn advance(&mut self) -> Result<(), Reset> {
         self.undo_replaced_entries();
         self.report_if_elected();
+
         while self.node.has_ready() {
             let mut ready = self.node.ready();
             self.queue_write(&mut ready);
+
             for read in ready.take_read_states() {
-                self.reads_confirmed =
-                    self.reads_confirmed.max(read.request_ctx.try_into().map_or(0, u64::from_le_bytes));
+                let number = read.request_ctx.try_into().map_or(0, u64::from_le_bytes);
+                debug_assert!(number <= self.reads_started, "a read was confirmed before it started");
+                self.reads_confirmed = self.reads_confirmed.max(number);
             }
+
             let committed = ready.take_committed_entries();
             self.node.advance_append_async(ready);
             for entry in committed.into_iter().map(LogEntry::from) {
-                if let Some(changes) = self.node.mut_store().mark_applied(&entry) {
-                    self.node.apply_conf_change(&members::conf_change(&changes)).map_err(|_| Reset::Reload)?;
-                    self.members_changed_at = entry.index;
-                    if self.is_leader() && !self.node.raft.promotable() {
-                        // It was elected during its own removal. The library would keep it leading, and then panic.
-                        self.node.raft.become_follower(self.term(), raft::INVALID_ID);
-                    }
-                    // A restart must not bring back voters that have deleted their data.
-                    self.request_sync();
-                } else if entry.index > self.executed.0 {
-                    self.update_bytes += entry.data.len();
-                    self.updates.push_back(Update::Apply(entry.data));
-                }
-                self.digest_if_requested();
+                self.apply_committed(entry)?;
             }
             self.node.advance_apply();
             self.finish_empty_write();
@@ -360,15 +389,37 @@ impl Replica {
         Ok(())
     }
 
+    /// Applies a membership change, or queues the entry's effects unless this replica has executed them as leader.
+    fn apply_committed(&mut self, entry: LogEntry) -> Result<(), Reset> {
+        debug_assert!(entry.index <= self.node.raft.raft_log.committed, "only committed entries are applied");
+
+        if let Some(changes) = self.node.mut_store().mark_applied(&entry) {
+            self.node.apply_conf_change(&members::conf_change(&changes)).map_err(|_| Reset::Reload)?;
+            self.members_index = entry.index;
+            if self.is_leader() && !self.node.raft.promotable() {
+                // It was elected during its own removal. The library would keep it leading, and then panic.
+                self.node.raft.become_follower(self.term(), raft::INVALID_ID);
+            }
+            // A restart must not bring back voters that have deleted their data.
+            self.request_sync();
+        } else if entry.index > self.executed.index {
+            self.update_bytes += entry.data.len();
+            self.updates.push_back(Update::Apply(entry.data));
+        }
+
+        self.digest_if_requested();
+        Ok(())
+    }
+
     pub(crate) fn status(&self) -> ReplicaStatus {
         let log = &self.node.raft.raft_log;
         let members = self.members();
-        let wanted = &self.placement.wanted;
         let member = |(id, node): (&ReplicaId, &NodeId)| {
             let progress = self.node.raft.prs().get(*id).filter(|_| self.is_leader());
             let lag = progress.map(|progress| log.last_index().saturating_sub(progress.matched));
             MemberStatus { replica: *id, node: node.clone(), is_voter: members.is_voter(*id), lag }
         };
+
         ReplicaStatus {
             replica: self.id(),
             epoch: self.epoch,
@@ -383,13 +434,20 @@ impl Replica {
             commit_index: log.committed,
             applied_index: log.applied,
             members: members.nodes.iter().map(member).collect(),
-            is_placed: self.is_serving()
-                && members.outgoing.is_empty()
-                && members.nodes.len() == wanted.len()
-                && wanted.iter().all(|node| self.has_voter_on(node))
-                && self.all_committed(self.members_changed_at),
+            is_placed: self.is_placed(),
             is_idle: self.is_idle,
         }
+    }
+
+    /// Returns true if this replica serves, the members are exactly the wanted voters, and the live ones know that.
+    fn is_placed(&self) -> bool {
+        let members = self.members();
+        let wanted = &self.placement.wanted;
+        self.is_serving()
+            && members.outgoing.is_empty()
+            && members.nodes.len() == wanted.len()
+            && wanted.iter().all(|node| self.has_voter_on(node))
+            && self.all_committed(self.members_index)
     }
 
     fn node_of(&self, id: ReplicaId) -> Option<&NodeId> {
@@ -399,16 +457,15 @@ impl Replica {
 
     fn send(&mut self, to: NodeId, body: Body) {
         if to != self.me {
-            self.outbox.push((
-                to,
-                Envelope { node: self.me.clone(), from: self.id(), epoch: self.epoch, may_lead: self.may_lead(), body },
-            ));
+            let envelope =
+                Envelope { node: self.me.clone(), from: self.id(), epoch: self.epoch, may_lead: self.may_lead(), body };
+            self.outbox.push((to, envelope));
         }
     }
 
     fn broadcast(&mut self, body: &Body) {
-        let nodes = self.members().nodes.values().chain(&self.placement.wanted).cloned();
-        for node in nodes.collect::<std::collections::BTreeSet<_>>() {
+        let nodes: BTreeSet<_> = self.members().nodes.values().chain(&self.placement.wanted).cloned().collect();
+        for node in nodes {
             self.send(node, body.clone());
         }
     }

@@ -28,14 +28,17 @@ impl Placement {
     pub(crate) fn new(view: &View, group: GroupId) -> Self {
         let alive = view.peers().map(|(ix, peer)| (peer.member.id.clone(), view.is_alive(ix))).collect();
         let epoch = view.keyspaces.get(group.keyspace).and_then(|rule| rule.epochs.get(&group.shard));
+
         let mut wanted = wanted_nodes(view, group);
         if view.keyspaces.is_main_shard(group) && view.is_public(view.me) {
             // Every voter prefers itself, so a leader stays. Moving it would move every client.
-            if let Some(own) = wanted.iter().position(|node| view.find(node).is_some_and(|(ix, _)| ix == view.me)) {
-                let own = wanted.remove(own);
-                wanted.insert(0, own);
+            let is_this_node = |node: &NodeId| view.find(node).is_some_and(|(ix, _)| ix == view.me);
+            if let Some(position) = wanted.iter().position(is_this_node) {
+                let this_node = wanted.remove(position);
+                wanted.insert(0, this_node);
             }
         }
+
         let members = view.peers().map(|(_, peer)| &peer.member.id);
         let unchecked =
             members.filter(|id| view.features.lacks(id.as_str(), Feature::ReplicaChecks)).cloned().collect();
@@ -54,15 +57,20 @@ pub(crate) fn wanted_nodes(view: &View, group: GroupId) -> Vec<NodeId> {
     if view.keyspaces.is_main_shard(group) {
         return main_shard_nodes(view, group, count);
     }
+
     let owners = (first..PARTITIONS).chain(0..first).flat_map(|partition| &view.route(Partition(partition)).owners);
+    let durable_owners = owners.filter_map(|owner| view.peer(*owner)).filter(|peer| peer.member.durable);
     let mut nodes = Vec::new();
-    for peer in owners.filter_map(|owner| view.peer(*owner)).filter(|peer| peer.member.durable) {
+    for peer in durable_owners {
         if nodes.len() == count {
             break;
-        } else if !nodes.contains(&peer.member.id) {
+        }
+        if !nodes.contains(&peer.member.id) {
             nodes.push(peer.member.id.clone());
         }
     }
+
+    // The rotation spreads the preferred leaders of different groups over the nodes.
     nodes.sort();
     let leader = group.spread(nodes.len());
     nodes.rotate_left(leader);
@@ -77,7 +85,8 @@ fn possible_voters(view: &View) -> impl Iterator<Item = (PeerIx, &Peer)> {
 /// Returns true if the node is not a voter of the group, or a running member can replace it.
 pub(crate) fn keeps_voters_without(view: &View, group: GroupId, node: &NodeId) -> bool {
     let wanted = wanted_nodes(view, group);
-    !wanted.contains(node) || possible_voters(view).any(|(ix, it)| view.is_alive(ix) && !wanted.contains(&it.member.id))
+    !wanted.contains(node)
+        || possible_voters(view).any(|(ix, peer)| view.is_alive(ix) && !wanted.contains(&peer.member.id))
 }
 
 /// Keeps the current voters, except those that own no partitions or crowd a zone. The leader comes first.
@@ -85,16 +94,20 @@ fn main_shard_nodes(view: &View, group: GroupId, count: usize) -> Vec<NodeId> {
     let roles = view.rules.roles(group.keyspace);
     let mut candidates = Vec::from_iter(possible_voters(view));
     let mut chosen: Vec<(PeerIx, &Peer)> = Vec::new();
+
     while chosen.len() < count {
-        let rank = |n: &usize| {
-            let (ix, Peer { member, .. }) = candidates[*n];
-            let crowd = chosen.iter().filter(|(_, it)| member.zone.is_some() && it.member.zone == member.zone).count();
+        // The lowest rank wins, and `false` sorts first: the emptiest zone, the leader, a voter, a live node.
+        let rank = |candidate: &usize| {
+            let (ix, Peer { member, .. }) = candidates[*candidate];
+            let shares_zone = |peer: &Peer| member.zone.is_some() && peer.member.zone == member.zone;
+            let chosen_in_zone = chosen.iter().filter(|(_, peer)| shares_zone(peer)).count();
             let role = roles.map(|roles| (roles.leader != member.id, !roles.voters.contains(&member.id)));
-            (crowd, role, !view.is_alive(ix), &member.id)
+            (chosen_in_zone, role, !view.is_alive(ix), &member.id)
         };
         let Some(best) = (0..candidates.len()).min_by_key(rank) else { break };
         chosen.push(candidates.swap_remove(best));
     }
+
     let (reachable, others): (Vec<_>, Vec<_>) =
         chosen.into_iter().partition(|(ix, _)| view.is_public(*ix) && view.is_alive(*ix));
     reachable.into_iter().chain(others).map(|(_, peer)| peer.member.id.clone()).collect()
@@ -110,6 +123,7 @@ impl View {
     pub(crate) fn role_of(&self, member: &Member) -> Option<&'static str> {
         let roles = self.roles()?;
         let group = self.keyspaces.main_shard()?;
+
         Some(if roles.leader == member.id {
             "leader"
         } else if roles.voters.contains(&member.id) {
@@ -127,7 +141,9 @@ impl View {
     /// failures.
     pub(crate) fn unused_voters(&self) -> Option<(usize, usize)> {
         let voters = wanted_nodes(self, self.keyspaces.main_shard()?).len();
-        let possible = (possible_voters(self).count().min(VOTERS_MAX).checked_sub(1)? / 2) * 2 + 1;
+        let available = possible_voters(self).count().min(VOTERS_MAX);
+        let failures_tolerated = available.checked_sub(1)? / 2;
+        let possible = 2 * failures_tolerated + 1;
         (possible > voters).then_some((voters, possible))
     }
 

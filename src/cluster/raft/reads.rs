@@ -6,7 +6,7 @@
 
 use raft::StateRole;
 
-use super::Replica;
+use super::{ELECTION_TICKS, Replica, TICK};
 use crate::base::id::NodeId;
 use crate::base::vec_map::VecMap;
 use crate::protocol::keyspace::ReplicaId;
@@ -18,6 +18,9 @@ const LEASE_US: u64 = 200_000;
 const RENEW_AFTER_US: u64 = LEASE_US / 4;
 /// At least 300 ms, because the first tick may come at once. It ends before any election timeout does.
 const PROMISE_TICKS: u64 = 7;
+
+const _: () = assert!((PROMISE_TICKS - 1) * TICK.as_micros() as u64 > LEASE_US, "a promise must outlast its lease");
+const _: () = assert!(PROMISE_TICKS < ELECTION_TICKS, "a promise must not delay an election");
 
 #[derive(Default)]
 pub(super) struct Leases {
@@ -37,16 +40,21 @@ impl Replica {
         if !self.is_serving() || !self.members().outgoing.is_empty() {
             return false;
         }
+
         let term = self.term();
         let asked = self.leases.asked;
         if asked.term != term || now_us >= asked.asked_us + RENEW_AFTER_US {
             self.leases.asked = LeaseId { term, asked_us: now_us };
+            debug_assert!(self.leases.asked > self.leases.released, "a new lease must follow the released one");
             self.broadcast(&Body::LeaseRequest(self.leases.asked));
         }
+
         let lease_us = if injected_bug!(ExtraBug::LongLease) { 50 * LEASE_US } else { LEASE_US };
         let is_valid = |id: &LeaseId| id.term == term && *id > self.leases.released && now_us < id.asked_us + lease_us;
         let voters = &self.members().voters;
-        voters.iter().filter(|voter| self.leases.grants.get(voter).is_some_and(is_valid)).count() >= voters.len() / 2
+        let grants = voters.iter().filter(|voter| self.leases.grants.get(voter).is_some_and(is_valid)).count();
+        // The leader itself completes the majority.
+        grants >= voters.len() / 2
     }
 
     /// Returns true if this replica serves, and its data has no uncommitted change.
@@ -54,8 +62,8 @@ impl Replica {
         self.is_serving() && self.executed() == self.applied().index && self.updates.is_empty() && !self.is_rewound()
     }
 
-    /// Returns true if this replica and one follower are a majority. They then confirm that follower's reads by being in
-    /// the same term after the reads have arrived.
+    /// Returns true if this replica and one follower are a majority. They then confirm that follower's reads by being
+    /// in the same term after the reads have arrived.
     pub(crate) fn is_majority_with(&self, follower: ReplicaId) -> bool {
         let Members { voters, outgoing, .. } = self.members();
         outgoing.is_empty() && voters.len() <= 3 && voters.contains(&follower) && voters.contains(&self.id())
@@ -72,7 +80,8 @@ impl Replica {
 
     pub(super) fn grant_lease(&mut self, node: NodeId, from: ReplicaId, id: LeaseId) {
         let raft = &self.node.raft;
-        if (raft.state, raft.term, raft.leader_id) == (StateRole::Follower, id.term, from) && !self.must_copy() {
+        let follows_sender = raft.state == StateRole::Follower && raft.term == id.term && raft.leader_id == from;
+        if follows_sender && !self.must_copy() {
             self.leases.granted = self.leases.granted.max(id);
             self.leases.promised_until = self.ticks + PROMISE_TICKS;
             self.send(node, Body::LeaseGrant(id));
@@ -93,7 +102,8 @@ impl Replica {
         }
     }
 
-    /// Returns true while the replica must neither vote nor start an election. It may have promised before it was loaded.
+    /// Returns true while the replica must neither vote nor start an election. It may have promised before it was
+    /// loaded.
     pub(super) fn has_promised(&self) -> bool {
         self.ticks < self.leases.promised_until.max(PROMISE_TICKS)
     }
@@ -101,15 +111,17 @@ impl Replica {
     /// The leader to ask for a read index, if this replica is a follower whose data may answer reads.
     pub(crate) fn leader_for_reads(&self) -> Option<&NodeId> {
         let is_voter = self.node.raft.state == StateRole::Follower && self.members().is_voter(self.id());
-        self.leader().filter(|_| is_voter && !self.must_copy())
+        if is_voter && !self.must_copy() { self.leader() } else { None }
     }
 
     /// Returns true if the group's writes wait until this replica has its data back from a slow read.
     pub(crate) fn holds_up_writes(&self) -> bool {
         let is_down = |id| self.members().nodes.get(id).is_some_and(|node| !self.placement.is_alive(node));
         let voters = &self.members().voters;
-        let others_up = voters.len().saturating_sub(1 + voters.iter().filter(|id| is_down(*id)).count());
-        self.is_leader() || self.is_backlogged() && 2 * others_up <= voters.len()
+        let voters_down = voters.iter().filter(|id| is_down(*id)).count();
+        let others_up = voters.len().saturating_sub(1 + voters_down);
+        let is_needed_for_majority = 2 * others_up <= voters.len();
+        self.is_leader() || (self.is_backlogged() && is_needed_for_majority)
     }
 
     /// Commits up to a read index, if the log has that entry. The leader would say so only with its next message.

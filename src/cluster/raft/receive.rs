@@ -9,6 +9,7 @@ use raft::eraftpb::{Message, MessageType};
 use super::trust::Verdict;
 use super::{Contact, ELECTION_TICKS, Replica, Reset};
 use crate::base::id::NodeId;
+use crate::protocol::keyspace::ReplicaId;
 use crate::protocol::strong::log::HardState;
 use crate::protocol::strong::message::{Body, Envelope};
 
@@ -21,6 +22,11 @@ pub(crate) struct SnapshotOffer {
 }
 
 impl SnapshotOffer {
+    fn new(node: NodeId, message: Message) -> Self {
+        let index = message.get_snapshot().get_metadata().index;
+        Self { node, index, message: Box::new(message) }
+    }
+
     pub(crate) fn term(&self) -> u64 {
         self.message.term
     }
@@ -31,13 +37,13 @@ impl Replica {
         if !self.check_epoch(&envelope)? {
             return Ok(None);
         }
+
         let Envelope { node, from, may_lead, body, .. } = envelope;
-        let recent = self.contacts.get(&node).filter(|old| old.may_lead && self.ticks < old.last + ELECTION_TICKS);
-        let since = recent.map_or(self.ticks, |old| old.since);
-        self.contacts.insert(node.clone(), Contact { id: from, may_lead, last: self.ticks, since });
+        self.note_contact(&node, from, may_lead);
         if !matches!(body, Body::Report(_)) {
             self.question_unknown_replica(&node, from);
         }
+
         let log = &self.node.raft.raft_log;
         match body {
             Body::Identify => self.send(node, Body::Hello),
@@ -52,7 +58,8 @@ impl Replica {
                 self.is_idle = is_current && self.is_wanted();
             }
             Body::Removed { replica, term, index } => {
-                if replica == self.id() && (term, index) >= (log.last_term(), log.last_index()) && !self.is_wanted() {
+                let covers_own_log = (term, index) >= (log.last_term(), log.last_index());
+                if replica == self.id() && covers_own_log && !self.is_wanted() {
                     self.check_removal(node, from, term)?;
                 }
             }
@@ -77,12 +84,23 @@ impl Replica {
         Ok(None)
     }
 
+    fn note_contact(&mut self, node: &NodeId, id: ReplicaId, may_lead: bool) {
+        let eligible_since = match self.contacts.get(node) {
+            Some(old) if old.may_lead && self.ticks < old.heard_at + ELECTION_TICKS => old.eligible_since,
+            _ => self.ticks,
+        };
+        self.contacts.insert(node.clone(), Contact { id, may_lead, heard_at: self.ticks, eligible_since });
+    }
+
+    /// Passes a message to the library, unless this replica must ignore it or first download its snapshot.
     fn step(&mut self, node: NodeId, mut message: Message) -> Option<SnapshotOffer> {
         use MessageType::*;
-        if message.msg_type != MsgHeartbeatResponse && std::mem::take(&mut self.is_idle) {
+
+        if message.msg_type != MsgHeartbeatResponse && self.is_idle {
+            self.is_idle = false;
             self.active_at = self.ticks;
         }
-        let index = message.get_snapshot().get_metadata().index;
+
         if matches!(message.msg_type, MsgAppend | MsgHeartbeat | MsgSnapshot) && message.term >= self.term() {
             match self.judge_leader(&node, &message) {
                 Verdict::Follow => self.election.forget_restart(),
@@ -90,10 +108,11 @@ impl Replica {
                 Verdict::Copy => {
                     self.follow_without_log(&message);
                     let is_offer = message.msg_type == MsgSnapshot;
-                    return is_offer.then(|| SnapshotOffer { node, index, message: Box::new(message) });
+                    return is_offer.then(|| SnapshotOffer::new(node, message));
                 }
             }
         }
+
         let log = &self.node.raft.raft_log;
         match message.msg_type {
             _ if message.term < self.term() => {}
@@ -104,29 +123,17 @@ impl Replica {
                 return None;
             }
             MsgAppend if self.is_backlogged() || self.limits.is_disk_exhausted => return None,
-            MsgSnapshot
-                if index > log.committed && !log.match_term(index, message.get_snapshot().get_metadata().term) =>
-            {
-                return Some(SnapshotOffer { node, index, message: Box::new(message) });
-            }
+            MsgSnapshot if self.needs_snapshot(&message) => return Some(SnapshotOffer::new(node, message)),
             // This replica has lost entries. Rejecting an append tells the leader.
             MsgHeartbeat if message.commit > log.last_index() => {
                 message.msg_type = MsgAppend;
                 message.index = message.commit;
                 message.log_term = message.term;
             }
-            MsgAppendResponse if message.reject => {
-                if let Some(progress) = self.node.raft.mut_prs().get_mut(message.from)
-                    && message.reject_hint < progress.matched
-                    && progress.state != ProgressState::Snapshot
-                {
-                    progress.become_probe();
-                    progress.matched = 0;
-                    progress.next_idx = message.reject_hint + 1;
-                }
-            }
+            MsgAppendResponse if message.reject => self.probe_if_entries_lost(&message),
             _ => {}
         }
+
         self.note_response(&message);
         let term = self.term();
         // The library refuses responses from former members.
@@ -137,16 +144,37 @@ impl Replica {
         None
     }
 
+    /// Returns true if the offered snapshot ends with an entry that the log lacks.
+    fn needs_snapshot(&self, offer: &Message) -> bool {
+        let log = &self.node.raft.raft_log;
+        let snapshot = offer.get_snapshot().get_metadata();
+        snapshot.index > log.committed && !log.match_term(snapshot.index, snapshot.term)
+    }
+
+    /// Forgets a follower's progress if it lacks entries that it has acknowledged, so that they are sent again.
+    fn probe_if_entries_lost(&mut self, rejection: &Message) {
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(rejection.from)
+            && rejection.reject_hint < progress.matched
+            && progress.state != ProgressState::Snapshot
+        {
+            progress.become_probe();
+            progress.matched = 0;
+            progress.next_idx = rejection.reject_hint + 1;
+        }
+    }
+
     /// Remembers the first voters that respond to a write or read of this tick.
     fn note_response(&mut self, message: &Message) {
-        let (index, read) = self.at_tick;
         let is_of_this_tick = match message.msg_type {
-            MessageType::MsgAppendResponse => !message.reject && message.index > index,
+            MessageType::MsgAppendResponse => !message.reject && message.index > self.last_index_at_tick,
             MessageType::MsgHeartbeatResponse => {
-                message.context[..].try_into().is_ok_and(|it| u64::from_le_bytes(it) > read)
+                // The context is the number of the read request that the heartbeat confirms.
+                let read = message.context[..].try_into().map(u64::from_le_bytes);
+                read.is_ok_and(|read| read > self.reads_started_at_tick)
             }
             _ => false,
         };
+
         let is_missing = self.fastest.len() < self.members().voters.len() / 2 && !self.fastest.contains(&message.from);
         if is_of_this_tick && is_missing && self.members().is_voter(message.from) {
             self.fastest.push(message.from);
@@ -166,11 +194,15 @@ impl Replica {
     pub(crate) fn accept_snapshot(&mut self, offer: SnapshotOffer) -> Result<(), Reset> {
         if !self.must_copy() {
             let _ = self.node.step(*offer.message);
-            let state = HardState { commit: 0, ..self.hard_state() };
-            return self.node.snap().map_or(Ok(()), |_| Err(Reset::Install(state, None)));
-        } else if offer.term() != self.term() {
+            if self.node.snap().is_none() {
+                return Ok(());
+            }
+            return Err(Reset::Install(HardState { commit: 0, ..self.hard_state() }, None));
+        }
+        if offer.term() != self.term() {
             return Ok(());
         }
+
         let state = HardState { commit: 0, ..self.hard_state() };
         // The replica may have lost its vote in this term.
         let vote = if state.vote == raft::INVALID_ID { offer.message.from } else { state.vote };

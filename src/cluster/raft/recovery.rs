@@ -18,17 +18,23 @@ impl Replica {
     pub(super) fn check_epoch(&mut self, envelope: &Envelope) -> Result<bool, Reset> {
         if envelope.epoch < self.latest_epoch {
             if !self.is_fenced() {
-                self.send(envelope.node.clone(), if self.is_leader() { Body::Identify } else { Body::Hello });
+                // Either message fences the sender. Only a leader's `Identify` makes it give up its data.
+                let body = if self.is_leader() { Body::Identify } else { Body::Hello };
+                self.send(envelope.node.clone(), body);
             }
             return Ok(false);
         }
+
         self.latest_epoch = envelope.epoch;
         if self.is_empty() && self.term() == 0 {
             self.epoch = envelope.epoch;
         } else if self.is_fenced() && matches!(envelope.body, Body::Identify) {
             return Err(Reset::Superseded);
         }
-        self.is_idle &= !self.is_fenced();
+
+        if self.is_fenced() {
+            self.is_idle = false;
+        }
         Ok(!self.is_fenced())
     }
 
@@ -38,10 +44,12 @@ impl Replica {
         if !self.is_fenced() || self.latest_epoch.first_voter != self.id() {
             return Ok(None);
         }
+
         let log = self.node.store();
         for entry in log.after(self.executed()).filter(|entry| !entry.changes_members) {
             apply(&entry.data).ok_or(Reset::Reload)?;
         }
+
         let members = Members { epoch: self.latest_epoch, ..Members::only(self.id(), self.me.clone()) };
         Ok(Some(Checkpoint { index: log.last() + 1, term: self.term() + 1, members }))
     }

@@ -25,7 +25,7 @@ impl Survey {
 
     /// The group as its leader sees it, or else as the best replica does.
     pub(crate) fn status(&self) -> Option<&ReplicaStatus> {
-        self.leader().or_else(|| Some(self.best()?.1))
+        self.leader().or_else(|| self.best().map(|(_, status)| status))
     }
 
     /// The replica with the most recent log.
@@ -43,10 +43,9 @@ impl Survey {
 
     /// The nodes that answer, but no longer have the voter that the best replica knows on them.
     pub(crate) fn lost_voters(&self) -> Vec<&NodeId> {
-        let voters = self
-            .best()
-            .into_iter()
-            .flat_map(|(_, best)| best.members.iter().filter(move |member| member.is_voter && best.last_index > 0));
+        let Some((_, best)) = self.best().filter(|(_, best)| best.last_index > 0) else { return Vec::new() };
+
+        let voters = best.members.iter().filter(|member| member.is_voter);
         let is_lost = |voter: &&MemberStatus| {
             self.replicas.get(&voter.node).is_some_and(|status| status.replica != voter.replica || status.is_fenced)
         };
@@ -57,15 +56,18 @@ impl Survey {
     pub(crate) fn failures_tolerated(&self) -> usize {
         let Some(status) = self.status() else { return 0 };
         let spare = |voters: &[ReplicaId]| {
-            let can_vote = |it: &&ReplicaStatus| voters.contains(&it.replica) && !it.is_fenced;
-            self.replicas.values().filter(can_vote).count().saturating_sub(voters.len() / 2 + 1)
+            let can_vote = |status: &&ReplicaStatus| voters.contains(&status.replica) && !status.is_fenced;
+            let majority = voters.len() / 2 + 1;
+            self.replicas.values().filter(can_vote).count().saturating_sub(majority)
         };
+
         let outgoing = if status.outgoing.is_empty() { usize::MAX } else { spare(&status.outgoing) };
         spare(&status.voters).min(outgoing)
     }
 
     pub(crate) fn keeps_majority_without(&self, node: &NodeId) -> bool {
-        let is_voter = |status: &ReplicaStatus| status.members.iter().any(|it| it.is_voter && it.node == *node);
+        let is_voter =
+            |status: &ReplicaStatus| status.members.iter().any(|member| member.is_voter && member.node == *node);
         self.failures_tolerated() > 0 || !self.status().is_some_and(is_voter)
     }
 
@@ -82,12 +84,13 @@ impl Survey {
 
     /// Returns true if the node's replica votes and has nearly all of the leader's log.
     pub(crate) fn is_current(&self, node: &NodeId) -> bool {
-        self.leader().zip(self.replicas.get(node)).is_some_and(|(leader, status)| {
-            let member = leader.members.iter().find(|member| member.replica == status.replica);
-            status.term == leader.term
-                && !status.is_fenced
-                && member.is_some_and(|member| member.is_voter && member.lag.is_some_and(|lag| lag <= CURRENT_LAG_MAX))
-        })
+        let Some(leader) = self.leader() else { return false };
+        let Some(status) = self.replicas.get(node) else { return false };
+
+        let member = leader.members.iter().find(|member| member.replica == status.replica);
+        status.term == leader.term
+            && !status.is_fenced
+            && member.is_some_and(|member| member.is_voter && member.lag.is_some_and(|lag| lag <= CURRENT_LAG_MAX))
     }
 }
 

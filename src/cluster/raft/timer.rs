@@ -25,7 +25,8 @@ impl Replica {
 
     pub(crate) fn wake(&mut self) {
         self.active_at = self.ticks;
-        if std::mem::take(&mut self.is_idle) {
+        if self.is_idle {
+            self.is_idle = false;
             self.broadcast(&Body::Hello);
         }
     }
@@ -34,16 +35,19 @@ impl Replica {
     pub(crate) fn tick(&mut self, is_blocked: impl Fn(&NodeId) -> bool) -> Result<(), Reset> {
         if self.is_idle {
             return Ok(());
-        } else if self.is_empty() && !self.is_wanted() {
+        }
+        if self.is_empty() && !self.is_wanted() {
             return Err(Reset::Removed(None));
         }
+
         self.ticks += 1;
         self.tick_election();
         self.mark_blocked_peers_active(is_blocked);
         // A candidate's log must be on disk.
-        if self.is_leader() || self.writes.is_empty() && !self.is_fenced() {
+        if self.is_leader() || (self.writes.is_empty() && !self.is_fenced()) {
             self.node.tick();
         }
+
         let mut kept_bytes = KEPT_BYTES_MAX;
         if self.is_leader() {
             self.tick_leader();
@@ -54,15 +58,24 @@ impl Replica {
             self.broadcast(&Body::Hello);
         }
         self.node.mut_store().trim(self.replicated, kept_bytes);
+
+        // This compares the commit index with that of the previous tick, which `track_commit` overwrites.
         self.rewind_for_snapshot();
+        self.track_commit();
+        Ok(())
+    }
+
+    /// Samples the commit index, and writes it once it has stood still for a tick.
+    fn track_commit(&mut self) {
         let committed = self.node.raft.raft_log.committed;
         if self.ticks.is_multiple_of(ELECTION_TICKS / 2) {
             self.earlier_commits = [self.earlier_commits[1], committed];
         }
-        if std::mem::replace(&mut self.commit_at_tick, committed) == committed {
+
+        if self.commit_at_tick == committed {
             self.store_commit();
         }
-        Ok(())
+        self.commit_at_tick = committed;
     }
 
     fn mark_blocked_peers_active(&mut self, is_blocked: impl Fn(&NodeId) -> bool) {
@@ -78,21 +91,26 @@ impl Replica {
 
     fn tick_leader(&mut self) {
         self.fastest.clear();
-        self.at_tick = (self.node.raft.raft_log.last_index(), self.reads_started);
+        self.last_index_at_tick = self.node.raft.raft_log.last_index();
+        self.reads_started_at_tick = self.reads_started;
         self.replicated = self.node.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0);
+
         if self.ticks.is_multiple_of(ELECTION_TICKS) {
             let messages = self.limits.catch_up_bytes_max / INFLIGHT_SHARE / MESSAGE_BYTES_TARGET as usize;
-            for id in Vec::from_iter(self.members().nodes.keys().copied()) {
-                self.node
-                    .raft
-                    .adjust_max_inflight_msgs(id, messages.clamp(INFLIGHT_MESSAGES_MIN, INFLIGHT_MESSAGES_MAX));
+            let inflight_max = messages.clamp(INFLIGHT_MESSAGES_MIN, INFLIGHT_MESSAGES_MAX);
+            let members = Vec::from_iter(self.members().nodes.keys().copied());
+            for id in members {
+                self.node.raft.adjust_max_inflight_msgs(id, inflight_max);
                 // Repeats any snapshot offer. A follower ignores it while it downloads.
                 self.node.report_snapshot(id, SnapshotStatus::Failure);
             }
         }
+
         if self.is_executing {
-            return self.wake();
+            self.wake();
+            return;
         }
+
         self.follow_placement();
         if self.ticks >= self.active_at + IDLE_AFTER_TICKS && self.has_nothing_to_do() {
             self.is_idle = true;

@@ -85,7 +85,8 @@ impl Replica {
 
     /// A leader that this replica does not follow, because it would have to give up committed entries.
     pub(crate) fn refused_leader(&self) -> Option<&NodeId> {
-        self.trust.refused.as_ref().filter(|(_, at)| self.ticks < at + super::ELECTION_TICKS).map(|(node, _)| node)
+        let (node, heard_at) = self.trust.refused.as_ref()?;
+        (self.ticks < heard_at + super::ELECTION_TICKS).then_some(node)
     }
 
     /// Returns true if the replica knows that it has lost entries, so that its vote could elect a leader without them.
@@ -127,13 +128,18 @@ impl Replica {
         lineage
     }
 
+    /// The members that have voted for this leader or acknowledged its entries. Empty unless the replica leads.
     fn supporters(&self) -> Vec<ReplicaId> {
+        if !self.is_leader() {
+            return Vec::new();
+        }
+
         let progress = self.node.raft.prs();
         let votes = self.election.votes_in(self.term());
         let supports = |id: &&ReplicaId| {
             **id == self.id() || votes.contains(id) || progress.get(**id).is_some_and(|progress| progress.matched > 0)
         };
-        if self.is_leader() { self.members().nodes.keys().filter(supports).copied().collect() } else { Vec::new() }
+        self.members().nodes.keys().filter(supports).copied().collect()
     }
 
     fn report(&self, wants_reply: bool) -> Body {
@@ -165,10 +171,13 @@ impl Replica {
             self.trust.doubt = Some(Doubt::Outdated(node.clone()));
             self.wake();
         }
+
         if report.wants_reply {
             self.send(node, self.report(false));
         }
-        if !report.supporters.is_empty() && report.term >= self.term() {
+
+        let is_from_leader = !report.supporters.is_empty();
+        if is_from_leader && report.term >= self.term() {
             let log = &self.node.raft.raft_log;
             let contradicts = |term| report.lineage.contradicts(log.committed, term);
             if !self.is_empty() && log.term(log.committed).is_ok_and(contradicts) {
@@ -180,14 +189,20 @@ impl Replica {
 
     /// Returns true if this replica should have every committed entry, but lacks some that later voters have.
     fn is_outdated_by(&self, ReplicaReport { term, applied, lineage, .. }: &ReplicaReport) -> bool {
+        let should_be_complete = self.is_only_voter() || (self.is_serving() && *term <= self.term());
+        if !should_be_complete || self.doubt().is_some() {
+            return false;
+        }
+
         let Checkpoint { index, members, .. } = applied;
+        let has_later_voters = !have_same_voters(members, self.members())
+            && lineage.rank(members) > self.node.store().lineage.rank(self.members());
         let supporters = self.supporters();
-        (self.is_only_voter() || self.is_serving() && *term <= self.term())
-            && self.doubt().is_none()
-            && !have_same_voters(members, self.members())
-            && lineage.rank(members) > self.node.store().lineage.rank(self.members())
-            && !is_majority(members, &|id| supporters.contains(id))
-            && (*index > self.node.raft.raft_log.last_index() || self.lineage().contradicts(*index, applied.term))
+        if !has_later_voters || is_majority(members, &|id| supporters.contains(id)) {
+            return false;
+        }
+
+        *index > self.node.raft.raft_log.last_index() || self.lineage().contradicts(*index, applied.term)
     }
 
     /// Judges an append, a heartbeat or a snapshot whose term is not behind.
@@ -196,6 +211,7 @@ impl Replica {
             self.trust.contradicted_by = Some((message.from, message.term));
         }
         let verdict = self.judge(node, message.from, message.term);
+
         let is_unchecked_offer =
             message.msg_type == MessageType::MsgSnapshot && self.placement.unchecked.contains(node);
         if is_unchecked_offer && matches!(verdict, Verdict::Copy) && !self.has_wrong_data() {
@@ -209,17 +225,22 @@ impl Replica {
         verdict
     }
 
+    /// Judges a leader by its report. Asks a leader that it ignores for a new report.
     fn judge(&mut self, node: &NodeId, leader: ReplicaId, term: u64) -> Verdict {
+        if self.is_empty() {
+            return Verdict::Follow;
+        }
+
         let report = self.trust.leader.as_ref().filter(|(id, report)| (*id, report.term) == (leader, term));
         let is_contradicted = self.trust.contradicted_by == Some((leader, term));
         let is_accepted = match report {
-            _ if self.is_empty() => return Verdict::Follow,
             Some((_, report)) => !is_contradicted || self.may_give_way(leader, report),
             None => self.placement.unchecked.contains(node),
         };
         if is_accepted {
             return if is_contradicted || self.doubt().is_some() { Verdict::Copy } else { Verdict::Follow };
         }
+
         if is_contradicted {
             self.trust.refused = Some((node.clone(), self.ticks));
         }
@@ -227,13 +248,14 @@ impl Replica {
         Verdict::Ignore
     }
 
+    /// Returns true if the leader has the same voters, later ones, or the support of a majority of this replica's.
     fn may_give_way(&self, leader: ReplicaId, report: &ReplicaReport) -> bool {
         let ours = self.members();
         let theirs = &report.applied.members;
         let has_own_vote = (self.term(), self.node.raft.vote) == (report.term, leader);
         have_same_voters(ours, theirs)
             || report.lineage.rank(theirs) > self.node.store().lineage.rank(ours)
-            || is_majority(ours, &|id| report.supporters.contains(id) || *id == self.id() && has_own_vote)
+            || is_majority(ours, &|id| report.supporters.contains(id) || (*id == self.id() && has_own_vote))
     }
 
     /// Fails with [`Reset::Removed`] if a leader that says so can be trusted.
@@ -242,7 +264,8 @@ impl Replica {
         match self.judge(&node, leader, term) {
             Verdict::Ignore => Ok(()),
             Verdict::Follow | Verdict::Copy => {
-                Err(Reset::Removed(self.set_aside_cause().or(is_contradicted.then_some(SetAsideCause::Contradicted))))
+                let contradiction = is_contradicted.then_some(SetAsideCause::Contradicted);
+                Err(Reset::Removed(self.set_aside_cause().or(contradiction)))
             }
         }
     }
@@ -253,9 +276,11 @@ impl Replica {
         let snapshot = message.get_snapshot().get_metadata();
         let entries = message.entries.iter().map(|entry| (entry.index, entry.term));
         let positions = [(message.index, message.log_term), (snapshot.index, snapshot.term)].into_iter().chain(entries);
+
         // Term 0 stands for an entry that the leader has compacted.
         positions.filter(|(index, term)| *index <= log.committed && *term != 0).any(|(index, term)| {
             if index + 1 < log.first_index() {
+                // This replica has compacted the entry, but its term cannot exceed that of a later one.
                 log.term(log.first_index() - 1).is_ok_and(|later| later < term)
             } else {
                 !log.match_term(index, term)
@@ -265,12 +290,15 @@ impl Replica {
 
     /// Answers as a replica without entries would, which makes the leader offer a snapshot. The log stays as it is.
     pub(super) fn follow_without_log(&mut self, message: &Message) {
+        debug_assert!(message.term >= self.term(), "a replica must not follow a leader of an earlier term");
+
         let raft = &mut self.node.raft;
         let &Message { from, to, term, index, .. } = message;
         if (raft.state, raft.term, raft.leader_id) != (StateRole::Follower, term, from) {
             raft.become_follower(term, from);
         }
         raft.election_elapsed = 0;
+
         if message.msg_type == MessageType::MsgHeartbeat {
             let _ = raft.step(Message { commit: 0, ..message.clone() });
         }

@@ -1,7 +1,7 @@
 //! Batches a replica's log writes, and holds back the messages that depend on them. One write is in flight at a time.
 
 use raft::eraftpb::{Message, MessageType};
-use raft::{Ready, StateRole};
+use raft::{Ready, StateRole, Storage};
 
 use super::Replica;
 use crate::protocol::strong::log::{Checkpoint, HardState, Lineage, LogBlock, LogEntry};
@@ -25,6 +25,7 @@ pub(crate) struct LogWrite {
 /// What waits for one write.
 #[derive(Default)]
 struct Waiting {
+    /// The number of the library's last `Ready` that the write covers.
     ready: u64,
     messages: Vec<Message>,
     bytes: usize,
@@ -69,13 +70,13 @@ impl Replica {
         let is_slow = |write: &Waiting| {
             self.ticks >= write.started_at + SLOW_WRITE_TICKS + (write.bytes / SLOW_BYTES_PER_TICK) as u64
         };
-        !(self.is_stopping || self.limits.is_disk_full || self.writes.in_flight.as_ref().is_some_and(is_slow))
-            && self.doubt().is_none()
+        let has_slow_write = self.writes.in_flight.as_ref().is_some_and(is_slow);
+        !self.is_stopping && !self.limits.is_disk_full && !has_slow_write && self.doubt().is_none()
     }
 
     pub(crate) fn is_backlogged(&self) -> bool {
-        self.writes.waiting.bytes.max(self.update_bytes)
-            >= self.limits.log_bytes_max.clamp(BACKLOG_BYTES_MIN, BACKLOG_BYTES_MAX)
+        let backlog_bytes = self.writes.waiting.bytes.max(self.update_bytes);
+        backlog_bytes >= self.limits.log_bytes_max.clamp(BACKLOG_BYTES_MIN, BACKLOG_BYTES_MAX)
     }
 
     /// Returns true until the replica has its first snapshot. It has no files and no vote until then.
@@ -117,29 +118,52 @@ impl Replica {
         u64::from(self.writes.in_flight.is_some()) + u64::from(self.writes.next.is_some())
     }
 
+    /// Adds the library's new entries and state to the next write.
     pub(super) fn queue_write(&mut self, ready: &mut Ready) {
         let is_log_stored = self.writes.is_empty() && ready.entries().is_empty();
         let new = self.hard_state();
         let log = self.node.mut_store();
         let old = std::mem::replace(&mut log.state, new);
+        debug_assert!(new.term >= old.term, "the term must not decrease");
+        debug_assert!(new.commit >= old.commit, "the commit index must not decrease");
+        debug_assert!(
+            new.term != old.term || old.vote == raft::INVALID_ID || new.vote == old.vote,
+            "a replica votes once in a term"
+        );
+
         // With truncations synced, a power failure can only shorten the log.
         let truncates = ready.entries().first().is_some_and(|entry| entry.index <= log.last());
         for entry in ready.take_entries().into_iter().map(LogEntry::from) {
+            debug_assert!(entry.index > old.commit, "a committed entry must not be replaced");
+            debug_assert!(entry.term <= new.term, "an entry must not be ahead of the current term");
+            debug_assert!(
+                log.term(entry.index - 1).is_ok_and(|previous| previous <= entry.term),
+                "terms must not decrease along the log"
+            );
+
             log.append(entry.clone());
             self.writes.waiting.bytes += entry.data.len();
             self.writes.waiting.must_sync |= entry.changes_members;
             self.writes.next.get_or_insert_default().block.entries.push(entry);
         }
+
         self.election.terms_without_entry += u64::from(old.term != new.term);
         if truncates || (old.term, old.vote) != (new.term, new.vote) {
             self.request_sync();
         }
+
         self.writes.waiting.ready = ready.number();
+        self.send_or_hold_messages(ready, is_log_stored);
+    }
+
+    /// Sends the messages that may precede the next write, and holds the others until it has finished.
+    fn send_or_hold_messages(&mut self, ready: &mut Ready, is_log_stored: bool) {
         // A sole voter leads before its term is on disk.
-        let term_is_stored = self.applied().term == new.term || !self.writes.awaits_sync();
+        let term_is_stored = self.applied().term == self.term() || !self.writes.awaits_sync();
         for message in ready.take_messages() {
             if term_is_stored { self.send_raft(message) } else { self.writes.waiting.messages.push(message) }
         }
+
         let is_candidate = self.node.raft.state == StateRole::Candidate;
         for message in ready.take_persisted_messages() {
             match message.msg_type {
@@ -156,15 +180,22 @@ impl Replica {
 
     /// Returns the next write, unless one is in flight. Report its completion to [`Self::finish_write`].
     pub(crate) fn take_write(&mut self) -> Option<LogWrite> {
-        let mut write = self.writes.next.take_if(|_| self.writes.in_flight.is_none())?;
+        if self.writes.in_flight.is_some() {
+            return None;
+        }
+
+        let mut write = self.writes.next.take()?;
         write.block.state = self.node.store().state;
         write.must_sync = self.writes.waiting.must_sync;
+        debug_assert!(write.block.state.commit <= self.node.store().last(), "the log must have every committed entry");
+
         self.writes.stored_commit = write.block.state.commit;
         self.writes.in_flight = Some(Waiting { started_at: self.ticks, ..std::mem::take(&mut self.writes.waiting) });
         Some(write)
     }
 
     pub(crate) fn finish_write(&mut self) {
+        debug_assert!(self.writes.in_flight.is_some(), "no write is in flight");
         if let Some(waiting) = self.writes.in_flight.take() {
             self.resume(waiting);
         }
@@ -172,9 +203,11 @@ impl Replica {
         self.count_early_votes();
     }
 
+    /// Releases the held messages if there is no write for them to wait for.
     pub(super) fn finish_empty_write(&mut self) {
         if self.writes.is_empty() {
             let waiting = std::mem::take(&mut self.writes.waiting);
+            debug_assert!(waiting.bytes == 0 && !waiting.must_sync, "entries or a sync were never written");
             self.resume(waiting);
         }
     }
@@ -209,6 +242,9 @@ impl Replica {
     }
 
     pub(crate) fn finish_snapshot(&mut self, snapshot: Checkpoint) {
+        debug_assert!(snapshot.index <= self.applied().index, "a snapshot covers only applied entries");
+        debug_assert!(snapshot.index >= self.node.store().snapshot.index, "a snapshot must not replace a later one");
+
         self.node.mut_store().snapshot = snapshot;
         self.node.store().wants_snapshot.set(false);
     }
