@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tokio_util::io::{poll_read_buf, poll_write_buf};
 
 use super::flow::drain;
-use super::flow::reply_budget::{Backlog, BatchSize};
+use super::services::reply_budget::{Backlog, BatchSize};
 use super::{ConnectionContext, ConnectionState, READ_BYTES_FIRST, WaitState, push};
 use crate::actors::runtime::admission::Share;
 use crate::base::counters::Counter;

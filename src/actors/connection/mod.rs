@@ -18,7 +18,7 @@ mod multi_get;
 mod native;
 pub(super) mod push;
 pub(super) mod redis;
-pub(super) mod sentinel;
+mod sentinel;
 mod services;
 mod tracker;
 mod users;
@@ -38,11 +38,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use self::flow::reply_budget::BatchSize;
 use self::handles::Handles;
 use self::push::pubsub::{self, Subscriber};
-use self::push::{mailbox, monitor, tracking};
-use self::redis::{script_cache, statistics, waiters};
+use self::push::{monitor, tracking};
+use self::redis::{statistics, waiters};
+use self::services::reply_budget::BatchSize;
+use self::services::{mailbox, script_cache};
 use crate::actors::paths::Arrived;
 use crate::actors::router::{Router, RouterHandle};
 use crate::actors::runtime::admission::{Admission, Budget};
@@ -79,9 +80,10 @@ use crate::protocol::resp::encode::ReplyBuf;
 
 pub(super) use self::flow::drain::drain;
 pub use self::flow::pause::pause_until_connected;
-pub(crate) use self::flow::reply_budget::Backlog;
+pub(crate) use self::services::reply_budget::Backlog;
 pub use http::{HttpKeyRequest, HttpOperation, IncrementCounter};
 pub(crate) use services::NodeServices;
+pub(crate) use services::sentinel::SentinelPort;
 pub use tracker::ConnectionTracker;
 use tracker::{ConnectionPermit, Role};
 
@@ -351,14 +353,14 @@ impl Connections {
             self.context.now(),
         );
         session.is_replica = service == Service::Replica;
-        session.is_read_only = session.is_replica && self.context.handles.live.is_replica_read_only;
+        session.is_read_only = session.is_replica && self.context.handles.live.services.is_replica_read_only;
         let entry = Rc::new(ConnectionState {
             session: RefCell::new(session),
             transaction: RefCell::default(),
             watched_in: Cell::default(),
             subscriber: Subscriber::default(),
-            local_reads: local_reads::LocalReads::new(self.context.handles.live.read_from),
-            order: Cell::new(self.context.handles.live.pipeline_order),
+            local_reads: local_reads::LocalReads::new(self.context.handles.live.services.read_from),
+            order: Cell::new(self.context.handles.live.services.pipeline_order),
             sync_options: Cell::default(),
             tracking: RefCell::default(),
             mailbox: OnceCell::new(),

@@ -1,15 +1,12 @@
-//! The Sentinel state that a node's threads share, and the publication of its changes to subscribers.
+//! Updates the node's Sentinel state, and publishes its changes to subscribers.
 
 use std::io::ErrorKind;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::Connections;
 use super::handles::Handles;
@@ -18,9 +15,6 @@ use crate::actors::runtime::wait::wait_until;
 use crate::base::mutex::lock;
 use crate::cluster::sentinel::{Announcement, Statuses};
 use crate::cluster::view::View;
-use crate::commands::sentinel::topology::Topology;
-use crate::commands::session::role::Role;
-use crate::config::Sentinel;
 use crate::protocol::native::Ask;
 use crate::protocol::native::frame::Call;
 
@@ -28,35 +22,6 @@ use crate::protocol::native::frame::Call;
 const CONFIRM_MAX: Duration = Duration::from_millis(30);
 /// Longest wait for the successor of a leader whose process has ended.
 const ELECTION_MAX: Duration = Duration::from_millis(1_500);
-
-/// The settings of a bound Sentinel port.
-#[derive(Debug)]
-pub(crate) struct SentinelPort {
-    pub(crate) config: Sentinel,
-    pub(crate) address: SocketAddr,
-    pub(crate) failure_timeout_ms: u64,
-}
-
-/// A node without a Sentinel port has this state too, because it can be named as the master.
-#[derive(Debug, Default)]
-pub(crate) struct SentinelState {
-    pub(crate) port: OnceLock<SentinelPort>,
-    pub(crate) replica_address: OnceLock<SocketAddr>,
-    /// Notified when a member asks for this node's status.
-    pub(crate) asked: Notify,
-    statuses: Mutex<Statuses>,
-    /// When [`confirm_master`] last began. Locked while it runs.
-    confirmed_at: tokio::sync::Mutex<Option<Instant>>,
-    /// Always set by the time that the port accepts connections.
-    pub(super) topology: ArcSwapOption<Topology>,
-}
-
-impl SentinelState {
-    /// The role of the main port.
-    pub(super) fn master_role(&self, view: &View) -> Role {
-        lock(&self.statuses).master_role(view)
-    }
-}
 
 impl Handles {
     /// Reads or changes the members' statuses, and publishes the events that result.

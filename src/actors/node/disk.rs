@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::replay::Replay;
-use super::time::LastRun;
 use crate::actors::ring;
 use crate::actors::runtime::clock::Clock;
 use crate::base::eviction::Eviction;
 use crate::base::formats::Formats;
+use crate::base::hlc::UnixMs;
 use crate::base::id::NodeId;
 use crate::cluster::membership::{Held, Member, Membership};
 use crate::cluster::view::{View, ViewBuilder};
@@ -48,6 +48,13 @@ pub enum DiskError {
         /// The cause.
         why: String,
     },
+}
+
+/// What the data directory recorded about the node's previous run. Zero without one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LastRun {
+    pub(super) ended_ms: UnixMs,
+    pub(super) members: usize,
 }
 
 /// State recovered from the node's previous incarnation.

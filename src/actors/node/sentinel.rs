@@ -8,9 +8,8 @@ use futures_util::future::join;
 use tokio::time::{sleep, timeout};
 
 use super::StartError;
-use crate::actors::connection::Service;
 use crate::actors::connection::handles::Handles;
-use crate::actors::connection::sentinel::SentinelPort;
+use crate::actors::connection::{SentinelPort, Service};
 use crate::actors::runtime::task::{join_all, spawn};
 use crate::actors::runtime::wait::wait_until;
 use crate::cluster::sentinel::{Announcement, Status, Statuses};

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use actix::Addr;
 
-use super::{DiskError, World};
+use super::World;
+use super::disk::{DiskError, LastRun};
 use crate::actors::paths::Dialer;
 use crate::actors::replication::{ClockDrifted, Replication};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::task::{join_all, spawn_blocking};
 use crate::actors::runtime::view::SharedView;
-use crate::base::hlc::UnixMs;
 use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::vec_map::VecMap;
 use crate::cluster::system_clocks::{REPORT_EVERY, agree};
@@ -41,13 +41,6 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// The timeout for one request on a new connection.
 pub(super) fn query_timeout(dialer: &Dialer) -> Duration {
     dialer.round_trip.allow(QUERY_TIMEOUT, 10)
-}
-
-/// What the data directory recorded about the node's previous run. Zero without one.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LastRun {
-    pub(super) ended_ms: UnixMs,
-    pub(super) members: usize,
 }
 
 /// Continues the cluster time of the previous run, if that differed from the system clock. Returns the task that stores

@@ -4,8 +4,7 @@
 //! Peers are served until the clients are gone. If they were refused earlier, they would choose another coordinator for
 //! keys that this node still coordinates for its own clients. Tested in `tests/integration/clients/stock.rs`.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
@@ -26,31 +25,6 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// A half-closed connection is dropped once its client has sent nothing for this long.
 const LINGER: Duration = Duration::from_millis(100);
 
-/// The progress of draining, up to the point at which `ConnectionTracker::stopping` is set.
-#[derive(Debug, Default)]
-pub(crate) struct Drain {
-    begun: AtomicBool,
-    closing: AtomicBool,
-    http_requests: Arc<()>,
-}
-
-impl Drain {
-    /// Returns true once the node has been asked to stop.
-    pub(crate) fn has_begun(&self) -> bool {
-        self.begun.load(Relaxed)
-    }
-
-    /// Returns true once connections close between requests.
-    pub(in crate::actors::connection) fn is_closing(&self) -> bool {
-        self.closing.load(Relaxed)
-    }
-
-    /// Counts an HTTP request as in flight until the result is dropped.
-    pub(crate) fn track_http_request(&self) -> Arc<()> {
-        self.http_requests.clone()
-    }
-}
-
 /// Drains the node's clients, then the requests of its peers. After `announce`, which tells clients where else to go,
 /// this takes at most `NOTICE + CLOSE_MAX + REQUEST_TIMEOUT`.
 pub(in crate::actors) async fn drain(
@@ -59,11 +33,11 @@ pub(in crate::actors) async fn drain(
     close_listeners: impl FnOnce(),
 ) {
     let drain = &handles.services().drain;
-    drain.begun.store(true, Relaxed);
+    drain.begin();
     announce.await;
     sleep(NOTICE).await;
     close_listeners();
-    drain.closing.store(true, Relaxed);
+    drain.begin_closing();
     wait_for_clients(handles).await;
     handles.census.stopping.store(true, Relaxed);
     let finished = async {
@@ -82,7 +56,7 @@ pub(in crate::actors) async fn wait_for_ops(handles: &Handles, interval: Duratio
 async fn wait_for_clients(handles: &Handles) {
     let are_gone = async || {
         handles.visit_connections(wake_clients).await.iter().all(|open| *open == 0)
-            && Arc::strong_count(&handles.services().drain.http_requests) == 1
+            && !handles.services().drain.has_http_requests()
     };
     let _ = timeout(CLOSE_MAX, wait_until_async(POLL_EVERY, &|| Box::pin(are_gone()))).await;
 }

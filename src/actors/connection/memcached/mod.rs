@@ -252,7 +252,7 @@ async fn answer(
         let answers = super::local_reads::answer(context, entry, batch, client).await;
         answers.unwrap_or_else(|_| context.refusals(Counter::Shutdown, STOPPING, count, Wire::Item))
     };
-    answers.has_short_cas = context.handles.live.has_short_cas;
+    answers.has_short_cas = context.handles.live.services.has_short_cas;
     answers
 }
 

@@ -3,7 +3,8 @@
 use std::rc::Rc;
 
 use crate::actors::connection::push::pubsub;
-use crate::actors::connection::sentinel::{SentinelPort, confirm_master};
+use crate::actors::connection::sentinel::confirm_master;
+use crate::actors::connection::services::sentinel::SentinelPort;
 use crate::actors::connection::{ConnectionContext, ConnectionState, failover, login};
 use crate::base::counters::Counter;
 use crate::base::user::Right;

@@ -40,8 +40,8 @@ pub(in crate::actors::connection) async fn session(
         entry.session.borrow_mut().note_queued(None);
         pubsub::reset(context, entry, out).await;
         tracking::stop(context, entry);
-        entry.local_reads.set(context.handles.live.read_from);
-        entry.order.set(context.handles.live.pipeline_order);
+        entry.local_reads.set(context.handles.live.services.read_from);
+        entry.order.set(context.handles.live.services.pipeline_order);
         entry.sync_options.take();
         monitor::stop(context, entry);
         login::reset(context, entry);

@@ -60,7 +60,7 @@ impl Client {
 pub(super) fn admit(handles: &Handles, command: &'static Command, parsed: &mut Incoming) {
     let live = &handles.live;
     let view = handles.view.load();
-    if !live.cluster_commands.unwrap_or(view.expected_mode(live.mode) != Mode::Strong) {
+    if !live.services.cluster_commands.unwrap_or(view.expected_mode(live.mode) != Mode::Strong) {
         *parsed = Err(ParseError::late(command, "ERR This instance has cluster support disabled".into()));
     } else if command.special == Special::ClusterSlots && !handles.services().was_probed.swap(true, Ordering::Relaxed) {
         tracing::warn!(

@@ -1,50 +1,29 @@
 //! Tracks this node's blocked clients, registers them with the replicas of their keys, and delivers their wake-ups.
 //! The rules are in `cluster::blocked`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
+use std::collections::BTreeSet;
+use std::sync::MutexGuard;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::actors::connection::handles::Handles;
+use crate::actors::connection::services::blocked::{Blocked, State};
 use crate::actors::connection::{ConnectionState, Connections};
 use crate::actors::replication::notify_peer;
 use crate::actors::store::{UpdateWaits, WakeWaits};
-use crate::base::mutex::lock;
 use crate::base::vec_map::VecMap;
-use crate::cluster::blocked::{ClientQueues, Events};
+use crate::cluster::blocked::Events;
 use crate::cluster::raft::placement::wanted_nodes;
 use crate::cluster::view::PeerIx;
 use crate::protocol::keyspace::{GroupId, Scope};
 use crate::protocol::native::frame::Call;
 use crate::protocol::native::{Answer, Ask};
 use crate::protocol::record::{decode, encode};
-use crate::protocol::waiters::{Ticket, Wait, WaitEvent, WaitMessage, Wanted};
+use crate::protocol::waiters::{Wait, WaitEvent, WaitMessage, Wanted};
 
 /// Renewals also reach new and restarted replicas, and make up for lost messages.
 pub(in crate::actors::connection) const RENEW_EVERY: Duration = Duration::from_secs(1);
 const WAITS_PER_MESSAGE: usize = 512;
-
-/// The blocked commands of all arbiters. Events are sent under the lock, which keeps them in order.
-#[derive(Debug, Default)]
-pub(in crate::actors::connection) struct BlockedClients(Mutex<State>);
-
-#[derive(Debug, Default)]
-struct State {
-    commands: BTreeMap<Ticket, Blocked>,
-    queues: ClientQueues,
-}
-
-#[derive(Debug)]
-struct Blocked {
-    client: u64,
-    ready: BTreeSet<Bytes>,
-    /// Set by `CLIENT UNBLOCK`: whether the command ends with an error.
-    unblocked: Option<bool>,
-    waker: Waker,
-}
 
 /// Why a blocked command resumes.
 pub(super) enum Signal {
@@ -53,34 +32,6 @@ pub(super) enum Signal {
     Unblocked {
         with_error: bool,
     },
-}
-
-impl State {
-    fn signal(&mut self, client: Ticket, key: &Bytes) {
-        if let Some(blocked) = self.commands.get_mut(&client) {
-            blocked.ready.insert(key.clone());
-            blocked.waker.wake_by_ref();
-        }
-    }
-}
-
-impl BlockedClients {
-    pub(in crate::actors::connection) fn count(&self) -> usize {
-        lock(&self.0).commands.len()
-    }
-
-    /// Ends a client's wait. Returns false if it is not blocked.
-    pub(super) fn unblock(&self, client: u64, with_error: bool) -> bool {
-        let mut state = lock(&self.0);
-        let Some(blocked) = state.commands.values_mut().find(|blocked| blocked.client == client) else { return false };
-        blocked.waker.wake_by_ref();
-        blocked.unblocked.replace(with_error).is_none()
-    }
-
-    /// See [`ClientQueues::keys_to_try`].
-    pub(super) fn keys_to_try(&self, waits: &[Wait]) -> Option<Vec<usize>> {
-        lock(&self.0).queues.keys_to_try(waits)
-    }
 }
 
 /// A command in the queues of its keys, which it leaves when dropped.
@@ -112,7 +63,7 @@ impl<'a> Waiter<'a> {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.handles.services().blocked.0)
+        self.handles.services().blocked.lock()
     }
 
     pub(super) fn poll(&self, waker: &Waker) -> Poll<Signal> {
@@ -133,12 +84,12 @@ impl<'a> Waiter<'a> {
         update(self.handles, &mut |state, events| state.queues.found_nothing(wait, events));
     }
 
-    /// See [`ClientQueues::note_empty`].
+    /// See [`crate::cluster::blocked::ClientQueues::note_empty`].
     pub(super) fn note_empty(&self, wait: &Wait, sequence: u64) {
         self.state().queues.note_empty(wait, sequence);
     }
 
-    /// See [`ClientQueues::was_empty`].
+    /// See [`crate::cluster::blocked::ClientQueues::was_empty`].
     pub(super) fn was_empty(&self, wait: &Wait) -> bool {
         self.state().queues.was_empty(wait)
     }
@@ -162,7 +113,7 @@ pub(in crate::actors::connection) fn renew(handles: &Handles) {
 
 /// Changes the state, and tells the replicas of the keys.
 fn update(handles: &Handles, change: &mut dyn FnMut(&mut State, &mut Events)) {
-    let mut state = lock(&handles.services().blocked.0);
+    let mut state = handles.services().blocked.lock();
     let mut events = Events::new();
     change(&mut state, &mut events);
     if !events.is_empty() && handles.is_paused(true) {
@@ -219,7 +170,7 @@ pub(in crate::actors::connection) fn answer(handles: &Handles, message: &[u8]) -
 
 fn receive(handles: &Handles, node: PeerIx, event: WaitEvent, mut waits: Vec<Wait>) {
     if event == WaitEvent::Woken {
-        let mut state = lock(&handles.services().blocked.0);
+        let mut state = handles.services().blocked.lock();
         waits.retain(|wait| state.queues.wake(wait).map(|client| state.signal(client, &wait.key)).is_none());
         return send(handles, node, WaitEvent::Ended, &waits);
     }

@@ -3,18 +3,15 @@
 //! connections lock the table.
 
 mod poller;
-mod table;
 
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use self::poller::Poller;
-use self::table::Table;
-use super::mailbox::{Mailbox, StaleKeys};
+use crate::actors::connection::services::mailbox::{Mailbox, StaleKeys};
+use crate::actors::connection::services::tracking::Poller;
 use crate::actors::connection::{ConnectionContext, ConnectionState, Connections};
 use crate::base::database;
-use crate::base::mutex::lock;
 use crate::base::op::{Op, OpKind, SetReply};
 use crate::base::reply::{ReplyKind, Wire};
 use crate::commands::properties::{Flag, Special};
@@ -24,19 +21,6 @@ use crate::commands::tracking::Options;
 use crate::commands::{Command, ErrorText, generic, tracking as syntax};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
-
-/// The tracking state of a node.
-#[derive(Debug, Default)]
-pub(in crate::actors::connection) struct Tracking {
-    table: Mutex<Table>,
-    poller: tokio::sync::Mutex<Weak<Poller>>,
-}
-
-impl Tracking {
-    pub(in crate::actors::connection) fn table(&self) -> MutexGuard<'_, Table> {
-        lock(&self.table)
-    }
-}
 
 /// The commands to which `CLIENT CACHING` applies.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,7 +48,7 @@ pub(in crate::actors::connection) async fn switch(
         stop(context, entry);
         return Ok(Value::OK);
     };
-    let mailbox = Mailbox::of(entry).ok_or("ERR CLIENT TRACKING needs a Redis connection")?;
+    let mailbox = entry.open_mailbox().ok_or("ERR CLIENT TRACKING needs a Redis connection")?;
     let mut redirect = None;
     if let Some(id) = options.redirect {
         let user = entry.session.borrow().login().name().to_owned();
@@ -73,7 +57,7 @@ pub(in crate::actors::connection) async fn switch(
             Some(found.into_iter().flatten().next().ok_or("ERR The client ID you want redirect to does not exist")?);
     }
     let options = options.merge(entry.tracking.borrow().as_ref().map(|client| &client.options))?;
-    let _poller = Poller::shared(&context.handles).await;
+    let _poller = poller::shared(&context.handles).await;
     let mut session = entry.session.borrow_mut();
     if session.is_in_transaction() {
         // The reads of an atomic transaction have already run.
@@ -135,7 +119,7 @@ pub(in crate::actors::connection) struct Write {
     from_end: usize,
     /// The reply is the old value, which does not show whether the key changed.
     returns_old: bool,
-    /// Each key with the result of [`Table::begin_write`].
+    /// Each key with the result of `Table::begin_write`.
     keys: Vec<(Bytes, bool)>,
 }
 
@@ -265,5 +249,5 @@ fn find_mailbox(Connections { context }: &mut Connections, id: i64, user: &str) 
     // A connection to the Sentinel port may have the user's name without its restrictions.
     let entry = clients.get(&id.try_into().ok()?).filter(|entry| !entry.is_sentinel())?;
     let entry = Some(entry).filter(|entry| entry.session.borrow().login().name() == user)?;
-    Mailbox::of(entry).as_ref().map(Arc::downgrade)
+    entry.open_mailbox().as_ref().map(Arc::downgrade)
 }

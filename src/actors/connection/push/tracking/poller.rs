@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::actors::connection::handles::Handles;
+use crate::actors::connection::services::tracking::Poller;
 use crate::actors::runtime::task::{join_all, spawn};
 use crate::cluster::view::PeerIx;
 use crate::protocol::watch::{INVALIDATIONS, MemberCursor, Page, Poll, Position};
@@ -17,29 +17,17 @@ use crate::protocol::watch::{INVALIDATIONS, MemberCursor, Page, Poll, Position};
 /// The interval between checks for new members, and the minimum between polls that find nothing.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// Polls until it is dropped.
-#[derive(Debug)]
-pub(super) struct Poller(AbortHandle);
-
-impl Drop for Poller {
-    fn drop(&mut self) {
-        self.0.abort();
+/// Returns the node's poller once every reachable member logs its changes.
+pub(super) async fn shared(handles: &Handles) -> Arc<Poller> {
+    let mut shared = handles.services().tracking.poller.lock().await;
+    if let Some(poller) = shared.upgrade() {
+        return poller;
     }
-}
-
-impl Poller {
-    /// Returns the node's poller once every reachable member logs its changes.
-    pub(super) async fn shared(handles: &Handles) -> Arc<Self> {
-        let mut shared = handles.services().tracking.poller.lock().await;
-        if let Some(poller) = shared.upgrade() {
-            return poller;
-        }
-        let first = members(handles).into_iter().map(|peer| poll(handles, peer, MemberCursor::default()));
-        let cursors = join_all(first).await;
-        let poller = Arc::new(Self(spawn(run(handles.clone(), cursors)).abort_handle()));
-        *shared = Arc::downgrade(&poller);
-        poller
-    }
+    let first = members(handles).into_iter().map(|peer| poll(handles, peer, MemberCursor::default()));
+    let cursors = join_all(first).await;
+    let poller = Arc::new(Poller(spawn(run(handles.clone(), cursors)).abort_handle()));
+    *shared = Arc::downgrade(&poller);
+    poller
 }
 
 /// The members that can coordinate.

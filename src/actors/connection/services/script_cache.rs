@@ -75,11 +75,11 @@ impl ScriptCache {
         })
     }
 
-    pub(super) fn add_loaded(&self, script: &Arc<Script>) {
+    pub(in crate::actors::connection) fn add_loaded(&self, script: &Arc<Script>) {
         lock(&self.pools).loaded.insert(script);
     }
 
-    pub(super) fn add_evaluated(&self, script: &Arc<Script>) {
+    pub(in crate::actors::connection) fn add_evaluated(&self, script: &Arc<Script>) {
         lock(&self.pools).evaluated.insert(script);
     }
 

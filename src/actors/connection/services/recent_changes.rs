@@ -34,12 +34,12 @@ impl RecentChanges {
         catalog.on_change(Box::new(move |catalog| lock(&state).record(catalog, clock.unix_ms())));
     }
 
-    pub(super) fn contains(&self, name: &str, now: UnixMs) -> bool {
+    pub(in crate::actors::connection) fn contains(&self, name: &str, now: UnixMs) -> bool {
         lock(&self.0).names.iter().any(|(changed, until)| changed == name && now < *until)
     }
 
     /// Notes that this node has answered an edit, so that it does not treat the next one as a repeat.
-    pub(super) fn forget(&self, edit: &Edit) {
+    pub(in crate::actors::connection) fn forget(&self, edit: &Edit) {
         lock(&self.0).names.retain(|(name, _)| !edit.names(name));
     }
 }

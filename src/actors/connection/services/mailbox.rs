@@ -1,12 +1,11 @@
 //! The bounded queue of invalidations and `MONITOR` lines for one connection.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::task::Waker;
 
 use bytes::Bytes;
 
-use crate::actors::connection::ConnectionState;
 use crate::base::mutex::lock;
 
 /// Beyond this size, queued keys are replaced by an invalidation of all keys.
@@ -53,22 +52,20 @@ impl StaleKeys {
 pub(in crate::actors::connection) struct Mail {
     pub(in crate::actors::connection) own: StaleKeys,
     /// From connections that redirect to this one.
-    pub(super) redirected: StaleKeys,
+    pub(in crate::actors::connection) redirected: StaleKeys,
     /// Encoded `MONITOR` lines.
     pub(in crate::actors::connection) lines: Vec<u8>,
 }
 
 #[derive(Debug)]
 pub(in crate::actors::connection) struct Mailbox {
-    pub(super) mail: Mutex<Mail>,
+    pub(in crate::actors::connection) mail: Mutex<Mail>,
     connection: Waker,
 }
 
 impl Mailbox {
-    /// Returns `None` for a native connection, which cannot receive pushed messages.
-    pub(in crate::actors::connection) fn of(entry: &ConnectionState) -> Option<Arc<Self>> {
-        let connection = entry.waker.get()?.clone();
-        Some(entry.mailbox.get_or_init(|| Arc::new(Self { mail: Mutex::default(), connection })).clone())
+    pub(in crate::actors::connection) fn new(connection: Waker) -> Self {
+        Self { mail: Mutex::default(), connection }
     }
 
     /// Changes the queue and wakes the connection.

@@ -1,4 +1,19 @@
 //! The services and state that all arbiters of a node share. [`super::handles::Handles::services`] returns them.
+//!
+//! These modules hold only state. The code that needs a connection or `Handles` to act on it is above them, in `flow`,
+//! `push`, `redis` and `sentinel`.
+
+pub(super) mod blocked;
+mod drain;
+pub(super) mod mailbox;
+mod monitors;
+mod pause;
+mod recent_changes;
+pub(super) mod reply_budget;
+pub(super) mod script_cache;
+pub(super) mod sentinel;
+pub(super) mod tracking;
+mod tracking_table;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -6,15 +21,15 @@ use std::sync::{Arc, Mutex, OnceLock};
 use actix::Addr;
 use tokio::sync::Semaphore;
 
-use super::flow::drain::Drain;
-use super::flow::pause::PauseState;
-use super::flow::reply_budget::ReplyBudget;
-use super::push::monitor::Monitors;
-use super::push::tracking::Tracking;
-use super::redis::recent_changes::RecentChanges;
-use super::redis::script_cache::ScriptCache;
-use super::redis::waiters::BlockedClients;
-use super::sentinel::SentinelState;
+use self::blocked::BlockedClients;
+use self::drain::Drain;
+use self::monitors::Monitors;
+use self::pause::PauseState;
+use self::recent_changes::RecentChanges;
+use self::reply_budget::ReplyBudget;
+use self::script_cache::ScriptCache;
+use self::sentinel::SentinelState;
+use self::tracking::Tracking;
 use crate::access::denial_log::DenialLog;
 use crate::access::runtime_users::RuntimeUsers;
 use crate::actors::paths::Paths;

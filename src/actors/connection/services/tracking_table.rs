@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::actors::connection::push::mailbox::{KEY_OVERHEAD, Mailbox};
+use super::mailbox::{KEY_OVERHEAD, Mailbox};
 use crate::commands::session::info::TrackingSizes;
 use crate::commands::tracking::Options;
 
@@ -60,14 +60,14 @@ impl Table {
         TrackingSizes { clients, keys: self.keys, items, prefixes: prefixes.len() }
     }
 
-    pub(super) fn add_client(&mut self, id: u64, mailbox: Arc<Mailbox>, options: &Options) {
+    pub(in crate::actors::connection) fn add_client(&mut self, id: u64, mailbox: Arc<Mailbox>, options: &Options) {
         self.clients.insert(id, Client { mailbox, is_flushed: false, own_writes: BTreeMap::new(), own_bytes: 0 });
         if options.broadcast {
             self.broadcasts.insert(id, options.clone());
         }
     }
 
-    pub(super) fn remove_client(&mut self, id: u64) {
+    pub(in crate::actors::connection) fn remove_client(&mut self, id: u64) {
         self.clients.remove(&id);
         self.broadcasts.remove(&id);
         if self.clients.is_empty() {
@@ -75,14 +75,14 @@ impl Table {
         }
     }
 
-    pub(super) fn begin_read(&mut self, id: u64, key: &[u8]) {
+    pub(in crate::actors::connection) fn begin_read(&mut self, id: u64, key: &[u8]) {
         self.clients.entry(id).and_modify(|client| client.is_flushed = false);
         *self.interest(id, key) = true;
     }
 
     /// Returns true if the change will be skipped for this client, which must call [`Self::cancel_write`] unless the
     /// key is certain to have changed.
-    pub(super) fn begin_write(&mut self, id: u64, key: &[u8]) -> bool {
+    pub(in crate::actors::connection) fn begin_write(&mut self, id: u64, key: &[u8]) -> bool {
         self.interest(id, key);
         let Some(client) = self.clients.get_mut(&id).filter(|client| client.own_bytes < OWN_BYTES_MAX) else {
             return false;
@@ -93,13 +93,13 @@ impl Table {
     }
 
     /// Undoes [`Self::begin_write`]. If a change has been skipped already, reports it.
-    pub(super) fn cancel_write(&mut self, id: u64, key: &Bytes) {
+    pub(in crate::actors::connection) fn cancel_write(&mut self, id: u64, key: &Bytes) {
         let was_pending = self.clients.get_mut(&id).is_some_and(|client| client.take_own_write(key));
         if was_pending { self.release(id, key) } else { self.notify(id, key) }
     }
 
     /// Reports a change from a watch log.
-    pub(super) fn changed(&mut self, key: &Bytes) {
+    pub(in crate::actors::connection) fn changed(&mut self, key: &Bytes) {
         let matching = self.broadcasts.iter().filter(|(_, options)| options.has_prefix_of(key)).map(|(id, _)| *id);
         for id in self.interested(key).chain(matching).collect::<BTreeSet<u64>>() {
             // A client's own change cancels out its write.
@@ -108,7 +108,7 @@ impl Table {
     }
 
     /// Invalidates a key for the clients that have read it, ahead of the watch log.
-    pub(super) fn notify_readers(&mut self, key: &Bytes, except: Option<u64>) {
+    pub(in crate::actors::connection) fn notify_readers(&mut self, key: &Bytes, except: Option<u64>) {
         let readers = self.interested(key).filter(|id| Some(*id) != except && !self.broadcasts.contains_key(id));
         for id in readers.collect::<Vec<u64>>() {
             self.notify(id, key);
@@ -116,7 +116,7 @@ impl Table {
     }
 
     /// Invalidates a key for one client, if that client tracks it.
-    pub(super) fn notify(&mut self, id: u64, key: &Bytes) {
+    pub(in crate::actors::connection) fn notify(&mut self, id: u64, key: &Bytes) {
         let has_read = self.interests.get_mut(&(key.clone(), id)).is_some_and(std::mem::take);
         let is_tracked = self.broadcasts.get(&id).map_or(has_read, |options| options.has_prefix_of(key));
         if let Some(client) = self.clients.get(&id).filter(|_| is_tracked) {
@@ -125,7 +125,7 @@ impl Table {
         self.release(id, key);
     }
 
-    pub(super) fn invalidate_all(&mut self) {
+    pub(in crate::actors::connection) fn invalidate_all(&mut self) {
         (self.interests, self.keys, self.bytes) = Default::default();
         for (id, client) in &mut self.clients {
             (client.own_writes, client.own_bytes) = Default::default();
