@@ -27,7 +27,10 @@ pub(crate) fn call_peer(
     peer: PeerIx,
     call: Call,
 ) -> impl Future<Output = Result<Bytes, PeerError>> + use<> {
-    links.send(CallPeer { peer, call }).map(|sent| sent.map_err(|_| PeerError::NoAnswer)?.map_err(PeerError::Link))
+    links.send(CallPeer { peer, call }).map(|delivery| match delivery {
+        Ok(answer) => answer.map_err(PeerError::Link),
+        Err(_) => Err(PeerError::NoAnswer),
+    })
 }
 
 /// Like [`call_peer`], with a timeout.

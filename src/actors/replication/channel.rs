@@ -6,12 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
 
-use super::link::{Dial, LinkActivity};
+use super::link::{Dial, LinkActivity, PeerTime};
 use super::missed::Missed;
 use super::{LinkError, OpenLink};
 use crate::base::hlc::Version;
@@ -68,6 +65,9 @@ pub(super) enum Verdict {
     Lost,
 }
 
+/// Receives the payload of the answer to a call.
+type AnswerReceiver = oneshot::Receiver<Result<Bytes, LinkError>>;
+
 struct PendingCall {
     answer: oneshot::Sender<Result<Bytes, LinkError>>,
     /// The deadline for the peer to start the call; zero until the link opens.
@@ -85,14 +85,15 @@ pub(super) struct PeerChannel {
     queued_frame_bytes: u64,
     outbox: Outbox,
     pub(super) missed: Missed,
-    unacknowledged: usize,
+    unacknowledged_frames: usize,
     /// When the whole burst is available again. Each frame adds `FRAME_INTERVAL`.
     burst_restored_at: Moment,
     calls: BTreeMap<u64, PendingCall>,
     next_call: u64,
     /// Calls that wait for the link to open.
-    queued: Vec<(u64, Call)>,
-    drained: Vec<(u64, oneshot::Sender<()>)>,
+    queued_calls: Vec<(u64, Call)>,
+    /// Each is notified once the frames up to its sequence number are acknowledged.
+    drain_waiters: Vec<(u64, oneshot::Sender<()>)>,
     pub(super) path: Path,
     /// A connection on another path is being opened.
     pub(super) is_switching: bool,
@@ -105,14 +106,21 @@ pub(super) struct PeerChannel {
 
 /// The connection that a link used before its path changed. It stays open until all its frames are answered.
 struct PreviousConnection {
+    /// Dropping this closes the connection.
     _frames: Option<mpsc::UnboundedSender<Bytes>>,
+    /// The calls with lower IDs used this connection.
     next_call: u64,
+    /// The last frame of records that used this connection.
     last_sequence: u64,
     since: Moment,
 }
 
-/// What a link's task needs: its generation, its progress state and its frames.
-type TaskParts = (u64, Rc<LinkActivity>, mpsc::UnboundedReceiver<Bytes>);
+/// What a link's task needs from its channel.
+pub(super) struct LinkTask {
+    pub(super) generation: u64,
+    pub(super) activity: Rc<LinkActivity>,
+    pub(super) frames: mpsc::UnboundedReceiver<Bytes>,
+}
 
 impl PeerChannel {
     /// Creates a channel whose outbox rejects new batches at `outbox_bytes_max`.
@@ -124,12 +132,12 @@ impl PeerChannel {
             queued_frame_bytes: 0,
             outbox: Outbox::new(outbox_bytes_max),
             missed: Missed::default(),
-            unacknowledged: 0,
+            unacknowledged_frames: 0,
             burst_restored_at: Moment::ZERO,
             calls: BTreeMap::new(),
             next_call: 1,
-            queued: Vec::new(),
-            drained: Vec::new(),
+            queued_calls: Vec::new(),
+            drain_waiters: Vec::new(),
             path: Path::Direct,
             is_switching: false,
             is_closing: false,
@@ -167,7 +175,8 @@ impl PeerChannel {
 
     pub(super) fn set_path(&mut self, dial: &Dial) {
         self.path = dial.path;
-        self.link.set_rtt(dial.dialer.table.with(dial.address, |state| state.rtt()).flatten().unwrap_or_default());
+        let rtt = dial.dialer.table.with(dial.address, |state| state.rtt()).flatten();
+        self.link.set_rtt(rtt.unwrap_or_default());
     }
 
     pub(super) fn generation(&self) -> u64 {
@@ -185,8 +194,9 @@ impl PeerChannel {
 
     /// Directs later frames to a new connection. That must send nothing until the returned ping is answered, which
     /// shows that the peer has read all earlier frames.
-    pub(super) fn switch(&mut self, now: Moment) -> Option<(oneshot::Receiver<Result<Bytes, LinkError>>, TaskParts)> {
+    pub(super) fn switch(&mut self, now: Moment) -> Option<(AnswerReceiver, LinkTask)> {
         let barrier = self.call(&Call::ask(&Ask::Ping), now).ok()?;
+
         let (frames, receiver) = mpsc::unbounded_channel();
         self.previous = Some(PreviousConnection {
             _frames: self.frames.replace(frames),
@@ -194,47 +204,49 @@ impl PeerChannel {
             last_sequence: self.outbox.last_sealed(),
             since: now,
         });
-        Some((barrier, (self.generation(), self.activity.clone(), receiver)))
+
+        let task = LinkTask { generation: self.generation(), activity: self.activity.clone(), frames: receiver };
+        Some((barrier, task))
     }
 
     /// Prepares a new link.
-    pub(super) fn dial(&mut self, now: Moment) -> TaskParts {
+    pub(super) fn dial(&mut self, now: Moment) -> LinkTask {
         let (frames, receiver) = mpsc::unbounded_channel();
         self.frames = Some(frames);
         self.activity = Rc::default();
         self.queued_frame_bytes = 0;
-        (self.link.dial(now), self.activity.clone(), receiver)
+
+        let generation = self.link.dial(now);
+        LinkTask { generation, activity: self.activity.clone(), frames: receiver }
     }
 
     /// Marks the link as open and sends queued calls. Returns false if `generation` is stale.
-    pub(super) fn opened(&mut self, generation: u64, clock: (u64, Moment), now: Moment) -> bool {
-        let current = self.is_generation(generation);
-        if current {
-            self.link.opened(clock, now);
-            self.clock_measured_at = now;
-            self.queued_frame_bytes =
-                self.queued_frame_bytes.saturating_sub(self.queued.iter().map(|(_, call)| call.bytes() as u64).sum());
-            for (id, call) in std::mem::take(&mut self.queued) {
-                let begins_until = self.send_call(id, &call, now);
-                if let Some(pending) = self.calls.get_mut(&id) {
-                    pending.begins_until = begins_until;
-                }
+    pub(super) fn opened(&mut self, generation: u64, peer_time: PeerTime, now: Moment) -> bool {
+        if !self.is_generation(generation) {
+            return false;
+        }
+
+        self.link.opened((peer_time.unix_ms, peer_time.received_at), now);
+        self.clock_measured_at = now;
+
+        // The calls were counted when they were queued, and sending counts them again.
+        let call_bytes = self.queued_calls.iter().map(|(_, call)| call.bytes() as u64).sum();
+        self.queued_frame_bytes = self.queued_frame_bytes.saturating_sub(call_bytes);
+
+        for (id, call) in std::mem::take(&mut self.queued_calls) {
+            let begins_until = self.send_call(id, &call, now);
+            if let Some(pending) = self.calls.get_mut(&id) {
+                pending.begins_until = begins_until;
             }
         }
-        current
+        true
     }
 
     /// Replaces the estimate of the peer's clock, unless `generation` is stale.
-    pub(super) fn correct_clock(&mut self, generation: u64, clock: (u64, Moment)) {
+    pub(super) fn correct_clock(&mut self, generation: u64, peer_time: PeerTime) {
         if self.is_generation(generation) {
-            self.link.correct_clock(clock);
+            self.link.correct_clock((peer_time.unix_ms, peer_time.received_at));
         }
-    }
-
-    /// Records incoming traffic. Returns false if `generation` is stale.
-    pub(super) fn heard(&mut self, generation: u64) -> bool {
-        self.update_activity();
-        self.is_generation(generation)
     }
 
     /// Records a sign of life that did not arrive over this link.
@@ -242,7 +254,8 @@ impl PeerChannel {
         self.link.record_activity(at);
     }
 
-    fn update_activity(&mut self) {
+    /// Records the last sign of life that the link's task has seen.
+    pub(super) fn update_activity(&mut self) {
         self.link.record_activity(self.activity.alive_at());
     }
 
@@ -256,7 +269,9 @@ impl PeerChannel {
 
     /// Sends a call and returns the deadline for the peer to start it.
     fn send_call(&mut self, id: u64, call: &Call, now: Moment) -> Moment {
-        let begins_until = call.begins_until(self.link.begins_until(now, self.unwritten_bytes() + call.bytes() as u64));
+        let bytes_to_write = self.unwritten_bytes() + call.bytes() as u64;
+        let begins_until = call.begins_until(self.link.begins_until(now, bytes_to_write));
+
         for part in call.frame_parts(id, self.link.their_ms(begins_until)) {
             self.send(part);
         }
@@ -270,7 +285,8 @@ impl PeerChannel {
     /// Fails the calls that an unresponsive peer may no longer start, so that callers can retry elsewhere. New calls
     /// are refused until it responds. Entries stay queued, so a slow peer loses none.
     fn fail_expired_calls(&mut self, now: Moment) {
-        for (_, pending) in self.calls.extract_if(.., |_, pending| pending.begins_until <= now) {
+        let expired = self.calls.extract_if(.., |_, pending| pending.begins_until <= now);
+        for (_, pending) in expired {
             let _ = pending.answer.send(Err(LinkError::Broken { within: Duration::ZERO }));
         }
     }
@@ -282,14 +298,23 @@ impl PeerChannel {
         self.frames = None;
         self.previous = None;
         self.is_closing = false;
+
         for pending in std::mem::take(&mut self.calls).into_values() {
-            // If the link never opened, the call was not sent.
-            let broken = LinkError::Broken { within: pending.begins_until.saturating_sub(now) };
-            let _ = pending.answer.send(Err(if was_open { broken } else { LinkError::Unreachable }));
+            let error = if was_open {
+                LinkError::Broken { within: pending.begins_until.saturating_sub(now) }
+            } else {
+                // The call was not sent.
+                LinkError::Unreachable
+            };
+            let _ = pending.answer.send(Err(error));
         }
-        self.unacknowledged = 0;
-        self.queued.clear();
-        self.drained.clear();
+
+        self.unacknowledged_frames = 0;
+        self.queued_calls.clear();
+        self.drain_waiters.clear();
+
+        // The outbox marks the partitions of the lost records only in its own set. Marking them again adds them to
+        // `missed`.
         let lost = self.outbox.lose_all();
         for partition in self.take_diverged().iter() {
             self.mark_diverged(partition);
@@ -303,16 +328,18 @@ impl PeerChannel {
         self.outbox.begin_batch();
     }
 
+    /// Adds a record to the open frame. Returns false if the outbox refuses it.
     pub(super) fn post(&mut self, record: &[u8], posted: Posted) -> bool {
         if self.outbox.would_overflow(record) {
             self.flush_now();
         }
-        let taken = self.outbox.post(record, posted);
+
+        let is_queued = self.outbox.post(record, posted);
         if self.outbox.should_flush() {
             // Split large batches to bound the frame size.
             self.flush_now();
         }
-        taken
+        is_queued
     }
 
     pub(super) fn mark_diverged(&mut self, partition: Partition) {
@@ -333,22 +360,26 @@ impl PeerChannel {
 
     /// Returns when to send the open frame, or `None` if it is empty or must wait for an acknowledgement.
     pub(super) fn due(&self, now: Moment) -> Option<Due> {
-        self.due_if(self.unwritten_bytes() > 0, now)
+        let shares_write = self.unwritten_bytes() > 0;
+        self.due_if(shares_write, now)
     }
 
+    /// Like [`Self::due`]. `shares_write` says whether another frame needs a socket write anyway.
     fn due_if(&self, shares_write: bool, now: Moment) -> Option<Due> {
-        let (frames_max, due) = if !self.outbox.has_unsent() || !self.is_linked() {
+        if !self.outbox.has_unsent() || !self.is_linked() {
             return None;
-        } else if self.outbox.is_awaited() {
+        }
+
+        let (frames_max, due) = if self.outbox.is_awaited() {
             (AWAITED_FRAMES_MAX, Due::Now)
         } else if shares_write {
             (SHARED_FRAMES_MAX, Due::Now)
-        } else if self.burst_restored_at <= now + FRAME_INTERVAL * (BURST_FRAMES - 1) {
+        } else if self.has_burst_left(now) {
             (FRAMES_MAX, Due::AfterTurn)
         } else {
             (FRAMES_MAX, Due::AfterInterval)
         };
-        (self.unacknowledged < frames_max).then_some(due)
+        (self.unacknowledged_frames < frames_max).then_some(due)
     }
 
     /// Sends the open frame if it is due no later than `reached`.
@@ -358,73 +389,97 @@ impl PeerChannel {
         }
     }
 
+    /// The burst is a token bucket of `BURST_FRAMES` tokens that gains one per `FRAME_INTERVAL`. It is stored as the
+    /// time at which it is full again, so each interval until then is one missing token.
+    fn has_burst_left(&self, now: Moment) -> bool {
+        self.burst_restored_at <= now + FRAME_INTERVAL * (BURST_FRAMES - 1)
+    }
+
+    /// Sends the open frame, and takes a token from the burst if one is left.
     fn flush_paced(&mut self, now: Moment) {
-        self.burst_restored_at =
-            (self.burst_restored_at.max(now) + FRAME_INTERVAL).min(now + FRAME_INTERVAL * BURST_FRAMES);
+        let restored_at = self.burst_restored_at.max(now) + FRAME_INTERVAL;
+        let restored_at_if_empty = now + FRAME_INTERVAL * BURST_FRAMES;
+        self.burst_restored_at = restored_at.min(restored_at_if_empty);
+
         self.flush_now();
     }
 
     fn flush_now(&mut self) {
-        if self.is_linked()
-            && let Some(frame) = self.outbox.seal(frame::replicate)
-        {
-            self.unacknowledged += 1;
+        if !self.is_linked() {
+            return;
+        }
+
+        if let Some(frame) = self.outbox.seal(frame::replicate) {
+            self.unacknowledged_frames += 1;
             self.send(frame);
         }
     }
 
+    /// Handles the acknowledgement of a frame, and returns the results of the records that have a waiter. `newer` and
+    /// `refused` name records by their index in the frame.
     pub(super) fn acknowledged(
         &mut self,
         sequence: u64,
         newer: &[(u32, Version)],
         refused: &[(u32, Refusal)],
     ) -> Vec<(Ticket, Verdict)> {
-        let posted = self.outbox.acknowledged(sequence);
-        self.unacknowledged = self.unacknowledged.saturating_sub(usize::from(!posted.is_empty()));
-        let divergent = newer.iter().map(|(n, _)| *n).chain(refused.iter().map(|(n, _)| *n));
-        for posted in divergent.filter_map(|n| posted.get(n as usize)) {
-            // The replica and the coordinator disagree on this key.
-            self.outbox.mark_diverged(posted.partition);
+        let records = self.outbox.acknowledged(sequence);
+        if !records.is_empty() {
+            self.unacknowledged_frames = self.unacknowledged_frames.saturating_sub(1);
         }
-        for posted in refused.iter().filter_map(|(n, _)| posted.get(*n as usize)) {
-            self.missed.insert(posted.partition);
-        }
-        for (sequence, sender) in std::mem::take(&mut self.drained) {
-            if self.outbox.is_acknowledged_to(sequence) {
-                let _ = sender.send(());
-            } else if !sender.is_closed() {
-                self.drained.push((sequence, sender));
+
+        // The replica and the coordinator disagree on these keys. Only after a refusal does the replica lack a write.
+        for (index, _) in newer {
+            if let Some(record) = records.get(*index as usize) {
+                self.outbox.mark_diverged(record.partition);
             }
         }
+        for (index, _) in refused {
+            if let Some(record) = records.get(*index as usize) {
+                self.mark_diverged(record.partition);
+            }
+        }
+
+        self.notify_drain_waiters();
+
         let newer: BTreeMap<u32, Version> = newer.iter().copied().collect();
         let refused: BTreeMap<u32, Refusal> = refused.iter().copied().collect();
-        let verdict = |n: u32| match (refused.get(&n), newer.get(&n)) {
+        let verdict = |index: u32| match (refused.get(&index), newer.get(&index)) {
             (Some(Refusal::Route | Refusal::Missing), _) => Verdict::Retry,
             (Some(Refusal::FarFuture | Refusal::Lease | Refusal::Disk), _) => Verdict::Lost,
             (None, Some(version)) => Verdict::Newer(*version),
             (None, None) => Verdict::Merged,
         };
-        (0u32..).zip(posted).filter_map(|(n, posted)| posted.ticket.map(|ticket| (ticket, verdict(n)))).collect()
+        (0u32..).zip(records).filter_map(|(index, record)| Some((record.ticket?, verdict(index)))).collect()
     }
 
-    /// Sends a call.
-    pub(super) fn call(
-        &mut self,
-        call: &Call,
-        now: Moment,
-    ) -> Result<oneshot::Receiver<Result<Bytes, LinkError>>, LinkError> {
+    fn notify_drain_waiters(&mut self) {
+        for (sequence, waiter) in std::mem::take(&mut self.drain_waiters) {
+            if self.outbox.is_acknowledged_to(sequence) {
+                let _ = waiter.send(());
+            } else if !waiter.is_closed() {
+                self.drain_waiters.push((sequence, waiter));
+            }
+        }
+    }
+
+    /// Sends a call, or queues it until the link opens.
+    pub(super) fn call(&mut self, call: &Call, now: Moment) -> Result<AnswerReceiver, LinkError> {
         self.update_activity();
+
         if self.link.is_stalled() || !self.is_linked() {
             return Err(LinkError::Unreachable);
         }
         if self.calls.len() >= CALLS_MAX || self.unwritten_bytes() > LINK_BYTES_MAX {
             return Err(LinkError::Busy);
         }
+
         self.note_start(now);
         // Records go first, so that a request for a new lease does not overtake the writes of the previous one.
         if self.due_if(true, now).is_some() {
             self.flush_paced(now);
         }
+
         let id = self.next_call;
         self.next_call += 1;
         let (answer, receiver) = oneshot::channel();
@@ -432,7 +487,7 @@ impl PeerChannel {
             self.send_call(id, call, now)
         } else {
             self.queued_frame_bytes += call.bytes() as u64;
-            self.queued.push((id, call.clone()));
+            self.queued_calls.push((id, call.clone()));
             Moment::ZERO
         };
         self.calls.insert(id, PendingCall { answer, begins_until });
@@ -466,7 +521,7 @@ impl PeerChannel {
             || !self.calls.is_empty()
             || self.outbox.is_waiting()
             || self.previous.is_some()
-            || self.is_linked() && !self.is_open()
+            || (self.is_linked() && !self.is_open())
     }
 
     /// Discounts a local pause from the peer's silence.
@@ -480,33 +535,38 @@ impl PeerChannel {
         // A peer with a slow disk acknowledges late. Buffered writes must not stay unreplicated that long.
         self.flush_now();
         self.update_activity();
+
         if let Some(previous) = &self.previous {
             let has_records = !self.outbox.is_acknowledged_to(previous.last_sequence);
-            if !has_records && self.calls.range(..previous.next_call).next().is_none() {
+            let has_calls = self.calls.range(..previous.next_call).next().is_some();
+            let timeout = if has_records { PREVIOUS_RECORDS_MAX } else { PREVIOUS_CALLS_MAX };
+            if !has_records && !has_calls {
                 self.previous = None;
-            } else if now > previous.since + if has_records { PREVIOUS_RECORDS_MAX } else { PREVIOUS_CALLS_MAX } {
+            } else if now > previous.since + timeout {
                 return LinkHealth::Lost;
             }
         }
-        let finding = self.link.check(self.is_waiting(), now);
-        match finding {
+
+        let health = self.link.check(self.is_waiting(), now);
+        match health {
             // ID 0 has no waiter. The reply only shows that the peer is alive.
             LinkHealth::Quiet => self.send(Call::ask(&Ask::Ping).frame(0, 0)),
             LinkHealth::Silent | LinkHealth::Stalled => self.fail_expired_calls(now),
             LinkHealth::Fine | LinkHealth::Lost => {}
         }
-        finding
+        health
     }
 
     /// Completes once everything posted so far is acknowledged; fails if the link breaks before.
     pub(super) fn drained(&mut self) -> oneshot::Receiver<()> {
         self.flush_now();
+
         let (sender, receiver) = oneshot::channel();
         let sequence = self.outbox.last_sealed();
         if self.outbox.is_acknowledged_to(sequence) {
             let _ = sender.send(());
         } else {
-            self.drained.push((sequence, sender));
+            self.drain_waiters.push((sequence, sender));
         }
         receiver
     }
@@ -520,28 +580,6 @@ impl PeerChannel {
     }
 }
 
-/// Waits until `enough` members of every route have drained, or until `deadline`. Each of `waits` yields one drained
-/// peer. Returns the lowest count across `routes`.
-pub(super) async fn count_drained(
-    routes: Vec<Vec<PeerIx>>,
-    waits: Vec<impl Future<Output = Option<PeerIx>>>,
-    enough: usize,
-    deadline: Instant,
-) -> usize {
-    let mut done: Vec<PeerIx> = Vec::new();
-    let count = |done: &[PeerIx]| {
-        routes.iter().map(|route| route.iter().filter(|peer| done.contains(peer)).count()).min().unwrap_or(0)
-    };
-    let mut waits: FuturesUnordered<_> = waits.into_iter().collect();
-    while count(&done) < enough {
-        match tokio::time::timeout_at(deadline, waits.next()).await {
-            Ok(Some(drained)) => done.extend(drained),
-            Ok(None) | Err(_) => break,
-        }
-    }
-    count(&done)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -549,12 +587,12 @@ mod tests {
 
     fn open() -> PeerChannel {
         let mut channel = PeerChannel::new(OUTBOX_BYTES_MAX, RoundTrip::DEFAULT);
-        let (generation, ..) = channel.dial(Moment::ZERO);
-        assert!(channel.opened(generation, (0, Moment::ZERO), Moment::ZERO));
+        let LinkTask { generation, .. } = channel.dial(Moment::ZERO);
+        assert!(channel.opened(generation, PeerTime { unix_ms: 0, received_at: Moment::ZERO }, Moment::ZERO));
         channel
     }
 
-    fn call(channel: &mut PeerChannel, now: Moment) -> oneshot::Receiver<Result<Bytes, LinkError>> {
+    fn call(channel: &mut PeerChannel, now: Moment) -> AnswerReceiver {
         channel.call(&Call::ask(&Ask::Ping), now).expect("the link is open and has room")
     }
 
@@ -622,10 +660,10 @@ mod tests {
     #[test]
     fn the_previous_connection_stays_open_until_its_frames_are_answered() {
         let mut channel = PeerChannel::new(OUTBOX_BYTES_MAX, RoundTrip::DEFAULT);
-        let (generation, _, old) = channel.dial(Moment::ZERO);
-        channel.opened(generation, (0, Moment::ZERO), Moment::ZERO);
+        let LinkTask { generation, frames: old, .. } = channel.dial(Moment::ZERO);
+        channel.opened(generation, PeerTime { unix_ms: 0, received_at: Moment::ZERO }, Moment::ZERO);
         assert_eq!(post(&mut channel, None), 1);
-        let (_barrier, (_, _, new)) = channel.switch(Moment::ZERO).expect("the link is open");
+        let (_barrier, LinkTask { frames: new, .. }) = channel.switch(Moment::ZERO).expect("the link is open");
         drop(call(&mut channel, Moment::ZERO));
         assert_eq!([old.len(), new.len()], [2, 1], "the record and the ping, then the later call");
         channel.answered(1, Bytes::new());

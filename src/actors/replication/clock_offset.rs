@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use actix::prelude::*;
 
-use super::{ClockDrifted, Replication, link};
+use super::link::{self, PeerTime};
+use super::{ClockDrifted, Replication};
 use crate::cluster::view::PeerIx;
 
 /// Minimum time between two measurements of one peer's clock.
@@ -13,26 +14,36 @@ pub(super) const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Replication {
     fn measure_clock(&mut self, peer: PeerIx, ctx: &mut Context<Self>) {
-        let (now, Some(dial)) = (self.clock.uptime(), self.dial_for(peer)) else { return };
+        let now = self.clock.uptime();
+        let Some(dial) = self.dial_for(peer) else { return };
         let channel = self.entry(peer);
         if !channel.is_open() || now < channel.clock_measured_at + MEASURE_INTERVAL {
             return;
         }
+
         channel.clock_measured_at = now;
         let generation = channel.generation();
         tracing::debug!(peer = self.name(peer), "measuring the clock offset");
-        let measure = async move { link::open(&dial).await.map(|opened| (opened.their_ms, dial.clock.uptime())) };
+
+        let measure = async move {
+            let opened = link::open(&dial).await.ok()?;
+            Some(PeerTime { unix_ms: opened.their_ms, received_at: dial.clock.uptime() })
+        };
         ctx.spawn(measure.into_actor(self).map(move |measured, actor, _| {
-            if let (Ok(clock), Some(channel)) = (measured, actor.channels.get_mut(&peer)) {
-                channel.correct_clock(generation, clock);
+            if let Some(peer_time) = measured
+                && let Some(channel) = actor.channels.get_mut(&peer)
+            {
+                channel.correct_clock(generation, peer_time);
             }
         }));
     }
 }
 
 handlers!(
-    fn handle(self: &mut Replication, ClockDrifted(peer): ClockDrifted, ctx: &mut Context<Self>) {
-        for peer in Vec::from_iter(self.channels.keys().copied().filter(|to| peer.is_none_or(|peer| peer == *to))) {
+    fn handle(self: &mut Replication, ClockDrifted(drifted): ClockDrifted, ctx: &mut Context<Self>) {
+        let is_affected = |peer: &PeerIx| drifted.is_none_or(|drifted| drifted == *peer);
+        let peers: Vec<PeerIx> = self.channels.keys().copied().filter(is_affected).collect();
+        for peer in peers {
             self.measure_clock(peer, ctx);
         }
     }

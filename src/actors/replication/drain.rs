@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use actix::prelude::*;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
 
-use super::channel::{self};
 use super::missed::LacksWrites;
 use super::{AwaitReplicas, Diverged, Drain, Replication, WATCH_EVERY};
 use crate::actors::runtime::task::join_all;
+use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
 
@@ -22,39 +25,73 @@ impl Replication {
         ctx: &mut Context<Self>,
     ) -> impl Future<Output = Option<PeerIx>> + use<> {
         // A peer without a channel has no outstanding writes.
-        let channel = self.entry(peer);
-        let drained = channel.drained();
+        let drained = self.entry(peer).drained();
         let handed_over = self.handed_over(peer, ctx);
-        let me = ctx.address();
+        let replication = ctx.address();
+
         async move {
             drained.await.ok()?;
             if let Some(handed_over) = handed_over {
                 handed_over.await.ok()?;
             }
-            while me.send(LacksWrites(peer, partitions)).await.ok()?? {
+
+            // Writes that the peer refused or lost count only once repair has delivered them.
+            loop {
+                let answer = replication.send(LacksWrites { peer, partitions }).await.ok()?;
+                let lacks_writes = answer?;
+                if !lacks_writes {
+                    return Some(peer);
+                }
                 tokio::time::sleep(WATCH_EVERY).await;
             }
-            Some(peer)
         }
     }
+
+    /// The peers whose acknowledgements count for `partition`.
+    fn reachable_replicas(&self, partition: Partition) -> Vec<PeerIx> {
+        let replicas = self.view.route(partition).replicas();
+        replicas.filter(|peer| *peer != self.view.me && self.view.may_answer(*peer)).collect()
+    }
+}
+
+/// Waits until `enough` members of every route have drained, or until `deadline`. Each of `waits` yields one drained
+/// peer. Returns the lowest count across `routes`.
+async fn count_drained(
+    routes: Vec<Vec<PeerIx>>,
+    waits: Vec<impl Future<Output = Option<PeerIx>>>,
+    enough: usize,
+    deadline: Instant,
+) -> usize {
+    let lowest_count = |drained: &[PeerIx]| {
+        let counts = routes.iter().map(|route| route.iter().filter(|peer| drained.contains(peer)).count());
+        counts.min().unwrap_or(0)
+    };
+
+    let mut drained = Vec::new();
+    let mut waits: FuturesUnordered<_> = waits.into_iter().collect();
+    while lowest_count(&drained) < enough {
+        let Ok(Some(outcome)) = tokio::time::timeout_at(deadline, waits.next()).await else { break };
+        if let Some(peer) = outcome {
+            drained.push(peer);
+        }
+    }
+    lowest_count(&drained)
 }
 
 handlers!(
     fn handle(self: &mut Replication, wait: AwaitReplicas, ctx: &mut Context<Self>) -> ResponseFuture<usize> {
-        // Collect the peers whose acknowledgements count for each partition.
-        let mut routes: Vec<Vec<PeerIx>> = wait
-            .partitions
-            .iter()
-            .map(|partition| {
-                let route = self.view.route(partition);
-                route.replicas().filter(|p| *p != self.view.me && self.view.may_answer(*p)).collect()
-            })
-            .collect();
+        let mut routes: Vec<_> = wait.partitions.iter().map(|partition| self.reachable_replicas(partition)).collect();
         routes.sort_unstable();
         routes.dedup();
+
         let peers: BTreeSet<PeerIx> = routes.iter().flatten().copied().collect();
-        let waits = Vec::from_iter(peers.into_iter().map(|peer| self.delivered(peer, wait.partitions, ctx)));
-        Box::pin(channel::count_drained(routes, waits, wait.replicas, self.clock.monotonic() + wait.timeout))
+        let mut waits = Vec::with_capacity(peers.len());
+        for peer in peers {
+            waits.push(self.delivered(peer, wait.partitions, ctx));
+        }
+
+        let deadline = self.clock.monotonic() + wait.timeout;
+        Box::pin(count_drained(routes, waits, wait.replicas, deadline))
     }
 );
 
@@ -70,24 +107,30 @@ pub(crate) struct AwaitDelivery {
 handlers!(
     fn handle(self: &mut Replication, wait: AwaitDelivery, ctx: &mut Context<Self>) -> ResponseFuture<Vec<PeerIx>> {
         let delivered = |peer| tokio::time::timeout(wait.timeout, self.delivered(peer, wait.partitions, ctx));
-        let all = join_all(wait.peers.into_iter().map(delivered));
-        Box::pin(async move { all.await.into_iter().flatten().flatten().collect() })
+        let outcomes = join_all(wait.peers.into_iter().map(delivered));
+        Box::pin(async move {
+            let in_time = outcomes.await.into_iter().filter_map(Result::ok);
+            in_time.flatten().collect()
+        })
     }
 
     fn handle(self: &mut Replication, drain: Drain) -> ResponseFuture<BTreeSet<PeerIx>> {
         let mut waits = Vec::new();
         for peer in drain.peers {
             // A peer without a channel has no outstanding writes.
-
             let partitions = self.entry(peer).take_diverged();
-            if let Some(recipient) = self.diverged.as_ref().filter(|_| !partitions.is_empty()) {
+            if !partitions.is_empty()
+                && let Some(recipient) = &self.diverged
+            {
                 recipient.do_send(Diverged { peer, partitions });
             }
+
             // A peer with pending hints lacks writes even if its outbox is empty.
             if self.hints.pending_for(peer) == 0 {
                 waits.push((peer, self.entry(peer).drained()));
             }
         }
+
         let deadline = self.clock.monotonic() + drain.timeout;
         Box::pin(async move {
             let mut drained = BTreeSet::new();

@@ -15,6 +15,7 @@ use crate::actors::runtime::task::spawn;
 use crate::base::entry::Entry;
 use crate::base::slot::Partition;
 use crate::cluster::hints::{DroppedHints, Hint, Page};
+use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::native::{RecordRef, frame};
 
@@ -39,10 +40,17 @@ pub struct HandOver {
 /// A caller waiting for a peer's hints to be delivered.
 pub(super) type Waiter = (PeerIx, oneshot::Sender<()>);
 
+/// The store that supplies the entries of hinted keys.
+pub(super) struct HintSource {
+    pub(super) store: Recipient<Peek>,
+    /// Only keys of these partitions get hints.
+    pub(super) partitions: PartitionSet,
+}
+
 /// Sends part of a page. Returns the indexes of the entries that the peer did not accept.
 #[derive(Message)]
 #[rtype(result = "Vec<u32>")]
-struct Part(Push);
+struct PushHinted(Push);
 
 /// The result of sending a page.
 #[derive(Message)]
@@ -70,15 +78,19 @@ impl Replication {
 
     /// Stores hints for the records in flight on a broken link.
     pub(super) fn hint_lost(&mut self, peer: PeerIx, encoded: &[Bytes]) {
-        let mut room = if self.hints.are_kept() { LOST_HINTS_MAX } else { 0 };
+        if !self.hints.are_kept() {
+            return;
+        }
+
+        let mut hints_left = LOST_HINTS_MAX;
         for records in encoded {
             let mut rest = &records[..];
-            while room > 0
+            while hints_left > 0
                 && let Ok((record, after)) = frame::decode_record(rest)
             {
                 self.store_hint(peer, &record);
                 rest = after;
-                room -= 1;
+                hints_left -= 1;
             }
         }
     }
@@ -87,17 +99,19 @@ impl Replication {
         if injected_bug!(DroppedHint) {
             return;
         }
+
         // Flush records are left to repair.
         if let RecordRef::Entry { key, entry, .. } = record
-            && self.store.as_ref().is_some_and(|(_, partitions)| partitions.contains(Partition::of(key)))
+            && let Some(source) = &self.hint_source
+            && source.partitions.contains(Partition::of(key))
         {
-            let given_up = self.hints.store(peer, key, entry.version, self.clock.uptime());
-            self.leave_to_repair(given_up);
+            let dropped = self.hints.store(peer, key, entry.version, self.clock.uptime());
+            self.leave_to_repair(dropped);
         }
     }
 
-    fn leave_to_repair(&mut self, given_up: DroppedHints) {
-        for (peer, partition) in given_up {
+    fn leave_to_repair(&mut self, dropped: DroppedHints) {
+        for (peer, partition) in dropped {
             if is_replica(&self.view, peer, partition) {
                 self.mark_diverged(peer, partition);
             }
@@ -119,16 +133,20 @@ impl Replication {
         !living.is_empty()
     }
 
+    /// Starts to send the next page of hints, if the link is open and its outbox has room.
     fn begin_page(&mut self, peer: PeerIx, ctx: &mut Context<Self>) {
-        let given_up = self.hints.expire(peer, self.clock.uptime());
-        self.leave_to_repair(given_up);
-        let room = self.outbox_bytes_max;
-        let takes = self.channel(peer, ctx).is_some_and(|channel| channel.is_open() && channel.outbox_bytes() < room);
-        if takes
-            && let Some((store, _)) = self.store.clone()
-            && let Some(page) = self.hints.page(peer, PAGE_KEYS)
-        {
-            spawn(run(page, peer, store, ctx.address(), self.view.clone()));
+        let dropped = self.hints.expire(peer, self.clock.uptime());
+        self.leave_to_repair(dropped);
+
+        let outbox_bytes_max = self.outbox_bytes_max;
+        let Some(channel) = self.connect(peer, ctx) else { return };
+        if !channel.is_open() || channel.outbox_bytes() >= outbox_bytes_max {
+            return;
+        }
+
+        let Some(source) = &self.hint_source else { return };
+        if let Some(page) = self.hints.page(peer, PAGE_KEYS) {
+            spawn(deliver_page(page, peer, source.store.clone(), ctx.address(), self.view.clone()));
         }
     }
 
@@ -149,15 +167,16 @@ impl Replication {
         if self.hints.pending_for(peer) == 0 {
             return None;
         }
+
         let (waiter, receiver) = oneshot::channel();
         self.hint_waiters.push((peer, waiter));
-        self.watch(ctx);
+        self.schedule_check(ctx);
         Some(receiver)
     }
 }
 
 /// Returns true if `peer` is a replica of `partition`.
-fn is_replica(view: &View, peer: PeerIx, partition: Partition) -> bool {
+pub(super) fn is_replica(view: &View, peer: PeerIx, partition: Partition) -> bool {
     view.route(partition).replicas().any(|replica| replica == peer)
 }
 
@@ -173,6 +192,7 @@ impl RecordBatch {
     fn add(&mut self, hint: Hint, entry: &Entry) {
         let record = RecordRef::Entry { key: &hint.key, entry: entry.as_ref(), answered: None, counted: None };
         frame::encode_record(&record, &mut self.bytes);
+
         let end = self.bytes.len();
         let partition = Partition::of(&hint.key);
         let op = u32::try_from(self.records.len()).expect("pages are bounded");
@@ -181,65 +201,89 @@ impl RecordBatch {
     }
 
     /// Sends the batch. Returns true if the peer accepted every entry.
-    async fn send(self, to: &Addr<Replication>, result: &mut PageDone) -> bool {
+    async fn send(self, replication: &Addr<Replication>, result: &mut PageDone) -> bool {
         let push = Push { peer: result.peer, bytes: self.bytes, records: self.records };
-        let Ok(failed) = to.send(Part(push)).await else { return false };
-        let is_met = failed.is_empty();
-        for (n, hint) in (0u32..).zip(self.hints) {
-            if failed.contains(&n) { result.failed_hints.push(hint) } else { result.handed_over.push(hint) }
+        let Ok(failed) = replication.send(PushHinted(push)).await else { return false };
+
+        for (index, hint) in (0u32..).zip(self.hints) {
+            if failed.contains(&index) { result.failed_hints.push(hint) } else { result.handed_over.push(hint) }
         }
-        is_met
+        failed.is_empty()
     }
 }
 
 /// Delivers one page, in several parts if its values are large.
-async fn run(page: Page, peer: PeerIx, store: Recipient<Peek>, me: Addr<Replication>, view: Arc<View>) {
+async fn deliver_page(
+    page: Page,
+    peer: PeerIx,
+    store: Recipient<Peek>,
+    replication: Addr<Replication>,
+    view: Arc<View>,
+) {
     let (mut hints, gone): (Vec<Hint>, Vec<Hint>) =
         page.hints.into_iter().partition(|hint| is_replica(&view, peer, Partition::of(&hint.key)));
     let mut result = PageDone { peer, number: page.number, handed_over: Vec::new(), failed_hints: Vec::new(), gone };
     let mut batch = RecordBatch::default();
+
     'page: while !hints.is_empty() {
+        let keys = hints.iter().map(|hint| hint.key.clone()).collect();
         // This fails only when the node is stopping.
-        let Ok(held) = store.send(Peek(hints.iter().map(|hint| hint.key.clone()).collect())).await else { return };
+        let Ok(entries) = store.send(Peek(keys)).await else { return };
         // Unreadable values are left to repair.
-        let held = held.unwrap_or_else(|Unread| vec![None; hints.len()]);
-        for (hint, entry) in hints.drain(..held.len()).zip(held) {
+        let entries = entries.unwrap_or_else(|Unread| vec![None; hints.len()]);
+
+        // The store may answer for only the first keys.
+        for (hint, entry) in hints.drain(..entries.len()).zip(entries) {
             // An evicted value leaves a tombstone just below its version.
             let Some(entry) = entry.filter(|entry| entry.version >= hint.version.predecessor()) else {
                 result.gone.push(hint);
                 continue;
             };
+
             batch.add(hint, &entry);
             if batch.bytes.len() >= PAGE_BYTES {
-                if !std::mem::take(&mut batch).send(&me, &mut result).await {
+                let is_accepted = std::mem::take(&mut batch).send(&replication, &mut result).await;
+                if !is_accepted {
                     break 'page;
                 }
                 tokio::time::sleep(WATCH_EVERY).await;
             }
         }
     }
+
     if !batch.hints.is_empty() {
-        batch.send(&me, &mut result).await;
+        batch.send(&replication, &mut result).await;
     }
-    me.do_send(result);
+    replication.do_send(result);
 }
 
 handlers!(
-    fn handle(self: &mut Replication, Part(push): Part, ctx: &mut Context<Self>) -> ResponseFuture<Vec<u32>> {
-        let all: Vec<u32> = push.records.iter().map(|record| record.op).collect();
+    fn handle(
+        self: &mut Replication,
+        PushHinted(push): PushHinted,
+        ctx: &mut Context<Self>,
+    ) -> ResponseFuture<Vec<u32>> {
+        let all_indexes: Vec<u32> = push.records.iter().map(|record| record.op).collect();
         let committed = self.push(&push, ctx);
-        Box::pin(async move { committed.await.map_or(all, |outcome| [outcome.short, outcome.astray].concat()) })
+        Box::pin(async move {
+            match committed.await {
+                Ok(outcome) => [outcome.short, outcome.astray].concat(),
+                Err(_) => all_indexes,
+            }
+        })
     }
 
     fn handle(self: &mut Replication, result: PageDone, ctx: &mut Context<Self>) {
         let PageDone { peer, number, handed_over, failed_hints, gone } = result;
+
         // Retry entries lost with a link. Rejected entries would be rejected again.
         let is_open = self.channels.get(&peer).is_some_and(|channel| channel.is_open() && !channel.is_closing);
-        let given_up: Vec<Hint> = if is_open { gone.into_iter().chain(failed_hints).collect() } else { gone };
-        self.hints.finish_page(peer, number, &handed_over, &given_up);
-        self.leave_to_repair(given_up.iter().map(|hint| (peer, Partition::of(&hint.key))).collect());
+        let dropped: Vec<Hint> = if is_open { gone.into_iter().chain(failed_hints).collect() } else { gone };
+        self.hints.finish_page(peer, number, &handed_over, &dropped);
+        self.leave_to_repair(dropped.iter().map(|hint| (peer, Partition::of(&hint.key))).collect());
+
         self.notify_waiters();
-        self.watch(ctx);
+        self.schedule_check(ctx);
     }
 
     fn handle(

@@ -44,6 +44,7 @@ pub(super) struct Dial {
     pub(super) clock: Clock,
     pub(super) address: SocketAddr,
     pub(super) path: Path,
+    /// The node and incarnation that must answer at `address`.
     pub(super) expects: NodeId,
     pub(super) expects_incarnation: u64,
     pub(super) peer: PeerIx,
@@ -56,9 +57,15 @@ pub(super) struct Dial {
 pub(super) struct LinkUp {
     pub(super) peer: PeerIx,
     pub(super) generation: u64,
-    /// The peer's Unix time, read before `at`.
-    pub(super) their_ms: u64,
-    pub(super) at: Moment,
+    pub(super) peer_time: PeerTime,
+}
+
+/// A reading of the peer's clock.
+#[derive(Clone, Copy)]
+pub(super) struct PeerTime {
+    pub(super) unix_ms: u64,
+    /// This node's uptime by which the peer's clock had reached `unix_ms`.
+    pub(super) received_at: Moment,
 }
 
 /// The link has ended.
@@ -135,11 +142,11 @@ pub(super) async fn run(
     frames: UnboundedReceiver<Bytes>,
     owner: Addr<Replication>,
 ) {
-    let peer = dial.peer;
-    let generation = dial.generation;
+    let Dial { peer, generation, .. } = dial;
     match open(&dial).await {
         Ok(opened) => {
-            owner.do_send(LinkUp { peer, generation, their_ms: opened.their_ms, at: dial.clock.uptime() });
+            let peer_time = PeerTime { unix_ms: opened.their_ms, received_at: dial.clock.uptime() };
+            owner.do_send(LinkUp { peer, generation, peer_time });
             opened.run(dial, activity, frames, owner).await;
         }
         Err(end) => owner.do_send(LinkDown { peer, generation, was_open: false, reason: end.to_string() }),
@@ -149,7 +156,8 @@ pub(super) async fn run(
 /// A connection that has completed its handshake.
 pub(super) struct Opened {
     stream: Stream,
-    rest: Assembly,
+    /// The bytes that arrived after the handshake.
+    input: Assembly,
     pub(super) their_ms: u64,
 }
 
@@ -162,9 +170,8 @@ impl Opened {
         frames: UnboundedReceiver<Bytes>,
         owner: Addr<Replication>,
     ) {
-        if let Err(end) = carry(self.stream, self.rest, frames, &dial, &activity, &owner).await {
-            let peer = dial.peer;
-            let generation = dial.generation;
+        if let Err(end) = carry(self.stream, self.input, frames, &dial, &activity, &owner).await {
+            let Dial { peer, generation, .. } = dial;
             owner.do_send(LinkDown { peer, generation, was_open: true, reason: end.to_string() });
         }
     }
@@ -172,56 +179,70 @@ impl Opened {
 
 /// Connects and performs the handshake. Each step has its own timeout, so a hung peer fails after the first.
 pub(super) async fn open(dial: &Dial) -> Result<Opened, LinkEnd> {
-    let me = &dial.dialer.identity;
+    let identity = &dial.dialer.identity;
     let clock = dial.clock;
     let mut stream = dial.dialer.connect(dial.address, dial.path, dial.shard, Some(&dial.expects)).await?;
-    let peer = PeerHello { node: me.node.as_str(), incarnation: me.incarnation, expects: Some(dial.expects.as_str()) };
-    let hello = (me.pass(), me.cluster.as_str(), Some(peer));
-    let mut rest = BytesMut::new();
+
+    let peer_hello = PeerHello {
+        node: identity.node.as_str(),
+        incarnation: identity.incarnation,
+        expects: Some(dial.expects.as_str()),
+    };
+    let hello = (identity.pass(), identity.cluster.as_str(), Some(peer_hello));
+    let mut input = BytesMut::new();
+
     let deadline = Cell::new(clock.monotonic());
-    let next_step = || deadline.set(clock.monotonic() + clock.round_trip.dial_timeout());
-    next_step();
+    let restart_timeout = || deadline.set(clock.monotonic() + clock.round_trip.dial_timeout());
+    restart_timeout();
+
     let welcomed = {
-        let mut steps = std::pin::pin!(handshake(&mut stream, &mut rest, hello, next_step));
+        let mut steps = std::pin::pin!(handshake(&mut stream, &mut input, hello, restart_timeout));
         loop {
             match tokio::time::timeout_at(deadline.get(), &mut steps).await {
+                // The handshake has reached its next step, which moved the deadline.
                 Err(_) if clock.monotonic() < deadline.get() => {}
-                Err(_) if clock.busy.blocked_at(dial.peer, clock.uptime()).is_some() => next_step(),
-                result => break result.map_err(io::Error::from)??,
+                // The peer has reported a blocked thread, so it is slow but alive.
+                Err(_) if clock.busy.blocked_at(dial.peer, clock.uptime()).is_some() => restart_timeout(),
+                Err(elapsed) => return Err(LinkEnd::Io(elapsed.into())),
+                Ok(result) => break result?,
             }
         }
     };
     if welcomed.node != dial.expects.as_str() || welcomed.incarnation != dial.expects_incarnation {
         return Err(LinkEnd::IdentityMismatch);
     }
+
     clock.with_system_clocks(|clocks| {
         clocks.note_cluster_time(dial.peer, welcomed.incarnation, welcomed.now_ms, clock.uptime())
     });
     if welcomed.now_ms > clock.unix_ms() + CLOCK_AHEAD_MAX.as_millis() as u64 {
         clock.request_check();
     }
-    Ok(Opened { stream, rest: Assembly::new(rest), their_ms: welcomed.now_ms })
+
+    Ok(Opened { stream, input: Assembly::new(input), their_ms: welcomed.now_ms })
 }
 
+/// Reads and writes frames until either direction ends.
 async fn carry(
     stream: Stream,
-    rest: Assembly,
+    input: Assembly,
     frames: UnboundedReceiver<Bytes>,
     dial: &Dial,
     activity: &Rc<LinkActivity>,
     owner: &Addr<Replication>,
 ) -> Result<(), LinkEnd> {
-    let (from, to) = tokio::io::split(stream);
-    let to = TrackedWriter { to, activity: activity.clone(), clock: dial.clock, waited: false };
+    let (reader, writer) = tokio::io::split(stream);
+    let writer = TrackedWriter { inner: writer, activity: activity.clone(), clock: dial.clock, waited: false };
+
     tokio::select! {
         biased;
-        end = read(from, rest, dial, activity, owner) => end,
-        end = write(to, frames, dial.clock) => end,
+        end = read(reader, input, dial, activity, owner) => end,
+        end = write(writer, frames, dial.clock) => end,
     }
 }
 
 async fn read(
-    mut from: impl AsyncRead + Unpin,
+    mut reader: impl AsyncRead + Unpin,
     mut frames: Assembly,
     dial: &Dial,
     activity: &LinkActivity,
@@ -235,7 +256,9 @@ async fn read(
         if !arrived.is_empty() {
             owner.do_send(LinkFrames { peer: dial.peer, generation: dial.generation, frames: arrived });
         }
-        if from.read_buf(frames.read_target()).await? == 0 {
+
+        let read_bytes = reader.read_buf(frames.read_target()).await?;
+        if read_bytes == 0 {
             return Err(LinkEnd::Closed);
         }
         // Any byte counts as activity, because a large frame may take longer than the silence timeout.
@@ -244,19 +267,22 @@ async fn read(
 }
 
 async fn write(
-    mut to: impl AsyncWrite + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
     mut frames: UnboundedReceiver<Bytes>,
     clock: Clock,
 ) -> Result<(), LinkEnd> {
     let mut chunks = Vec::with_capacity(FRAMES_PER_WRITE);
-    let opened = clock.uptime();
+    let opened_at = clock.uptime();
+
     while frames.recv_many(&mut chunks, FRAMES_PER_WRITE).await > 0 {
         let now = clock.uptime();
-        if clock.freezes().has_occurred_since(opened.max(now.saturating_sub(QUEUED_MAX)), now) {
+        let queued_since = opened_at.max(now.saturating_sub(QUEUED_MAX));
+        if clock.freezes().has_occurred_since(queued_since, now) {
             // These frames may carry requests that their clients have given up.
             return Err(LinkEnd::Frozen);
         }
-        write_chunks(&mut to, &mut chunks).await?;
+
+        write_chunks(&mut writer, &mut chunks).await?;
     }
     Ok(())
 }
@@ -264,16 +290,17 @@ async fn write(
 /// Tracks write progress. Only a write that had to wait shows that the peer is reading; any other merely filled the
 /// kernel's buffer.
 struct TrackedWriter<W> {
-    to: W,
+    inner: W,
     activity: Rc<LinkActivity>,
     clock: Clock,
     waited: bool,
 }
 
 impl<W> TrackedWriter<W> {
-    fn note(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    fn record_progress(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         let waited = std::mem::replace(&mut self.waited, written.is_pending());
         let written = ready!(written)?;
+
         self.activity.written.set(self.activity.written.get() + written as u64);
         if waited {
             self.activity.alive_at.set(self.clock.uptime());
@@ -284,8 +311,8 @@ impl<W> TrackedWriter<W> {
 
 impl<W: AsyncWrite + Unpin> AsyncWrite for TrackedWriter<W> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.to).poll_write(cx, buf);
-        self.note(written)
+        let written = Pin::new(&mut self.inner).poll_write(cx, buf);
+        self.record_progress(written)
     }
 
     fn poll_write_vectored(
@@ -293,16 +320,16 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for TrackedWriter<W> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.to).poll_write_vectored(cx, slices);
-        self.note(written)
+        let written = Pin::new(&mut self.inner).poll_write_vectored(cx, slices);
+        self.record_progress(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.to).poll_flush(cx)
+        Pin::new(&mut self.inner).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.to).poll_shutdown(cx)
+        Pin::new(&mut self.inner).poll_shutdown(cx)
     }
 }
 
@@ -315,7 +342,7 @@ mod tests {
     async fn a_write_is_a_sign_of_life_only_if_it_had_to_wait() {
         let (near, mut far) = tokio::io::duplex(64);
         let activity = Rc::new(LinkActivity::default());
-        let mut to = TrackedWriter { to: near, activity: activity.clone(), clock: Clock::os(), waited: false };
+        let mut to = TrackedWriter { inner: near, activity: activity.clone(), clock: Clock::os(), waited: false };
         to.write_all(&[1; 64]).await.expect("there is room");
         assert_eq!((activity.written(), activity.alive_at()), (64, Moment::ZERO), "nobody has read yet");
         let mut taken = [0; 64];

@@ -3,6 +3,7 @@
 use actix::prelude::*;
 
 use super::Replication;
+use super::handoff::is_replica;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
@@ -35,6 +36,7 @@ handlers!(
     fn handle(self: &mut Replication, repair: Repair) {
         let (Repair::Started(peer) | Repair::Finished(peer, _)) = repair;
         let Some(missed) = self.channels.get_mut(&peer).map(|channel| &mut channel.missed) else { return };
+
         match repair {
             Repair::Started(_) => missed.since_repair_started = PartitionSet::EMPTY,
             Repair::Finished(_, repaired) => {
@@ -47,12 +49,19 @@ handlers!(
 /// Asks whether a peer lacks writes in any of these partitions that it replicates. `None` if the peer is down.
 #[derive(Message)]
 #[rtype(result = "Option<bool>")]
-pub(super) struct LacksWrites(pub(super) PeerIx, pub(super) PartitionSet);
+pub(super) struct LacksWrites {
+    pub(super) peer: PeerIx,
+    pub(super) partitions: PartitionSet,
+}
 
 handlers!(
-    fn handle(self: &mut Replication, LacksWrites(peer, partitions): LacksWrites) -> Option<bool> {
-        let channel = self.channels.get(&peer).filter(|_| self.view.may_answer(peer))?;
+    fn handle(self: &mut Replication, LacksWrites { peer, partitions }: LacksWrites) -> Option<bool> {
+        let channel = self.channels.get(&peer)?;
+        if !self.view.may_answer(peer) {
+            return None;
+        }
+
         let unrepaired = channel.missed.unrepaired.intersection(&partitions);
-        Some(unrepaired.iter().any(|partition| self.view.route(partition).replicas().any(|replica| replica == peer)))
+        Some(unrepaired.iter().any(|partition| is_replica(&self.view, peer, partition)))
     }
 );

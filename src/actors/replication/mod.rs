@@ -27,9 +27,10 @@ use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
 
 pub(crate) use self::call::{PeerError, call_peer, call_peer_within, notify_peer};
-use self::channel::{Due, FRAME_INTERVAL, PeerChannel, Verdict};
+use self::channel::{Due, FRAME_INTERVAL, LinkTask, PeerChannel, Verdict};
 pub(crate) use self::drain::AwaitDelivery;
 pub use self::handoff::HandOver;
+use self::handoff::HintSource;
 use self::link::{LinkDown, LinkFrames, LinkUp};
 pub use self::messages::*;
 pub(crate) use self::missed::Repair;
@@ -47,8 +48,7 @@ use crate::base::vec_map::VecMap;
 use crate::cluster::hints::Hints;
 use crate::cluster::link::{LinkHealth, Moment};
 use crate::cluster::outbox::{Posted, Ticket};
-use crate::cluster::partition_set::PartitionSet;
-use crate::cluster::view::{Liveness, Peer, PeerIx, View};
+use crate::cluster::view::{Liveness, PeerIx, View};
 use crate::net::shard_port::Shard;
 use crate::protocol::native::{Message as Native, frame};
 
@@ -64,15 +64,17 @@ pub struct Replication {
     channels: VecMap<PeerIx, PeerChannel>,
     hints: Hints,
     hint_waiters: Vec<handoff::Waiter>,
+    /// The batches that a request waits for, by the ID in their tickets.
     pending: BTreeMap<u64, Pending>,
     next_pending: u64,
     counters: Counters,
     diverged: Option<Recipient<Diverged>>,
     probes: Option<Recipient<ProbeMember>>,
-    store: Option<(Recipient<Peek>, PartitionSet)>,
-    watching: bool,
+    hint_source: Option<HintSource>,
+    /// Whether a link check is scheduled.
+    is_check_scheduled: bool,
     /// Whether a flush is scheduled, for each [`Due`].
-    flushes: [bool; 3],
+    is_flush_scheduled: [bool; 3],
     shard: Shard,
 }
 
@@ -92,9 +94,9 @@ impl Replication {
             counters: Counters::default(),
             diverged: None,
             probes: None,
-            store: None,
-            watching: false,
-            flushes: [false; 3],
+            hint_source: None,
+            is_check_scheduled: false,
+            is_flush_scheduled: [false; 3],
             shard: Shard::ONLY,
         }
     }
@@ -104,6 +106,7 @@ impl Replication {
         Self { shard, dialer, ..self }
     }
 
+    /// Returns the channel to a peer, and creates it without a link if there is none.
     fn entry(&mut self, peer: PeerIx) -> &mut PeerChannel {
         self.channels.entry(peer).or_insert_with(|| PeerChannel::new(self.outbox_bytes_max, self.clock.round_trip))
     }
@@ -126,24 +129,30 @@ impl Replication {
     }
 
     /// Returns the channel to a peer, dialling if necessary, or `None` if the peer is unreachable.
-    fn channel(&mut self, peer: PeerIx, ctx: &mut Context<Self>) -> Option<&mut PeerChannel> {
-        self.view.peer(peer)?.address?;
+    fn connect(&mut self, peer: PeerIx, ctx: &mut Context<Self>) -> Option<&mut PeerChannel> {
+        let has_address = self.view.peer(peer).is_some_and(|peer| peer.address.is_some());
+        if !has_address {
+            return None;
+        }
         if !self.view.may_answer(peer) && self.entry(peer).is_closing {
             // The link stays open only for outstanding answers, so send nothing new.
             return None;
         }
+
         if !self.entry(peer).is_linked() {
             let now = self.clock.uptime();
             if !self.entry(peer).may_dial(now) {
                 return None;
             }
+
             let dial = self.dial_for(peer)?;
             let channel = self.entry(peer);
-            let (generation, activity, frames) = channel.dial(now);
+            let LinkTask { generation, activity, frames } = channel.dial(now);
             channel.set_path(&dial);
             spawn(link::run(link::Dial { generation, ..dial }, activity, frames, ctx.address()));
         }
-        self.watch(ctx);
+
+        self.schedule_check(ctx);
         self.channels.get_mut(&peer)
     }
 
@@ -155,28 +164,36 @@ impl Replication {
         now: Moment,
         ctx: &mut Context<Self>,
     ) -> Vec<(&'a [u8], Posted)> {
-        let mut sent = 0;
-        let mut bytes = 0;
+        let mut sent_records = 0;
+        let mut sent_bytes = 0;
         let mut dropped = Vec::new();
+
         if self.view.may_answer(peer)
-            && let Some(channel) = self.channel(peer, ctx)
+            && let Some(channel) = self.connect(peer, ctx)
         {
             channel.begin_batch(now);
             for (record, posted) in records {
                 // An empty record was omitted because its batch exceeded the outbox size.
-                if !record.is_empty() && channel.post(record, posted) {
-                    sent += 1;
-                    bytes += record.len() as u64;
+                if record.is_empty() {
+                    dropped.push((record, posted));
+                    continue;
+                }
+
+                let is_queued = channel.post(record, posted);
+                if is_queued {
+                    sent_records += 1;
+                    sent_bytes += record.len() as u64;
                 } else {
                     dropped.push((record, posted));
                 }
             }
         } else {
             dropped.extend(records);
-            self.watch(ctx);
+            self.schedule_check(ctx);
         }
-        self.counters.add(Counter::EntriesSent, sent);
-        self.counters.add(Counter::ReplicationBytes, bytes);
+
+        self.counters.add(Counter::EntriesSent, sent_records);
+        self.counters.add(Counter::ReplicationBytes, sent_bytes);
         self.counters.add(Counter::EntriesDropped, dropped.len() as u64);
         for (_, posted) in &dropped {
             self.mark_diverged(peer, posted.partition);
@@ -191,7 +208,9 @@ impl Replication {
     /// Counts one replica's results, and notifies the waiters of the batches that they decide.
     fn record_verdicts(&mut self, peer: PeerIx, verdicts: &[(Ticket, Verdict)]) {
         for batch in verdicts.chunk_by(|(a, _), (b, _)| a.tally == b.tally) {
-            let Entry::Occupied(mut pending) = self.pending.entry(batch[0].0.tally) else { continue };
+            let (first_ticket, _) = batch[0];
+            let Entry::Occupied(mut pending) = self.pending.entry(first_ticket.tally) else { continue };
+
             for (ticket, verdict) in batch {
                 pending.get_mut().record(ticket.op, peer, *verdict);
             }
@@ -204,13 +223,15 @@ impl Replication {
     /// Fails records that may not have reached `peer`. Hints never count towards a consistency level.
     fn fail_tickets(&mut self, peer: PeerIx, tickets: impl IntoIterator<Item = Ticket>) {
         let verdict = if injected_bug!(CountedHint) { Verdict::Merged } else { Verdict::Lost };
-        self.record_verdicts(peer, &Vec::from_iter(tickets.into_iter().map(|ticket| (ticket, verdict))));
+        let verdicts: Vec<_> = tickets.into_iter().map(|ticket| (ticket, verdict)).collect();
+        self.record_verdicts(peer, &verdicts);
     }
 
     /// Starts tracking a batch, and returns the ID for its tickets.
     fn track(&mut self, pending: Pending) -> u64 {
         let id = self.next_pending;
         self.next_pending += 1;
+
         if pending.is_decided() {
             pending.finish();
         } else {
@@ -222,17 +243,20 @@ impl Replication {
     /// Schedules a flush for the most urgent of the buffered records.
     fn schedule_flush(&mut self, now: Moment, ctx: &mut Context<Self>) {
         let Some(due) = self.channels.values().filter_map(|channel| channel.due(now)).min() else { return };
-        if std::mem::replace(&mut self.flushes[due as usize], true) {
+        if self.is_flush_scheduled[due as usize] {
             return;
         }
+        self.is_flush_scheduled[due as usize] = true;
+
         let flush = move |actor: &mut Self, ctx: &mut Context<Self>| {
-            actor.flushes[due as usize] = false;
+            actor.is_flush_scheduled[due as usize] = false;
             let now = actor.clock.uptime();
             for channel in actor.channels.values_mut() {
                 channel.flush(due, now);
             }
             actor.schedule_flush(now, ctx);
         };
+
         match due {
             Due::Now => ctx.spawn(fut::ready(()).map(move |(), actor, ctx| flush(actor, ctx))),
             Due::AfterTurn => {
@@ -245,30 +269,38 @@ impl Replication {
     }
 
     /// Schedules link checks and divergence reports while work is outstanding.
-    fn watch(&mut self, ctx: &mut Context<Self>) {
-        if !self.watching {
-            self.watching = true;
-            let begun = self.clock.uptime();
-            ctx.run_later(WATCH_EVERY, move |actor, ctx| {
-                actor.watching = false;
-                let now = actor.clock.uptime();
-                if now > begun + 2 * WATCH_EVERY {
-                    for channel in actor.channels.values_mut() {
-                        channel.discount_pause(now);
-                    }
-                }
-                actor.check_links(now, ctx);
-            });
+    fn schedule_check(&mut self, ctx: &mut Context<Self>) {
+        if self.is_check_scheduled {
+            return;
         }
+        self.is_check_scheduled = true;
+
+        let scheduled_at = self.clock.uptime();
+        ctx.run_later(WATCH_EVERY, move |actor, ctx| {
+            actor.is_check_scheduled = false;
+
+            // A timer that is this late shows that this thread was paused, and so could not hear its peers.
+            let now = actor.clock.uptime();
+            if now > scheduled_at + 2 * WATCH_EVERY {
+                for channel in actor.channels.values_mut() {
+                    channel.discount_pause(now);
+                }
+            }
+
+            actor.check_links(now, ctx);
+        });
     }
 
+    /// Handles unresponsive peers, reports diverged partitions to repair, and continues hinted handoff.
     fn check_links(&mut self, now: Moment, ctx: &mut Context<Self>) {
         let mut silent = Vec::new();
         let mut lost = Vec::new();
         let mut outstanding = false;
+
         for (peer, channel) in &mut self.channels {
-            if let Some(at) = self.clock.busy.blocked_at(*peer, now) {
-                channel.note_alive(at);
+            // A peer that reports a blocked thread is alive, although its link is silent.
+            if let Some(reported_at) = self.clock.busy.blocked_at(*peer, now) {
+                channel.note_alive(reported_at);
             }
             match channel.check(now) {
                 LinkHealth::Silent => silent.push(*peer),
@@ -276,6 +308,7 @@ impl Replication {
                 LinkHealth::Fine | LinkHealth::Quiet | LinkHealth::Stalled => {}
             }
             outstanding |= channel.is_waiting();
+
             let partitions = channel.take_diverged();
             if !partitions.is_empty()
                 && let Some(recipient) = &self.diverged
@@ -283,6 +316,7 @@ impl Replication {
                 recipient.do_send(Diverged { peer: *peer, partitions });
             }
         }
+
         for peer in silent {
             self.counters.inc(Counter::LinksSilent);
             tracing::info!(peer = self.name(peer), "link silent");
@@ -294,8 +328,10 @@ impl Replication {
             // The next check reports the writes that the peer may have missed.
             outstanding = true;
         }
-        if self.hand_over(ctx) || outstanding {
-            self.watch(ctx);
+
+        let has_hints = self.hand_over(ctx);
+        if has_hints || outstanding {
+            self.schedule_check(ctx);
         }
     }
 
@@ -303,6 +339,7 @@ impl Replication {
         self.view.peer(peer).map_or("?", |peer| peer.member.id.as_str())
     }
 
+    /// Closes the link to `peer`, fails what is in flight on it, and stores hints for the records.
     fn break_link(&mut self, peer: PeerIx, reason: &str) {
         let name = self.name(peer).to_owned();
         let Some(channel) = self.channels.get_mut(&peer).filter(|channel| channel.is_linked()) else { return };
@@ -311,9 +348,30 @@ impl Replication {
         } else {
             tracing::debug!(peer = name, reason, "failed to connect to peer");
         }
+
         let lost = channel.close(self.clock.uptime());
         self.fail_tickets(peer, lost.waiting);
         self.hint_lost(peer, &lost.encoded);
+    }
+
+    /// Closes the links to the members that are down, or have been removed or restarted since `old_view`.
+    fn close_obsolete_links(&mut self, old_view: &View, ctx: &mut Context<Self>) {
+        let is_down = |peer| self.view.peer(peer).is_none_or(|peer| peer.liveness == Liveness::Down);
+        let is_gone = |peer: &PeerIx| !is_same_process(old_view, &self.view, *peer) || is_down(*peer);
+        let gone: Vec<PeerIx> = self.channels.keys().copied().filter(is_gone).collect();
+
+        for peer in gone {
+            if is_same_process(old_view, &self.view, peer) && self.entry(peer).expects_answers() {
+                self.close_after_answers(peer, ctx);
+                continue;
+            }
+
+            self.break_link(peer, "the member is down, removed or restarted");
+            if self.view.peer(peer).is_none() {
+                self.channels.remove(&peer);
+                self.hints.forget(peer);
+            }
+        }
     }
 
     /// Closes the link to a member that is down once it has had time to answer. The datagram that announces a graceful
@@ -321,11 +379,11 @@ impl Replication {
     fn close_after_answers(&mut self, peer: PeerIx, ctx: &mut Context<Self>) {
         self.entry(peer).is_closing = true;
         ctx.run_later(self.clock.round_trip.link_silence(), move |actor, ctx| {
-            let is_closing =
-                actor.channels.get_mut(&peer).is_some_and(|channel| std::mem::take(&mut channel.is_closing));
-            if is_closing && !actor.view.may_answer(peer) {
+            let Some(channel) = actor.channels.get_mut(&peer) else { return };
+            let was_closing = std::mem::take(&mut channel.is_closing);
+            if was_closing && !actor.view.may_answer(peer) {
                 actor.break_link(peer, "the member is down");
-                actor.watch(ctx);
+                actor.schedule_check(ctx);
             }
         });
     }
@@ -337,12 +395,15 @@ impl Replication {
         }
     }
 
-    fn frame(&mut self, peer: PeerIx, payload: Bytes) {
+    /// Handles the answer to a call, or the acknowledgement of a frame of records.
+    fn receive_frame(&mut self, peer: PeerIx, payload: Bytes) {
         let Some(channel) = self.channels.get_mut(&peer) else { return };
         if let Some(id) = frame::answered_id(&payload) {
             // The caller decodes and validates the rest.
-            return channel.answered(id, payload);
+            channel.answered(id, payload);
+            return;
         }
+
         match frame::decode(&payload) {
             Ok(Native::Acknowledge { sequence, newer, refused }) => {
                 let verdicts = channel.acknowledged(sequence, &newer, &refused);
@@ -360,21 +421,32 @@ impl Replication {
     fn push(&mut self, push: &Push, ctx: &mut Context<Self>) -> oneshot::Receiver<Committed> {
         let (commit, committed) = oneshot::channel();
         let id = self.track(Pending::for_peer(push.peer, &push.records, commit));
+
         let now = self.clock.uptime();
-        let records = (0..push.records.len()).map(|n| record_at(&push.bytes, &push.records, n, Some(id)));
-        for ticket in self.post(push.peer, records, now, ctx).into_iter().filter_map(|(_, posted)| posted.ticket) {
-            self.record_verdicts(push.peer, &[(ticket, Verdict::Lost)]);
+        let records = (0..push.records.len()).map(|index| record_at(&push.bytes, &push.records, index, Some(id)));
+        let dropped = self.post(push.peer, records, now, ctx);
+        for (_, posted) in dropped {
+            if let Some(ticket) = posted.ticket {
+                self.record_verdicts(push.peer, &[(ticket, Verdict::Lost)]);
+            }
         }
+
         self.schedule_flush(now, ctx);
         committed
     }
 }
 
-/// Returns record `n` of a batch, with a ticket if the batch is tracked as `id`.
-fn record_at<'a>(bytes: &'a [u8], records: &[Outgoing], n: usize, id: Option<u64>) -> (&'a [u8], Posted) {
-    let start = n.checked_sub(1).map_or(0, |previous| records[previous].end);
-    let ticket = id.map(|tally| Ticket { tally, op: u32::try_from(n).expect("batches are bounded") });
-    (&bytes[start..records[n].end], Posted { partition: records[n].partition, ticket })
+/// Returns true if `peer` has the same incarnation and address in both views, or is in neither.
+fn is_same_process(old_view: &View, new_view: &View, peer: PeerIx) -> bool {
+    let process = |view: &View| view.peer(peer).map(|peer| (peer.member.incarnation, peer.address));
+    process(old_view) == process(new_view)
+}
+
+/// Returns the record at `index` of a batch, with a ticket if the batch is tracked as `id`.
+fn record_at<'a>(bytes: &'a [u8], records: &[Outgoing], index: usize, id: Option<u64>) -> (&'a [u8], Posted) {
+    let start = index.checked_sub(1).map_or(0, |previous| records[previous].end);
+    let ticket = id.map(|tally| Ticket { tally, op: u32::try_from(index).expect("batches are bounded") });
+    (&bytes[start..records[index].end], Posted { partition: records[index].partition, ticket })
 }
 
 impl Actor for Replication {
@@ -386,26 +458,36 @@ impl Actor for Replication {
 }
 
 handlers!(
-    fn handle(self: &mut Replication, sent: Replicate, ctx: &mut Context<Self>) {
-        let id =
-            sent.commit.map(|commit| self.track(Pending::for_level(sent.level, &self.view, &sent.records, commit)));
+    fn handle(self: &mut Replication, batch: Replicate, ctx: &mut Context<Self>) {
+        let id = if let Some(commit) = batch.commit {
+            let pending = Pending::for_level(batch.level, &self.view, &batch.records, commit);
+            Some(self.track(pending))
+        } else {
+            None
+        };
+
+        // The indexes of the records that each peer replicates.
         let mut by_peer = SmallVec::<[(PeerIx, SmallVec<[usize; 16]>); 2]>::new();
-        for (n, record) in sent.records.iter().enumerate() {
-            for peer in self.view.route(record.partition).replicas().filter(|peer| *peer != self.view.me) {
+        for (index, record) in batch.records.iter().enumerate() {
+            let other_replicas = self.view.route(record.partition).replicas().filter(|peer| *peer != self.view.me);
+            for peer in other_replicas {
                 match by_peer.iter_mut().find(|(known, _)| *known == peer) {
-                    Some((_, indexes)) => indexes.push(n),
-                    None => by_peer.push((peer, smallvec![n])),
+                    Some((_, indexes)) => indexes.push(index),
+                    None => by_peer.push((peer, smallvec![index])),
                 }
             }
         }
+
         let now = self.clock.uptime();
         for (peer, indexes) in &by_peer {
-            let records = indexes.iter().map(|n| record_at(&sent.bytes, &sent.records, *n, id));
-            for (record, posted) in self.post(*peer, records, now, ctx) {
+            let records = indexes.iter().map(|index| record_at(&batch.bytes, &batch.records, *index, id));
+            let dropped = self.post(*peer, records, now, ctx);
+            for (record, posted) in dropped {
                 self.fail_tickets(*peer, posted.ticket);
                 self.hint_missed(*peer, record);
             }
         }
+
         self.schedule_flush(now, ctx);
     }
 
@@ -415,7 +497,7 @@ handlers!(
         ctx: &mut Context<Self>,
     ) -> ResponseFuture<Result<Bytes, LinkError>> {
         let now = self.clock.uptime();
-        let answer = match self.channel(call.peer, ctx) {
+        let answer = match self.connect(call.peer, ctx) {
             Some(channel) => channel.call(&call.call, now),
             None => Err(LinkError::Unreachable),
         };
@@ -424,60 +506,55 @@ handlers!(
 
     fn handle(self: &mut Replication, SendToPeer { peer, call, checks_link }: SendToPeer, ctx: &mut Context<Self>) {
         let now = self.clock.uptime();
-        match self.channel(peer, ctx) {
-            Some(channel) if channel.is_open() && !checks_link => channel.send_unanswered(&call),
-            Some(channel) => drop(channel.call(&call, now)),
-            None => {}
+        let Some(channel) = self.connect(peer, ctx) else { return };
+
+        if channel.is_open() && !checks_link {
+            channel.send_unanswered(&call);
+        } else {
+            // Only a call with an answer can wait for the link to open.
+            drop(channel.call(&call, now));
         }
     }
 
     fn handle(self: &mut Replication, changed: view::ViewChanged, ctx: &mut Context<Self>) {
-        let view = changed.0;
-        let incarnation_of = |view: &View, peer| view.peer(peer).map(|p: &Peer| (p.member.incarnation, p.address));
-        let is_down = |peer| view.peer(peer).is_none_or(|p| p.liveness == Liveness::Down);
-        let is_gone =
-            |peer: &PeerIx| incarnation_of(&self.view, *peer) != incarnation_of(&view, *peer) || is_down(*peer);
-        let gone: Vec<PeerIx> = self.channels.keys().copied().filter(is_gone).collect();
-        let old = std::mem::replace(&mut self.view, view.clone());
-        for peer in gone {
-            if incarnation_of(&old, peer) == incarnation_of(&view, peer) && self.entry(peer).expects_answers() {
-                self.close_after_answers(peer, ctx);
-                continue;
-            }
-            self.break_link(peer, "the member is down, removed or restarted");
-            if self.view.peer(peer).is_none() {
-                self.channels.remove(&peer);
-                self.hints.forget(peer);
-            }
-        }
+        let view::ViewChanged(view) = changed;
+        let old_view = std::mem::replace(&mut self.view, view.clone());
+        self.close_obsolete_links(&old_view, ctx);
+
         // A member that is back must be reachable at once, because its subscriptions are confirmed from now on.
-        let is_back = |peer| !old.may_answer(peer) || incarnation_of(&old, peer) != incarnation_of(&view, peer);
-        for (_, channel) in self.channels.iter_mut().filter(|(peer, _)| view.may_answer(**peer) && is_back(**peer)) {
-            channel.allow_dial();
+        let was_away = |peer| !old_view.may_answer(peer) || !is_same_process(&old_view, &view, peer);
+        for (peer, channel) in &mut self.channels {
+            if view.may_answer(*peer) && was_away(*peer) {
+                channel.allow_dial();
+            }
         }
+
         // Between distant sites, a handshake takes too long to wait for the first request.
         if self.clock.round_trip.is_raised() {
             let alive = view.others().map(|(peer, _)| peer).filter(|peer| view.is_alive(*peer));
             for peer in alive {
-                self.channel(peer, ctx);
+                self.connect(peer, ctx);
             }
         }
+
         // Start handoff at once for members that have returned.
-        if self.hand_over(ctx) {
-            self.watch(ctx);
+        let has_hints = self.hand_over(ctx);
+        if has_hints {
+            self.schedule_check(ctx);
         }
     }
 
     fn handle(self: &mut Replication, to: ReportTo) {
         self.diverged = Some(to.diverged);
         self.probes = Some(to.doubts);
-        self.store = Some((to.store, to.partitions));
+        self.hint_source = Some(HintSource { store: to.store, partitions: to.partitions });
     }
 
     fn handle(self: &mut Replication, _: AskStats) -> MessageResult<AskStats> {
         let now = self.clock.uptime();
         let mut counters = self.counters.clone();
         counters.merge(self.hints.counters());
+
         MessageResult(ReplicationStats {
             counters,
             hints_pending: self.hints.pending(),
@@ -491,9 +568,10 @@ handlers!(
 
     fn handle(self: &mut Replication, up: LinkUp, ctx: &mut Context<Self>) {
         let now = self.clock.uptime();
-        if let Some(channel) = self.channels.get_mut(&up.peer)
-            && channel.opened(up.generation, (up.their_ms, up.at), now)
-        {
+        let Some(channel) = self.channels.get_mut(&up.peer) else { return };
+
+        let is_current = channel.opened(up.generation, up.peer_time, now);
+        if is_current {
             self.counters.inc(Counter::LinksOpened);
             self.hand_over(ctx);
             self.follow_path(up.peer, ctx);
@@ -508,13 +586,17 @@ handlers!(
         }
     }
 
-    fn handle(self: &mut Replication, sent: LinkFrames, ctx: &mut Context<Self>) {
-        if !self.channels.get_mut(&sent.peer).is_some_and(|channel| channel.heard(sent.generation)) {
+    fn handle(self: &mut Replication, LinkFrames { peer, generation, frames }: LinkFrames, ctx: &mut Context<Self>) {
+        let Some(channel) = self.channels.get_mut(&peer) else { return };
+        channel.update_activity();
+        if !channel.is_generation(generation) {
             return;
         }
-        for payload in sent.frames {
-            self.frame(sent.peer, payload);
+
+        for payload in frames {
+            self.receive_frame(peer, payload);
         }
+
         // Acknowledgements may allow buffered records to be sent.
         self.schedule_flush(self.clock.uptime(), ctx);
     }

@@ -12,11 +12,18 @@ use crate::cluster::view::{PeerIx, Required, Route, View};
 /// One `Replicate` or `Push` whose outcome is not yet known.
 pub(super) struct Pending {
     tallies: SharedTallies,
-    /// The tally and operation index of each record.
-    records: Vec<(usize, u32)>,
+    records: Vec<PendingRecord>,
+    /// The number of records that have neither met nor failed their level.
     undecided: usize,
     outcome: Committed,
     commit: oneshot::Sender<Committed>,
+}
+
+struct PendingRecord {
+    /// The index in `tallies` of the record's answers so far.
+    tally: usize,
+    /// The sender's index of the operation.
+    op: u32,
 }
 
 impl Pending {
@@ -43,30 +50,44 @@ impl Pending {
         commit: oneshot::Sender<Committed>,
     ) -> Self {
         let mut pending = Self::new(records.len(), commit);
-        let mut routes = SmallVec::<[(Option<&Route>, usize); 8]>::new();
+        let mut tally_by_route = SmallVec::<[(Option<&Route>, usize); 8]>::new();
+
         for record in records {
             // Records whose route has changed cannot meet their level, but are still sent to the new replicas.
-            let route =
-                Some(view.route(record.partition)).filter(|route| record.route.is_none_or(|mark| mark == route.mark));
-            if route.is_none() {
+            let current_route = view.route(record.partition);
+            let is_route_unchanged = record.route.is_none_or(|fingerprint| fingerprint == current_route.mark);
+            if !is_route_unchanged {
                 pending.outcome.astray.push(record.op);
             }
-            let known = routes.iter().find(|(known, _)| *known == route).map(|(_, tally)| *tally);
-            let tally = known.unwrap_or_else(|| {
-                let mut tally =
-                    Tally::new(route.map_or_else(|| Required::one_of(view.me), |route| route.required(level)));
-                tally.acknowledge(view.me);
-                let tally = pending.tallies.insert(tally);
-                routes.push((route, tally));
-                tally
-            });
+
+            let route = is_route_unchanged.then_some(current_route);
+            let tally = match tally_by_route.iter().find(|(known, _)| *known == route) {
+                Some(&(_, tally)) => tally,
+                None => {
+                    let tally = pending.start_tally(route, level, view.me);
+                    tally_by_route.push((route, tally));
+                    tally
+                }
+            };
             pending.add(tally, record.op);
         }
         pending
     }
 
+    /// Adds a tally that has this node's acknowledgement, and returns its index. Without a route, it awaits no other.
+    fn start_tally(&mut self, route: Option<&Route>, level: Level, me: PeerIx) -> usize {
+        let required = match route {
+            Some(route) => route.required(level),
+            None => Required::one_of(me),
+        };
+
+        let mut tally = Tally::new(required);
+        tally.acknowledge(me);
+        self.tallies.insert(tally)
+    }
+
     fn add(&mut self, tally: usize, op: u32) {
-        self.records.push((tally, op));
+        self.records.push(PendingRecord { tally, op });
         match self.tallies.progress(tally) {
             Progress::Pending => self.undecided += 1,
             Progress::Unmeetable => self.outcome.short.push(op),
@@ -76,18 +97,24 @@ impl Pending {
 
     /// Counts one replica's result for the record at `index`.
     pub(super) fn record(&mut self, index: u32, peer: PeerIx, verdict: Verdict) {
-        let Some((tally, op)) = self.records.get_mut(index as usize) else { return };
+        let Some(PendingRecord { tally, op }) = self.records.get_mut(index as usize) else { return };
         if self.tallies.progress(*tally) != Progress::Pending {
             return;
         }
+
         match verdict {
             Verdict::Newer(version) => self.outcome.newer.push((*op, version)),
             Verdict::Retry => self.outcome.astray.push(*op),
             Verdict::Merged | Verdict::Lost => {}
         }
-        *tally = self.tallies.after(*tally, peer, matches!(verdict, Verdict::Merged | Verdict::Newer(_)));
+
+        let is_acknowledged = matches!(verdict, Verdict::Merged | Verdict::Newer(_));
+        *tally = self.tallies.after(*tally, peer, is_acknowledged);
         let progress = self.tallies.progress(*tally);
-        self.undecided -= usize::from(progress != Progress::Pending);
+        if progress != Progress::Pending {
+            self.undecided -= 1;
+        }
+
         match progress {
             Progress::Unmeetable if !self.outcome.astray.contains(op) => self.outcome.short.push(*op),
             // The other replicas satisfied the level.

@@ -24,7 +24,9 @@ impl Replication {
     /// Returns the member's path if it is known to work and the link uses another.
     fn new_path(&mut self, peer: PeerIx) -> Option<Dial> {
         let path = self.view.path_to(peer)?.path()?;
-        self.dial_for(peer).filter(|_| path != self.entry(peer).path)
+        let dial = self.dial_for(peer)?;
+        let has_changed = path != self.entry(peer).path;
+        has_changed.then_some(dial)
     }
 
     /// Replaces a link that has stalled on an earlier path, instead of waiting for it to time out.
@@ -38,22 +40,25 @@ impl Replication {
     pub(super) fn follow_path(&mut self, peer: PeerIx, ctx: &mut Context<Self>) {
         let Some(dial) = self.new_path(peer) else { return };
         let channel = self.entry(peer);
-        if !channel.is_open() || std::mem::replace(&mut channel.is_switching, true) {
+        if !channel.is_open() || channel.is_switching {
             return;
         }
+        channel.is_switching = true;
+
         let dial = Dial { generation: channel.generation(), ..dial };
         let open = async { (link::open(&dial).await, dial) };
         ctx.spawn(open.into_actor(self).map(move |(opened, dial), actor, ctx| {
-            if let Some(channel) = actor.channels.get_mut(&peer) {
-                channel.is_switching = false;
-                if let Ok(opened) = opened {
-                    actor.switch(opened, dial, ctx);
-                }
-                ctx.run_later(RETRY_AFTER, move |actor, ctx| actor.follow_path(peer, ctx));
+            let Some(channel) = actor.channels.get_mut(&peer) else { return };
+            channel.is_switching = false;
+
+            if let Ok(opened) = opened {
+                actor.switch(opened, dial, ctx);
             }
+            ctx.run_later(RETRY_AFTER, move |actor, ctx| actor.follow_path(peer, ctx));
         }));
     }
 
+    /// Moves a link to the connection `opened`, unless the link was replaced or its last switch is unfinished.
     fn switch(&mut self, opened: Opened, dial: Dial, ctx: &mut Context<Self>) {
         let now = self.clock.uptime();
         let owner = ctx.address();
@@ -61,32 +66,38 @@ impl Replication {
         if !channel.is_generation(dial.generation) || channel.has_previous_connection() {
             return;
         }
-        let Some((barrier, (_, activity, frames))) = channel.switch(now) else { return };
+
+        let Some((barrier, task)) = channel.switch(now) else { return };
         channel.set_path(&dial);
         spawn(async move {
             // The ping fails only if the link is closed or has stalled, which closes it too.
             if let Ok(Ok(_)) = barrier.await {
-                opened.run(dial, activity, frames, owner).await;
+                opened.run(dial, task.activity, task.frames, owner).await;
             }
         });
-        self.watch(ctx);
+        self.schedule_check(ctx);
     }
 }
 
 handlers!(
     fn handle(self: &mut Replication, PathChanged(address): PathChanged, ctx: &mut Context<Self>) {
-        let is_there = |peer: &PeerIx| self.view.peer(*peer).is_some_and(|peer| peer.address == Some(address));
-        for peer in Vec::from_iter(self.channels.keys().copied().filter(is_there)) {
+        let has_address = |peer: &PeerIx| self.view.peer(*peer).is_some_and(|peer| peer.address == Some(address));
+        let peers: Vec<PeerIx> = self.channels.keys().copied().filter(has_address).collect();
+
+        for peer in peers {
             let has_moved = self.new_path(peer).is_some();
             let channel = self.entry(peer);
-            if !channel.is_linked() || has_moved && (channel.is_stalled() || !channel.is_open()) {
+            let is_working = channel.is_open() && !channel.is_stalled();
+            if !channel.is_linked() || (has_moved && !is_working) {
                 self.replace_link(peer);
             } else {
                 self.follow_path(peer, ctx);
             }
         }
-        if self.hand_over(ctx) {
-            self.watch(ctx);
+
+        let has_hints = self.hand_over(ctx);
+        if has_hints {
+            self.schedule_check(ctx);
         }
     }
 );

@@ -9,6 +9,7 @@ use crate::base::level::Level;
 use crate::base::reply::Wire;
 use crate::base::round_trip::RoundTrip;
 use crate::cluster::fixtures::{id, member, with_claims};
+use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::ring::Ring;
 use crate::cluster::view::{LivenessReport, ViewBuilder};
 use crate::protocol::native::frame::Call;

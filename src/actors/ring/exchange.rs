@@ -23,6 +23,13 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The addresses that [`RingActor::take_refusals`] returns at most.
 const REFUSING_MAX: usize = 8;
 
+/// What the other node sends in an exchange.
+pub(super) struct RemoteState {
+    pub(super) membership: Membership,
+    pub(super) features: FeatureTable,
+    pub(super) rules: RuleTable,
+}
+
 impl RingActor {
     /// Returns the addresses with which an exchange was refused since the last call.
     pub(crate) fn take_refusals(&mut self) -> Vec<SocketAddr> {
@@ -45,6 +52,7 @@ impl Refusals {
             self.last.take_if(|(refuser, _)| *refuser == from);
             return;
         };
+
         let is_refusal = match error {
             // A TLS peer causes a protocol error on a plain-text connection.
             ClientError::Refused(_) | ClientError::Protocol(_) => true,
@@ -56,10 +64,12 @@ impl Refusals {
             tracing::debug!(%from, %error, "failed to fetch membership");
             return;
         }
+
         if self.logged_at.is_none_or(|logged_at| now.saturating_duration_since(logged_at) >= REFUSALS_EVERY) {
             tracing::warn!(%from, %error, "cannot add member: peer handshake rejected");
             self.logged_at = Some(now);
         }
+
         self.last = Some((from, error.to_string()));
         if self.addresses.len() < REFUSING_MAX && !self.addresses.contains(&from) {
             self.addresses.push(from);
@@ -68,20 +78,21 @@ impl Refusals {
 
     /// Describes the last unresolved refusal.
     pub(super) fn last(&self) -> Option<String> {
-        self.last.as_ref().map(|(from, why)| format!("{from}: {why}"))
+        self.last.as_ref().map(|(from, reason)| format!("{from}: {reason}"))
     }
 }
 
 /// Decodes a membership and the tables that follow it, unless the sender runs release 0.1.0.
 pub(super) fn decode_with_tables(bytes: &[u8]) -> Result<(Membership, Option<FeatureTable>, RuleTable), String> {
     let (membership, tables) = decode_prefix(bytes).map_err(|error| error.to_string())?;
-    decode_tables(tables).map(|(features, rules)| (membership, features, rules))
+    let (features, rules) = decode_tables(tables)?;
+    Ok((membership, features, rules))
 }
 
 /// Decodes the feature table and the keyspace rules. A data directory of release 0.1.0 has neither.
 pub(crate) fn decode_tables(bytes: &[u8]) -> Result<(Option<FeatureTable>, RuleTable), String> {
     if bytes.is_empty() {
-        return Ok(Default::default());
+        return Ok((None, RuleTable::default()));
     }
     let (features, rules) = decode_extended(bytes).map_err(|error| error.to_string())?;
     Ok((Some(features), rules.unwrap_or_default()))
@@ -89,9 +100,9 @@ pub(crate) fn decode_tables(bytes: &[u8]) -> Result<(Option<FeatureTable>, RuleT
 
 /// Asks the member at `to` for this node's latest incarnation.
 pub(crate) async fn known_incarnation(dialer: &Dialer, to: SocketAddr) -> Option<u64> {
-    let nothing = encode_payload(&Membership::default());
-    let (theirs, ..) = exchange(dialer, to, &nothing, &FeatureTable::default(), &RuleTable::default()).await.ok()?;
-    theirs.member(&dialer.identity.node).map(|me| me.incarnation.max(me.held.incarnation))
+    let empty_membership = encode_payload(&Membership::default());
+    let theirs = exchange(dialer, to, &empty_membership, &FeatureTable::default(), &RuleTable::default()).await.ok()?;
+    theirs.membership.member(&dialer.identity.node).map(|me| me.incarnation.max(me.held.incarnation))
 }
 
 /// Returns the node's feature table, or `None` if it runs release 0.1.0.
@@ -111,20 +122,25 @@ pub(super) async fn exchange(
     ours: &[u8],
     features: &FeatureTable,
     rules: &RuleTable,
-) -> Result<(Membership, FeatureTable, RuleTable), ClientError> {
+) -> Result<RemoteState, ClientError> {
     let exchange = async {
         let mut client = dialer.client(to).await?.with_frame_limit(MEMBERSHIP_BYTES_MAX);
         let id: NodeId = client.welcomed.node.parse().map_err(|_| ClientError::Protocol("invalid node ID".into()))?;
-        if !features.admits(&id, client.welcomed.incarnation) && feature_table(&mut client).await?.is_none() {
+
+        // A node of an unknown release is asked for its features before it receives the membership.
+        let is_admitted = features.admits(&id, client.welcomed.incarnation);
+        if !is_admitted && feature_table(&mut client).await?.is_none() {
             return Err(ClientError::Refused(format!("`{id}`: {UPGRADE_PATH}")));
         }
+
         let request = [ours, &encode_payload(features), &rules.encode()].concat();
         let read_membership = |answer: Answer<'_>| match answer {
             Answer::Membership(theirs) => decode_with_tables(theirs).ok(),
             _ => None,
         };
-        let (membership, table, rules) = client.ask(Ask::Membership(&request), read_membership).await?;
-        Ok((membership, table.unwrap_or_default(), rules))
+        let (membership, features, rules) = client.ask(Ask::Membership(&request), read_membership).await?;
+        Ok(RemoteState { membership, features: features.unwrap_or_default(), rules })
     };
+
     tokio::time::timeout(dialer.round_trip.allow(EXCHANGE_TIMEOUT, 10), exchange).await?
 }

@@ -27,19 +27,19 @@ pub(crate) fn learn_features(
     learned: &FeatureTable,
 ) -> Arc<FeatureTable> {
     view.formats().insert(learned.formats_in_use());
-    let own = FeatureTable::of(
-        me.id.clone(),
-        me.incarnation,
-        Features::supported().union(Features::reporting(view.formats().get())),
-    );
-    Arc::new(view.features.merged(learned, membership).merged(&own, membership))
+
+    let own_features = Features::supported().union(Features::reporting(view.formats().get()));
+    let own_entry = FeatureTable::of(me.id.clone(), me.incarnation, own_features);
+    Arc::new(view.features.merged(learned, membership).merged(&own_entry, membership))
 }
 
 impl RingActor {
     /// Updates the feature table. Returns true if it changed, in which case the caller must publish a view.
     pub(super) fn merge_features(&mut self, learned: &FeatureTable) -> bool {
         let merged = learn_features(&self.view.load(), &self.config.me, &self.membership, learned);
-        std::mem::replace(&mut self.features, merged) != self.features
+        let has_changed = merged != self.features;
+        self.features = merged;
+        has_changed
     }
 
     /// Starts an exchange with one live member whose features are unknown, that is unaware of a format in use, or that
@@ -48,23 +48,29 @@ impl RingActor {
         let view = self.view.load_full();
         let formats = Features::reporting(view.formats().get());
         let is_outdated = |known: Option<Features>| known.is_none_or(|known| known.intersection(formats) != formats);
-        if is_outdated(self.features.get(&self.config.me)) && self.merge_features(&FeatureTable::default()) {
-            self.publish(false);
+
+        if is_outdated(self.features.get(&self.config.me)) {
+            let has_changed = self.merge_features(&FeatureTable::default());
+            if has_changed {
+                self.publish();
+            }
         }
+
         let must_ask = |member: &Member| is_outdated(self.features.get(member)) || self.awaits_seeds_of(member);
-        let outdated = view.others().map(|(_, peer)| peer).filter(|peer| must_ask(&peer.member));
-        // The view shows a member with unknown features as down.
-        let addresses: Vec<SocketAddr> = outdated
-            .filter_map(|peer| {
-                let report = self.liveness_reports.get(&peer.member.id)?;
-                let is_alive = report.liveness == Liveness::Alive && report.incarnation == peer.member.incarnation;
-                is_alive.then_some(report.address)
-            })
-            .collect();
+        let to_ask = view.others().map(|(_, peer)| &peer.member).filter(|member| must_ask(member));
+        let addresses: Vec<SocketAddr> = to_ask.filter_map(|member| self.address_if_alive(member)).collect();
         if !addresses.is_empty() {
             self.pull(addresses[round % addresses.len()], ctx);
         }
+
         ctx.run_later(CHECK_EVERY, move |ring, ctx| ring.negotiate_features(round.wrapping_add(1), ctx));
+    }
+
+    /// Uses the failure detector's report, because the view shows a member with unknown features as down.
+    fn address_if_alive(&self, member: &Member) -> Option<SocketAddr> {
+        let report = self.liveness_reports.get(&member.id)?;
+        let is_alive = report.liveness == Liveness::Alive && report.incarnation == member.incarnation;
+        is_alive.then_some(report.address)
     }
 
     /// The liveness reports of members that may receive data. A node of release 0.1.0 can join through one of 0.2.0. It

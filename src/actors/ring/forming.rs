@@ -41,6 +41,7 @@ impl Forming {
 }
 
 impl RingActor {
+    /// Returns true if no known member has claimed a partition.
     pub(super) fn knows_no_cluster(&self) -> bool {
         self.membership.iter().all(|member| member.held.partitions.is_empty())
     }
@@ -53,7 +54,7 @@ impl RingActor {
 
     /// Returns true if this node needs the member's bit, and does not have it. Release 0.4.0 never sets it.
     pub(super) fn awaits_seeds_of(&self, member: &Member) -> bool {
-        let is_waiting = |its: Features| its.contains(Feature::ReplicaChecks) && !its.has_met_seeds();
+        let is_waiting = |features: Features| features.contains(Feature::ReplicaChecks) && !features.has_met_seeds();
         self.forming.mode == Mode::Strong && self.features.get(member).is_none_or(is_waiting) && self.knows_no_cluster()
     }
 
@@ -62,24 +63,29 @@ impl RingActor {
         if self.forming.mode != Mode::Strong || !self.knows_no_cluster() {
             return Vec::new();
         }
-        let others = self.membership.present().filter(|member| member.id != self.config.me.id);
+
         // These members never set their bit.
         let is_gone = |member: &Member| {
             let replaces = |other: &Member| other.address == member.address && other.incarnation > member.incarnation;
             let is_down = self.liveness_reports.get(&member.id).is_some_and(|report| report.liveness == Liveness::Down);
-            is_down && !member.durable || self.membership.present().any(replaces)
+            (is_down && !member.durable) || self.membership.present().any(replaces)
         };
+        let others = self.membership.present().filter(|member| member.id != self.config.me.id);
         let waiting = others.filter(|member| self.awaits_seeds_of(member) && !is_gone(member));
+
         let describe = |member: &Member| format!("{} (`{}` waits for a seed of its own)", member.address, member.id);
         self.forming.missing.iter().cloned().chain(waiting.map(describe)).collect()
     }
 
-    fn check_seeds(&mut self, seeds: Vec<NamedSeed>, own: SocketAddr, ctx: &mut Context<Self>) {
+    /// Starts an exchange with each seed that has not answered, and sets this node's bit once all have.
+    fn check_seeds(&mut self, seeds: Vec<NamedSeed>, own_address: SocketAddr, ctx: &mut Context<Self>) {
         for NamedSeed { name, found } in seeds {
-            let found = found.unwrap_or_default();
-            let is_silent = |address: &&SocketAddr| **address != own && !self.forming.answered.contains(address);
-            let silent = Vec::from_iter(found.iter().filter(is_silent).copied());
-            if silent.is_empty() && !found.is_empty() {
+            let addresses = found.unwrap_or_default();
+            let is_silent = |address: &SocketAddr| *address != own_address && !self.forming.answered.contains(address);
+            let silent: Vec<SocketAddr> = addresses.iter().copied().filter(is_silent).collect();
+            let has_answered = silent.is_empty() && !addresses.is_empty();
+
+            if has_answered {
                 self.forming.missing.retain(|missing| *missing != name);
             } else if self.forming.missing.contains(&name) {
                 for address in silent {
@@ -87,21 +93,24 @@ impl RingActor {
                 }
             }
         }
+
         if self.forming.missing.is_empty() {
-            let own = FeatureTable::of(self.config.me.id.clone(), self.config.me.incarnation, Features::SEEDS_MET);
-            self.features = Arc::new(self.features.merged(&own, &self.membership));
+            let own_entry =
+                FeatureTable::of(self.config.me.id.clone(), self.config.me.incarnation, Features::SEEDS_MET);
+            self.features = Arc::new(self.features.merged(&own_entry, &self.membership));
         }
+
         let view = self.view.load();
         if view.features != self.features || view.missing_seeds != self.missing_seeds() {
-            self.publish(false);
+            self.publish();
         }
     }
 }
 
 handlers!(
-    fn handle(self: &mut RingActor, SeedsResolved(seeds, own): SeedsResolved, ctx: &mut Context<Self>) {
+    fn handle(self: &mut RingActor, SeedsResolved(seeds, own_address): SeedsResolved, ctx: &mut Context<Self>) {
         if self.knows_no_cluster() {
-            self.check_seeds(seeds, own, ctx);
+            self.check_seeds(seeds, own_address, ctx);
         }
     }
 );

@@ -43,21 +43,35 @@ impl RingActor {
     /// Forgets a member that has been down too long, unless a group may need its vote.
     pub(super) fn forget_unless_needed(&mut self, member: &Member, ctx: &mut Context<Self>) {
         let has_groups = self.view.load().keyspaces.groups().next().is_some();
-        let Some(groups) = self.groups.clone().filter(|_| has_groups && member.durable) else {
-            return self.forget_absent(&member.id);
-        };
-        let id = member.id.clone();
-        let incarnation = member.incarnation;
-        ctx.spawn(groups.can_forget(id.clone()).into_actor(self).map(move |is_safe, ring, _| {
-            let view = ring.view.load_full();
-            let is_down =
-                view.find(&id).is_some_and(|(ix, peer)| !view.is_alive(ix) && peer.member.incarnation == incarnation);
-            if is_down && is_safe {
-                ring.forget_absent(&id);
-            } else if is_down && ring.held_back.insert((id.clone(), incarnation)) {
-                tracing::warn!(node = %id, "not forgotten: a Raft group has no majority, or no node to replace this voter");
-            }
-        }));
+        let may_be_voter = has_groups && member.durable;
+        if may_be_voter && let Some(groups) = self.groups.clone() {
+            let id = member.id.clone();
+            let incarnation = member.incarnation;
+            let check = groups.can_forget(id.clone()).into_actor(self);
+            ctx.spawn(check.map(move |is_safe, ring, _| ring.finish_group_check(&id, incarnation, is_safe)));
+        } else {
+            self.forget_absent(&member.id);
+        }
+    }
+
+    fn finish_group_check(&mut self, id: &NodeId, incarnation: u64, is_safe: bool) {
+        // The member may have returned or restarted during the check.
+        let view = self.view.load_full();
+        let is_still_down =
+            view.find(id).is_some_and(|(index, peer)| !view.is_alive(index) && peer.member.incarnation == incarnation);
+        if !is_still_down {
+            return;
+        }
+
+        if is_safe {
+            self.forget_absent(id);
+            return;
+        }
+
+        let is_first_warning = self.held_back.insert((id.clone(), incarnation));
+        if is_first_warning {
+            tracing::warn!(node = %id, "not forgotten: a Raft group has no majority, or no node to replace this voter");
+        }
     }
 
     fn forget_absent(&mut self, id: &NodeId) {
@@ -65,8 +79,10 @@ impl RingActor {
         if self.membership.forget(id).is_err() {
             tracing::error!(node = %id, "failed to forget member");
         }
+
         self.absences.forget(id);
         self.held_back.retain(|(known, _)| known != id);
-        self.publish(true);
+        self.rebuild_ring();
+        self.publish();
     }
 }

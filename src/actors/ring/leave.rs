@@ -78,20 +78,31 @@ impl RingActor {
             self.leave_state = LeaveState::Stay;
             tracing::warn!("leave cancelled: no other member can take over this node's data");
         }
+
         let state = match self.leave_state {
             LeaveState::Stay => MemberState::Joined,
             LeaveState::Leave => MemberState::Leaving,
             LeaveState::Gone => return,
         };
-        let known = self.membership.member(&self.config.me.id);
-        if known.is_some_and(|known| known.state == state && known.incarnation == self.config.me.incarnation) {
+        let own_record = self.membership.member(&self.config.me.id);
+        let is_intact =
+            own_record.is_some_and(|record| record.state == state && record.incarnation == self.config.me.incarnation);
+        if is_intact {
             return;
         }
-        self.lapses += u32::from(known.is_some_and(Member::is_tombstone));
+
+        let was_forgotten = own_record.is_some_and(Member::is_tombstone);
+        if was_forgotten {
+            self.lapses += 1;
+        }
+
         match self.membership.join(self.config.me.clone()) {
             Ok(true) => tracing::info!("joined the ring again"),
             Ok(false) => {}
-            Err(error) => return tracing::error!(%error, "cannot rejoin the ring"),
+            Err(error) => {
+                tracing::error!(%error, "cannot rejoin the ring");
+                return;
+            }
         }
         if self.leave_state == LeaveState::Leave {
             // Joining reset the state, so mark the node as leaving again.
@@ -105,21 +116,21 @@ impl RingActor {
         let timeout = self.config.clock.allow(ANNOUNCE_TIMEOUT, 8);
         let dialer = self.dialer.clone();
         let ours = encode_payload(&self.membership);
-        let me = ctx.address();
+        let ring = ctx.address();
         let features = self.features.clone();
+
         spawn(async move {
-            let dialer = &dialer;
-            let ours = &ours;
-            let features = &features;
-            let notified = &Cell::new(0);
+            // Counted outside the stream, so that the count survives a timeout.
+            let notified = Cell::new(0);
             let announcements = others.into_iter().map(async |to| {
-                if exchange::exchange(dialer, to, ours, features, &RuleTable::default()).await.is_ok() {
+                if exchange::exchange(&dialer, to, &ours, &features, &RuleTable::default()).await.is_ok() {
                     notified.update(|notified| notified + 1);
                 }
             });
+
             let announcements = futures_util::stream::iter(announcements).buffer_unordered(PULLS_MAX).collect::<()>();
             let _ = tokio::time::timeout(timeout, announcements).await;
-            me.do_send(DepartureAnnounced(notified.get()));
+            ring.do_send(DepartureAnnounced(notified.get()));
         });
     }
 }
@@ -129,13 +140,16 @@ handlers!(
         if self.leave_state != LeaveState::Stay {
             return Ok(());
         }
+
         let id = &self.config.me.id;
-        may_leave(&self.view.load(), &self.membership, id).map_err(|stays| stays.to_string())?;
+        may_leave(&self.view.load(), &self.membership, id).map_err(|reason| reason.to_string())?;
         self.check_replicas_can_move()?;
+
         self.membership.leave(id).map_err(|refused| refused.to_string())?;
         self.leave_state = LeaveState::Leave;
         tracing::info!("leaving: transferring data to other members");
-        self.publish(true);
+        self.rebuild_ring();
+        self.publish();
         Ok(())
     }
 
@@ -145,9 +159,11 @@ handlers!(
             LeaveState::Leave => self.leave_state = LeaveState::Stay,
             LeaveState::Gone => return Err("the node has left".into()),
         }
+
         tracing::info!("leave cancelled on request");
         self.restore_own_record();
-        self.publish(true);
+        self.rebuild_ring();
+        self.publish();
         Ok(())
     }
 
@@ -155,47 +171,54 @@ handlers!(
         if self.leave_state != LeaveState::Stay {
             return Err("the node is leaving".into());
         }
+
         let mut me = self.config.me.clone();
         share.apply(&mut me);
         if u64::from(me.vnodes) * u64::from(me.weight) > TOKENS_PER_MEMBER_MAX {
             return Err(ConfigError::TooManyTokens { vnodes: me.vnodes, weight: me.weight }.to_string());
         }
         if me.weight == 0 && self.config.me.weight > 0 {
-            may_give_up_share(&self.view.load(), &self.membership, &me.id).map_err(|stays| stays.to_string())?;
+            may_give_up_share(&self.view.load(), &self.membership, &me.id).map_err(|reason| reason.to_string())?;
             self.check_replicas_can_move()?;
         }
+
         let changed = self.membership.join(me.clone()).map_err(|refused| refused.to_string())?;
         self.config.me = me;
         if changed {
             let Member { weight, zone, .. } = &self.config.me;
             tracing::info!(weight, zone, "weight or zone changed");
-            self.publish(true);
+            self.rebuild_ring();
+            self.publish();
         }
         Ok(())
     }
 
     fn handle(self: &mut RingActor, _: Depart, ctx: &mut Context<Self>) {
         let id = &self.config.me.id;
-        let holds = self.membership.member(id).is_some_and(|me| !me.held_now().is_empty());
+        let has_partitions = self.membership.member(id).is_some_and(|me| !me.held_now().is_empty());
         let has_chunks = self.blobs.as_ref().is_some_and(|blobs| !blobs.chunks.is_empty());
-        if self.leave_state != LeaveState::Leave || holds || has_chunks || self.hosts_replicas() {
+        if self.leave_state != LeaveState::Leave || has_partitions || has_chunks || self.hosts_replicas() {
             // The leave was cancelled, or the node still has data.
             return;
         }
+
         if let Err(error) = self.membership.left(id) {
-            return tracing::error!(%error, "cannot leave");
+            tracing::error!(%error, "cannot leave");
+            return;
         }
         self.leave_state = LeaveState::Gone;
-        self.publish(true);
+        self.rebuild_ring();
+        self.publish();
         self.announce_departure(ctx);
     }
 
-    fn handle(self: &mut RingActor, DepartureAnnounced(others): DepartureAnnounced, ctx: &mut Context<Self>) {
-        if others == 0 && self.view.load().others().next().is_some() {
+    fn handle(self: &mut RingActor, DepartureAnnounced(notified): DepartureAnnounced, ctx: &mut Context<Self>) {
+        if notified == 0 && self.view.load().others().next().is_some() {
             ctx.run_later(ANNOUNCE_RETRY, Self::announce_departure);
             return;
         }
-        tracing::info!(told = others, "left");
+
+        tracing::info!(told = notified, "left");
         self.config.departed.notify_one();
     }
 );

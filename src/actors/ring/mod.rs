@@ -20,7 +20,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use tokio::sync::Notify;
 
-use self::exchange::Refusals;
+use self::exchange::{Refusals, RemoteState};
 pub(crate) use self::exchange::{decode_tables, feature_table, known_incarnation};
 pub(crate) use self::features::learn_features;
 pub(crate) use self::forming::{Forming, SeedsResolved};
@@ -131,11 +131,12 @@ pub struct RingStats {
     pub refused: Option<String>,
 }
 
+/// The end of an exchange that this node started.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Pulled {
     from: SocketAddr,
-    membership: Result<(Membership, FeatureTable, RuleTable), ClientError>,
+    result: Result<RemoteState, ClientError>,
 }
 
 /// The ring actor's configuration.
@@ -167,9 +168,10 @@ pub struct RingActor {
     ring: Arc<Ring>,
     view: SharedView,
     subscribers: Vec<Recipient<ViewChanged>>,
-    digest: Option<Recipient<OwnMembership>>,
+    failure_detector: Option<Recipient<OwnMembership>>,
     /// Liveness has changed since the last view, and a rebuild is scheduled.
     is_outdated: bool,
+    /// The addresses with which an exchange is in flight.
     pulling: BTreeSet<SocketAddr>,
     refusals: Refusals,
     seeds_met: bool,
@@ -240,7 +242,7 @@ impl RingActor {
             ring,
             view,
             subscribers: Vec::new(),
-            digest: None,
+            failure_detector: None,
             is_outdated: false,
             pulling: BTreeSet::new(),
             refusals: Refusals::default(),
@@ -261,21 +263,31 @@ impl RingActor {
     }
 
     /// Merges a membership, the features of its members and the keyspace rules.
-    fn merge(&mut self, theirs: &Membership, features: &FeatureTable, rules: &RuleTable, from: Option<SocketAddr>) {
-        match self.membership.merge(theirs) {
-            Ok(changes) => {
-                self.counters.inc(Counter::MembershipPulls);
-                if !changes.is_empty() {
-                    self.restore_own_record();
-                }
-                let rules_changed = self.merge_rules(rules);
-                if self.merge_features(features) || rules_changed || !changes.is_empty() {
-                    // The epoch may be unchanged: an incarnation that is unaware of its predecessor starts at the same
-                    // revision.
-                    self.publish(!changes.records.is_empty() || changes.floor);
-                }
+    fn merge(&mut self, theirs: &RemoteState, from: Option<SocketAddr>) {
+        let changes = match self.membership.merge(&theirs.membership) {
+            Ok(changes) => changes,
+            Err(refused) => {
+                self.log_refused(&refused.to_string(), from);
+                return;
             }
-            Err(refused) => self.log_refused(&refused.to_string(), from),
+        };
+        self.counters.inc(Counter::MembershipPulls);
+        if !changes.is_empty() {
+            self.restore_own_record();
+        }
+
+        // The rules go first, because they can put a format in use, which this node's features report.
+        let rules_changed = self.merge_rules(&theirs.rules);
+        let features_changed = self.merge_features(&theirs.features);
+
+        if features_changed || rules_changed || !changes.is_empty() {
+            // The epoch may be unchanged: an incarnation that is unaware of its predecessor starts at the same
+            // revision.
+            let ring_changed = !changes.records.is_empty() || changes.floor;
+            if ring_changed {
+                self.rebuild_ring();
+            }
+            self.publish();
         }
     }
 
@@ -284,11 +296,12 @@ impl RingActor {
         tracing::warn!(from = from.map(tracing::field::display), reason, "membership refused");
     }
 
-    fn publish(&mut self, ring_changed: bool) {
-        self.is_outdated = false;
-        if ring_changed {
-            self.ring = Arc::new(Ring::build(&self.membership));
-        }
+    /// Call this after a change to the members' records, and then publish a view.
+    fn rebuild_ring(&mut self) {
+        self.ring = Arc::new(Ring::build(&self.membership));
+    }
+
+    fn build_view(&mut self) -> View {
         let reports = self.admitted_reports();
         let mut view = self.view_builder.build(&self.membership, self.ring.clone(), &reports);
         view.missing_seeds = self.missing_seeds();
@@ -299,35 +312,48 @@ impl RingActor {
         for id in &self.returned {
             view.ask_last(id);
         }
+        view
+    }
+
+    /// Replaces the shared view, persists the membership, and notifies the subscribers and the failure detector.
+    fn publish(&mut self) {
+        self.is_outdated = false;
+        let mut view = self.build_view();
+
         let before = self.view.load_full();
         let now = self.config.clock.uptime();
-        let is_same = view.peer(view.me).map(|me| &me.member) == before.peer(before.me).map(|me| &me.member);
-        view.record_changed = if is_same { before.record_changed } else { now };
+        let is_own_record_unchanged =
+            view.peer(view.me).map(|me| &me.member) == before.peer(before.me).map(|me| &me.member);
+        view.record_changed = if is_own_record_unchanged { before.record_changed } else { now };
         let view = Arc::new(view);
         self.view.store(view.clone());
+
         let leads = |view: &View| view.roles().is_some_and(|roles| roles.leader == self.config.identity.node);
         if leads(&before) && !leads(&view) {
             self.config.clock.freezes().note_replaced(now, "another member leads");
         }
+
         self.persist();
         for subscriber in &self.subscribers {
             subscriber.do_send(ViewChanged(view.clone()));
         }
-        if let Some(digest) = &self.digest {
-            digest.do_send(self.own_membership());
+        if let Some(detector) = &self.failure_detector {
+            detector.do_send(self.own_membership());
         }
     }
 
     fn own_membership(&self) -> OwnMembership {
-        let there = self.membership.iter().filter(|member| !member.is_tombstone());
-        let named = |member: &Member| Some((member.id.clone(), member.incarnation, member.address.parse().ok()?));
+        let present = self.membership.iter().filter(|member| !member.is_tombstone());
+        let with_address =
+            |member: &Member| Some((member.id.clone(), member.incarnation, member.address.parse().ok()?));
         OwnMembership {
             digest: self.membership.digest() ^ self.rules.digest(),
             epoch: self.membership.epoch(),
-            members: there.filter_map(named).collect(),
+            members: present.filter_map(with_address).collect(),
         }
     }
 
+    /// Starts an exchange of memberships with `from`, unless one with it or too many others are in flight.
     fn pull(&mut self, from: SocketAddr, ctx: &mut Context<Self>) {
         if self.pulling.contains(&from) {
             return;
@@ -337,13 +363,15 @@ impl RingActor {
             return;
         }
         self.pulling.insert(from);
+
         let dialer = self.dialer.clone();
         let ours = encode_payload(&self.membership);
-        let me = ctx.address();
+        let ring = ctx.address();
         let features = self.features.clone();
         let rules = self.rules.clone();
         spawn(async move {
-            me.do_send(Pulled { from, membership: exchange::exchange(&dialer, from, &ours, &features, &rules).await });
+            let result = exchange::exchange(&dialer, from, &ours, &features, &rules).await;
+            ring.do_send(Pulled { from, result });
         });
     }
 
@@ -351,25 +379,30 @@ impl RingActor {
     /// decisions cannot repeatedly undo a rejoin. Forgetting one per tick gives repair a second before quorums shrink
     /// again.
     fn forget_down_member(&mut self, ctx: &mut Context<Self>) {
-        let Some(after) = self.config.forget_after else { return };
+        let Some(forget_after) = self.config.forget_after else { return };
         let view = self.view.load_full();
         let uptime = self.config.clock.uptime();
         self.absences.tick(&view, uptime, self.wall_ms());
-        let first = view.peers().filter(|(_, p)| p.liveness == Liveness::Alive).map(|(_, p)| &p.member.id).min();
-        if first != Some(&self.config.me.id) {
+
+        let alive = view.peers().filter(|(_, peer)| peer.liveness == Liveness::Alive);
+        let lowest_alive = alive.map(|(_, peer)| &peer.member.id).min();
+        if lowest_alive != Some(&self.config.me.id) {
             return;
         }
-        let long_down = view.others().filter(|(_, peer)| self.absences.is_long(&peer.member.id, uptime, after));
-        let (gone, waited_for): (Vec<_>, Vec<_>) = long_down.partition(|(ix, _)| may_forget(&view, *ix));
-        for (_, peer) in waited_for {
-            if self.held_back.insert((peer.member.id.clone(), peer.member.incarnation)) {
+
+        let long_down = view.others().filter(|(_, peer)| self.absences.is_long(&peer.member.id, uptime, forget_after));
+        let (forgettable, needed): (Vec<_>, Vec<_>) = long_down.partition(|(index, _)| may_forget(&view, *index));
+        for (_, peer) in needed {
+            let is_first_warning = self.held_back.insert((peer.member.id.clone(), peer.member.incarnation));
+            if is_first_warning {
                 tracing::warn!(
                     node = %peer.member.id,
                     "not forgotten: acknowledged writes could be lost; if the member is permanently gone, run `forget`"
                 );
             }
         }
-        if let Some((_, peer)) = gone.first() {
+
+        if let Some((_, peer)) = forgettable.first() {
             self.forget_unless_needed(&peer.member, ctx);
         }
     }
@@ -386,27 +419,54 @@ impl RingActor {
     }
 
     /// A member is reachable again without having restarted. The side that was in the minority has missed writes.
-    fn reconnected(&mut self, id: NodeId, was: Liveness, ctx: &mut Context<Self>) {
+    fn reconnected(&mut self, id: NodeId, previous: Liveness, ctx: &mut Context<Self>) {
         let view = self.view.load();
         if view.is_in_minority() {
             view.standby.begin();
-        } else if was == Liveness::Down && view.standby.current().is_none() && !injected_bug!(StaleCoordinator) {
+        } else if previous == Liveness::Down && view.standby.current().is_none() && !injected_bug!(StaleCoordinator) {
             self.returned.insert(id.clone());
             ctx.run_later(self.config.clock.allow(RETURN_GRACE, 2), move |ring, _| {
                 ring.returned.remove(&id);
-                ring.publish(false);
+                ring.publish();
             });
         }
     }
 
-    fn record_liveness(&mut self, id: NodeId, sighting: Option<LivenessReport>) {
-        let is_alive = sighting.is_some_and(|seen| seen.liveness == Liveness::Alive);
+    /// Logs a member's new liveness, and reacts if it has become reachable.
+    fn on_new_report(
+        &mut self,
+        id: NodeId,
+        previous: Option<LivenessReport>,
+        report: LivenessReport,
+        ctx: &mut Context<Self>,
+    ) {
+        let member = self.membership.member(&id).filter(|member| member.incarnation == report.incarnation);
+        let is_known = member.is_some();
+        let has_left = member.is_some_and(|member| member.state == MemberState::Left);
+        log_liveness(&id, &report, has_left);
+        if report.liveness != Liveness::Alive {
+            return;
+        }
+
+        if let Some(previous) = previous
+            && previous.incarnation == report.incarnation
+        {
+            self.reconnected(id, previous.liveness, ctx);
+        }
+        if !is_known {
+            self.pull(report.address, ctx);
+        }
+    }
+
+    fn record_liveness(&mut self, id: NodeId, report: Option<LivenessReport>) {
+        let is_alive = report.is_some_and(|report| report.liveness == Liveness::Alive);
         self.absences.record_liveness(&id, is_alive, self.config.clock.uptime());
         if is_alive {
             self.held_back.retain(|(known, _)| *known != id);
         }
-        match sighting {
-            Some(sighting) => self.liveness_reports.insert(id, sighting),
+
+        match report {
+            Some(report) => self.liveness_reports.insert(id, report),
             None => self.liveness_reports.remove(&id),
         };
     }
@@ -438,7 +498,7 @@ impl Actor for RingActor {
 handlers!(
     fn handle(self: &mut RingActor, _: SeedsMet) {
         self.seeds_met = true;
-        self.publish(false);
+        self.publish();
     }
 
     fn handle(self: &mut RingActor, pull: PullFrom, ctx: &mut Context<Self>) {
@@ -451,15 +511,18 @@ handlers!(
         }
     }
 
-    fn handle(self: &mut RingActor, pulled: Pulled) {
-        self.pulling.remove(&pulled.from);
-        let checked = pulled.membership.and_then(|theirs| {
-            self.check_mode(&theirs.0, &theirs.1, &theirs.2).map(|()| theirs).map_err(ClientError::Refused)
+    fn handle(self: &mut RingActor, Pulled { from, result }: Pulled) {
+        self.pulling.remove(&from);
+
+        let checked = result.and_then(|theirs| {
+            self.check_compatible(&theirs).map_err(ClientError::Refused)?;
+            Ok(theirs)
         });
-        self.refusals.note(pulled.from, checked.as_ref().err(), self.config.clock.monotonic());
-        if let Ok((theirs, features, rules)) = checked {
-            self.note_answer(pulled.from);
-            self.merge(&theirs, &features, &rules, Some(pulled.from));
+        self.refusals.note(from, checked.as_ref().err(), self.config.clock.monotonic());
+
+        if let Ok(theirs) = checked {
+            self.note_answer(from);
+            self.merge(&theirs, Some(from));
         }
     }
 
@@ -469,35 +532,33 @@ handlers!(
 
     fn handle(self: &mut RingActor, TryExchange(bytes): TryExchange) -> Result<Vec<u8>, String> {
         match exchange::decode_with_tables(&bytes) {
-            Ok((theirs, Some(features), rules)) => {
-                self.check_mode(&theirs, &features, &rules)?;
-                self.merge(&theirs, &features, &rules, None);
+            Ok((membership, Some(features), rules)) => {
+                let theirs = RemoteState { membership, features, rules };
+                self.check_compatible(&theirs)?;
+                self.merge(&theirs, None);
             }
             Ok((_, None, _)) => return Err(UPGRADE_PATH.into()),
             Err(reason) => self.log_refused(&reason, None),
         }
+
         Ok([encode_payload(&(&self.membership, &*self.features)), self.rules.encode()].concat())
     }
 
-    fn handle(self: &mut RingActor, seen: LivenessChanged, ctx: &mut Context<Self>) {
-        let before = self.liveness_reports.get(&seen.id).copied();
-        self.record_liveness(seen.id.clone(), seen.sighting);
-        if before == seen.sighting {
+    fn handle(
+        self: &mut RingActor,
+        LivenessChanged { id, sighting: report }: LivenessChanged,
+        ctx: &mut Context<Self>,
+    ) {
+        let previous = self.liveness_reports.get(&id).copied();
+        self.record_liveness(id.clone(), report);
+        if previous == report {
             return;
         }
-        if let Some(sighting) = seen.sighting {
-            let known = self.membership.member(&seen.id).filter(|m| m.incarnation == sighting.incarnation);
-            log_liveness(&seen.id, &sighting, known.is_some_and(|member| member.state == MemberState::Left));
-            let known = known.is_some();
-            if let Some(before) = before.filter(|before| before.incarnation == sighting.incarnation)
-                && sighting.liveness == Liveness::Alive
-            {
-                self.reconnected(seen.id, before.liveness, ctx);
-            }
-            if sighting.liveness == Liveness::Alive && !known {
-                self.pull(sighting.address, ctx);
-            }
+
+        if let Some(report) = report {
+            self.on_new_report(id, previous, report, ctx);
         }
+
         // Coalesce bursts of updates, as after a join or rack failure. A view of 1,000 members takes about 10 ms to
         // build, and the failure detector shares this thread.
         if !self.is_outdated {
@@ -508,7 +569,7 @@ handlers!(
 
     fn handle(self: &mut RingActor, _: RebuildView) {
         if self.is_outdated {
-            self.publish(false);
+            self.publish();
         }
     }
 
@@ -517,13 +578,15 @@ handlers!(
             // The claim predates the node being forgotten, so it is stale.
             return;
         }
+
         if !holds.partitions.is_empty() {
             self.begin_forming_if_first();
         }
+
         let me = &self.config.me;
         let owned = self.view.load().owned();
         match self.membership.set_held(&me.id, me.incarnation, holds.partitions, holds.founding, &owned) {
-            Ok(true) => self.publish(false),
+            Ok(true) => self.publish(),
             Ok(false) => {}
             Err(error) => tracing::error!(%error, "cannot record this node's held partitions"),
         }
@@ -533,10 +596,14 @@ handlers!(
         if id == self.config.me.id {
             return Err("a node can't forget itself".into());
         }
-        if self.liveness_reports.get(&id).is_some_and(|seen| seen.liveness == Liveness::Alive) {
+        if self.liveness_reports.get(&id).is_some_and(|report| report.liveness == Liveness::Alive) {
             return Err(format!("`{id}` is alive; stop it first"));
         }
-        self.membership.forget(&id).map_err(|refused| refused.to_string()).map(|_| self.publish(true))
+
+        self.membership.forget(&id).map_err(|refused| refused.to_string())?;
+        self.rebuild_ring();
+        self.publish();
+        Ok(())
     }
 
     fn handle(self: &mut RingActor, Subscribe(subscriber): Subscribe) {
@@ -546,7 +613,7 @@ handlers!(
 
     fn handle(self: &mut RingActor, AnnounceThrough(recipient): AnnounceThrough) {
         recipient.do_send(self.own_membership());
-        self.digest = Some(recipient);
+        self.failure_detector = Some(recipient);
     }
 
     fn handle(self: &mut RingActor, Visit(run): Visit<RingActor>) -> MessageResult<Visit<RingActor>> {

@@ -36,22 +36,25 @@ pub(crate) fn extended_record(identity: &Identity, membership: &Membership, view
 /// Returns the reason why it is invalid.
 pub fn read_membership(bytes: &[u8]) -> Result<Membership, String> {
     let membership: Membership = decode_payload(bytes).map_err(|error| error.to_string())?;
-    membership.validate().map(|()| membership).map_err(|refused| refused.to_string())
+    membership.validate().map_err(|refused| refused.to_string())?;
+    Ok(membership)
 }
 
 impl RingActor {
+    /// Records the formats in use and queues a write of the node record, if there is a data directory.
     pub(super) fn persist(&self) {
-        if let Some(disk) = &self.disk {
-            if !self.rules.is_empty() {
-                disk.formats().insert(Formats::V4);
-            }
-            let formats = self.view.load().formats().get();
-            if formats.contains(Formats::V6) {
-                disk.formats().insert(formats);
-            }
-            disk.formats().set_strong_mode(self.rules.has_built_in());
-            disk.save_node_record(extended_record(&self.config.identity, &self.membership, &self.view.load()));
+        let Some(disk) = &self.disk else { return };
+
+        if !self.rules.is_empty() {
+            disk.formats().insert(Formats::V4);
         }
+        let formats = self.view.load().formats().get();
+        if formats.contains(Formats::V6) {
+            disk.formats().insert(formats);
+        }
+        disk.formats().set_strong_mode(self.rules.has_built_in());
+
+        disk.save_node_record(extended_record(&self.config.identity, &self.membership, &self.view.load()));
     }
 }
 

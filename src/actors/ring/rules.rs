@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::RingActor;
+use super::exchange::RemoteState;
 use crate::base::feature::Feature;
 use crate::base::formats::Formats;
 use crate::cluster::features::{FeatureTable, Unsupported};
@@ -20,6 +21,12 @@ const FORMAT_REQUIREMENTS: [(Formats, Feature, &str); 2] = [
     (Formats::V6, Feature::ExtendedCommands, "stored an array, a JSON document or a Bloom filter needs release 0.4.0"),
 ];
 
+/// The bootstrap IDs of the members' data. An ID is the time at which its cluster was started.
+fn bootstrap_ids(membership: &Membership) -> BTreeSet<u64> {
+    let holders = membership.iter().filter(|member| !member.held.partitions.is_empty());
+    holders.map(|member| member.held.founding).collect()
+}
+
 impl RingActor {
     /// Call this before a claim. The first claim of a strong cluster comes with its rule, so no node serves without it.
     pub(super) fn begin_forming_if_first(&mut self) {
@@ -31,47 +38,68 @@ impl RingActor {
         }
     }
 
-    /// Refuses a membership with a new member that lacks strong mode or format 6 while they are in use, or of a cluster
+    /// Refuses a membership with a new member that lacks strong mode or a format while they are in use, or of a cluster
     /// whose keys a merge would hide.
-    pub(super) fn check_mode(
-        &self,
-        theirs: &Membership,
-        features: &FeatureTable,
-        rules: &RuleTable,
-    ) -> Result<(), String> {
+    pub(super) fn check_compatible(&self, theirs: &RemoteState) -> Result<(), String> {
+        if self.rules.has_built_in()
+            && let Err(error) = self.check_new_members(theirs, Feature::StrongMode)
+        {
+            return Err(format!("a cluster in strong mode needs release 0.4.0 or later, but {error}"));
+        }
+
+        let formats = self.view.load().formats().get();
+        for (format, feature, requirement) in FORMAT_REQUIREMENTS {
+            if formats.contains(format)
+                && let Err(error) = self.check_new_members(theirs, feature)
+            {
+                return Err(format!("a cluster that has {requirement} or later, but {error}"));
+            }
+        }
+
+        if self.must_stay_separate(theirs) {
+            return Err(SEPARATE_CLUSTERS.into());
+        }
+        Ok(())
+    }
+
+    /// Fails if a member or incarnation that is new to this node runs a release without `feature`.
+    fn check_new_members(&self, theirs: &RemoteState, feature: Feature) -> Result<(), Unsupported> {
         let is_new = |member: &&Member| {
             !member.is_tombstone()
-                && self.membership.member(&member.id).is_none_or(|it| it.incarnation < member.incarnation)
+                && self.membership.member(&member.id).is_none_or(|known| known.incarnation < member.incarnation)
         };
-        for member in theirs.iter().filter(is_new).take_while(|_| self.rules.has_built_in()) {
-            if let Err(error @ Unsupported::OlderRelease(_)) = features.check(member, Feature::StrongMode) {
-                return Err(format!("a cluster in strong mode needs release 0.4.0 or later, but {error}"));
+
+        for member in theirs.membership.iter().filter(is_new) {
+            if let Err(error @ Unsupported::OlderRelease(_)) = theirs.features.check(member, feature) {
+                return Err(error);
             }
         }
-        let formats = self.view.load().formats().get();
-        for (_, feature, requirement) in FORMAT_REQUIREMENTS.iter().filter(|(format, ..)| formats.contains(*format)) {
-            for member in theirs.iter().filter(is_new) {
-                if let Err(error @ Unsupported::OlderRelease(_)) = features.check(member, *feature) {
-                    return Err(format!("a cluster that has {requirement} or later, but {error}"));
-                }
-            }
+        Ok(())
+    }
+
+    /// Returns true if the other node belongs to a cluster that this one must not merge with.
+    fn must_stay_separate(&self, theirs: &RemoteState) -> bool {
+        let our_ids = bootstrap_ids(&self.membership);
+        let their_ids = bootstrap_ids(&theirs.membership);
+        if self.forming.abandoned.is_some_and(|id| their_ids.contains(&id)) {
+            return true;
         }
-        let foundings = |membership: &Membership| -> BTreeSet<u64> {
-            membership.iter().filter(|it| !it.held.partitions.is_empty()).map(|it| it.held.founding).collect()
-        };
-        let our_ids = foundings(&self.membership);
-        let their_ids = foundings(theirs);
+
         let are_unrelated = !our_ids.is_empty() && !their_ids.is_empty() && our_ids.is_disjoint(&their_ids);
-        let are_separate = match (self.rules.final_built_in(), rules.final_built_in()) {
-            _ if self.forming.abandoned.is_some_and(|id| their_ids.contains(&id)) => true,
-            (Some(ours), Some(theirs)) => ours != theirs,
+        match (self.rules.final_built_in(), theirs.rules.final_built_in()) {
+            // Both are in strong mode for good, so they are one cluster only if the same rule made them so.
+            (Some(our_rule), Some(their_rule)) => our_rule != their_rule,
             // A strong keyspace of the younger cluster would hide the older one's keys with its prefix.
             (None, None) => {
-                are_unrelated && if our_ids > their_ids { &self.rules } else { rules }.has_strong_keyspace()
+                let younger_rules = if our_ids > their_ids { &*self.rules } else { &theirs.rules };
+                are_unrelated && younger_rules.has_strong_keyspace()
             }
-            _ => are_unrelated && !(self.rules.has_built_in() && rules.has_built_in()),
-        };
-        if are_separate { Err(SEPARATE_CLUSTERS.into()) } else { Ok(()) }
+            // Only one is in strong mode for good. The other may merge with it if it is on its way there.
+            (Some(_), None) | (None, Some(_)) => {
+                let are_both_strong = self.rules.has_built_in() && theirs.rules.has_built_in();
+                are_unrelated && !are_both_strong
+            }
+        }
     }
 
     /// Returns true if the rules changed, in which case the caller must merge the features and publish a view.
@@ -81,6 +109,7 @@ impl RingActor {
         if merged == *self.rules {
             return false;
         }
+
         self.view.load().formats().insert(Formats::V4);
         self.rules = Arc::new(merged);
         true
@@ -90,9 +119,11 @@ impl RingActor {
     pub(crate) fn change_rules<T>(&mut self, change: impl FnOnce(&mut RuleTable) -> T) -> T {
         let mut rules = RuleTable::clone(&self.rules);
         let result = change(&mut rules);
-        if self.merge_rules(&rules) {
+
+        let has_changed = self.merge_rules(&rules);
+        if has_changed {
             self.merge_features(&FeatureTable::default());
-            self.publish(false);
+            self.publish();
         }
         result
     }
