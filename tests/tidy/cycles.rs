@@ -104,9 +104,7 @@ fn no_import_cycle_is_new() {
     assert!(new.is_empty(), "imports in a cycle:\n{}", new.join("\n"));
     let gone: Vec<_> = known.iter().filter(|import| !found.contains_key(import)).collect();
     assert!(gone.is_empty(), "remove these from known_cycles.txt: {gone:?}");
-    for folder in
-        ["src/storage/", "src/commands/", "src/actors/strong/", "src/actors/router/", "src/admin/", "src/bin/"]
-    {
+    for folder in ["src/storage/", "src/commands/", "src/actors/", "src/admin/", "src/bin/"] {
         assert!(!known.iter().any(|(from, _)| from.starts_with(folder)), "{folder} may have no cycle");
     }
 }

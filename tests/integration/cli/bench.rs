@@ -35,8 +35,8 @@ fn serve(mut each: impl FnMut(TcpStream) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("a local address").to_string();
     std::thread::spawn(move || {
-        for item in listener.incoming().flatten() {
-            each(item);
+        for stream in listener.incoming().flatten() {
+            each(stream);
         }
     });
     address

@@ -19,7 +19,7 @@ fn run(root: &Path, line: &str) -> (i32, String) {
 
 fn folder(files: &[(&str, &str)]) -> tempfile::TempDir {
     let root = tempfile::tempdir().expect("a folder");
-    for (name, text) in files.iter() {
+    for (name, text) in files {
         fs::write(root.path().join(name), text).expect("the file is written");
     }
     root

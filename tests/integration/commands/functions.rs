@@ -86,7 +86,7 @@ fn every_primary_accepts_a_change_that_a_cluster_client_sends_to_all() {
         ("FUNCTION DELETE l".into(), "+OK", "-ERR Library not found"),
     ] {
         for expected in [reply, error] {
-            for client in clients.iter_mut() {
+            for client in &mut clients {
                 client.send(&[&command]);
             }
             assert_eq!(clients.iter_mut().map(Client::reply).collect::<Vec<_>>(), [expected; 3]);

@@ -211,7 +211,7 @@ fn a_transaction_that_does_not_fit_applies_nothing() {
     let sets = |round| (0..20).map(|n| format!("SET {round}:{n} {value}")).collect::<Vec<_>>();
     let refused = (0..20).find(|round| {
         client.ask("MULTI");
-        for set in sets(*round).iter() {
+        for set in &sets(*round) {
             assert_eq!(client.ask(set), "+QUEUED");
         }
         client.ask("EXEC").contains("OOM")

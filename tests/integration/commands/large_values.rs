@@ -55,7 +55,7 @@ fn a_huge_value_is_renamed_and_copied_across_partitions_on_every_replica() {
         ("RENAME renamed taken", "+QUEUED"),
         ("RPUSH older last", "+QUEUED"),
     ];
-    for (line, reply) in steps.iter() {
+    for (line, reply) in &steps {
         assert_eq!(client.ask(line), *reply, "{line}");
     }
     assert!(client.ask("EXEC").contains("1001"));
@@ -77,7 +77,7 @@ fn large_collections_pass_through_a_backup_and_an_rdb_file_in_parts() {
     let directory = tempfile::tempdir().expect("a directory");
     let [source, restored, imported] = ["source", "restored", "imported"].map(|name| strong_node(&directory, name));
     let mut client = Client::of(&source.main);
-    for template in FILLS.iter() {
+    for template in &FILLS {
         fill(&mut client, template);
     }
     client.pipeline(&[
@@ -110,7 +110,7 @@ fn large_collections_pass_through_a_backup_and_an_rdb_file_in_parts() {
         "PEXPIRETIME set",
     ];
     for node in [&restored, &imported] {
-        for read in reads.iter() {
+        for read in &reads {
             assert!(Client::of(&node.main).ask(read) == client.ask(read), "{read}");
         }
     }

@@ -85,7 +85,7 @@ fn the_nearest_vectors_are_found_on_every_node() {
         assert_eq!(client.ask("DEL 11"), ":1");
         // The bytes `@I` are 10.5.
         let knn = "FT.SEARCH line '*=>[KNN 3 @v $p AS d]' SORTBY d RETURN 1 d PARAMS 2 p @I DIALECT 2";
-        for node in nodes.iter() {
+        for node in nodes {
             assert_eq!(query(node, knn), "[:3 10 [d 0.25] 9 [d 2.25] 12 [d 2.25]]");
         }
     }

@@ -116,7 +116,7 @@ fn assert_placed(nodes: &BTreeMap<&'static str, Node>, keys: &[String], copies: 
         let run = runs.iter().find(|run| run["last"].as_u64() >= Some(partition)).expect("all are there");
         let owners = run["replicas"].as_array().expect("a list");
         assert_eq!(owners.len(), copies);
-        for owner in owners.iter() {
+        for owner in owners {
             *of.get_mut(owner.as_str().expect("text")).expect("a member") += 1;
         }
     }

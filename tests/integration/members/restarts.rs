@@ -56,18 +56,18 @@ fn writes_under_a_losing_bootstrap_never_override_the_cluster() {
     expect_all(&nodes[1], "MSET counter# 1000 flushed# 1", "+OK");
     let port = kill_first(&mut nodes);
 
-    for node in nodes.iter() {
+    for node in &nodes {
         node.signal("STOP");
     }
     let first = Node::start(&[&port, "--admin-port", "0"]);
     assert_eq!(send_inline(&first.main, "FLUSHALL\r\n", 1), "+OK\r\n");
     expect_all(&first, "INCR counter#", ":1");
     expect_all(&first, "SET new# 1", "+OK");
-    for node in nodes.iter() {
+    for node in &nodes {
         node.signal("CONT");
     }
 
-    for node in nodes.iter() {
+    for node in &nodes {
         await_caught_up(node);
     }
     expect_all(&nodes[0], "INCR counter#", ":1001");
@@ -88,8 +88,8 @@ fn a_standalone_node_that_joins_a_cluster_keeps_only_keys_that_the_cluster_lacks
     standalone.wait();
 
     let joined = Node::start(&[&["0", &nodes[0].main], &options[..]].concat());
-    for item in [&joined, &nodes[0], &nodes[1]] {
-        await_caught_up(item);
+    for node in [&joined, &nodes[0], &nodes[1]] {
+        await_caught_up(node);
     }
     expect_all(&nodes[0], "STRLEN shared#", ":3");
     expect_all(&nodes[0], "STRLEN own#", ":30000");

@@ -56,7 +56,7 @@ fn an_acknowledged_change_is_on_the_disk_of_every_member() {
     let nodes = durable_cluster(&dirs);
     assert_eq!(command(&nodes[1], "ACL SETUSER eve on >secret"), "+OK");
     assert_eq!(load(&nodes[2], "lib", "f", 1), "lib");
-    for node in nodes.iter() {
+    for node in &nodes {
         assert_eq!(state(node), "[default eve] :1");
     }
     drop(nodes);
@@ -65,7 +65,7 @@ fn an_acknowledged_change_is_on_the_disk_of_every_member() {
         assert_eq!(mode & 0o777, 0o600);
         assert_eq!(command(&start_in(dir.path(), &[]), "ACL USERS"), "[default eve]");
     }
-    for node in durable_cluster(&dirs).iter() {
+    for node in &durable_cluster(&dirs) {
         assert_eq!(state(node), "[default eve] :1");
     }
 }
@@ -104,7 +104,7 @@ fn a_returning_member_admits_a_deleted_user_only_if_it_is_alone() {
     nodes.pop();
     assert_eq!(as_admin(&nodes[0], "ACL DELUSER eve"), ":1");
 
-    for node in nodes.iter() {
+    for node in &nodes {
         node.signal("STOP");
     }
     let alone = start(2, &[]);
@@ -116,7 +116,7 @@ fn a_returning_member_admits_a_deleted_user_only_if_it_is_alone() {
     let mut eve = Client::of(&returned.main);
     eve.send(&["AUTH eve secret"]);
     assert_eq!(as_admin(&returned, "PING"), "+PONG", "the users of the files need not wait");
-    for node in nodes.iter() {
+    for node in &nodes {
         node.signal("CONT");
     }
     assert!(eve.reply().starts_with("-WRONGPASS"));
@@ -131,8 +131,8 @@ fn a_change_is_stored_even_if_a_later_one_is_being_written() {
         for (n, node) in nodes.iter().enumerate() {
             let change = move |i| assert_eq!(command(node, &format!("ACL SETUSER user{n}-{i}")), "+OK");
             scope.spawn(move || {
-                for item in 0..30 {
-                    change(item);
+                for n in 0..30 {
+                    change(n);
                 }
             });
         }
@@ -156,7 +156,7 @@ fn concurrent_changes_through_different_nodes_lose_no_update() {
         threads.into_iter().map(|thread| usize::from(thread.join().expect("no panic"))).sum::<usize>()
     });
     assert_eq!(loaded, 1, "only one library may define the function");
-    for node in nodes.iter() {
+    for node in &nodes {
         assert_eq!(command(node, "ACL GETUSER eve").matches("~k").count(), 24);
     }
 }
@@ -183,7 +183,7 @@ fn a_separately_started_node_adopts_the_catalog_of_the_cluster() {
     let joined = start_in(dir.path(), &[&nodes[0].main]);
     until("the cluster's users", || (command(&joined, "ACL USERS") == "[default eve]").then_some(()));
     assert_eq!(command(&joined, "ACL SETUSER gus"), "+OK");
-    for node in nodes.iter() {
+    for node in &nodes {
         assert_eq!(command(node, "ACL USERS"), "[default eve gus]");
     }
 }

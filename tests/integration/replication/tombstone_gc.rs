@@ -136,7 +136,7 @@ impl World {
     /// Isolates a replica until the others forget it.
     fn leave(&mut self, n: usize) {
         self.away = Some(n);
-        for replica in self.replicas.iter_mut() {
+        for replica in &mut self.replicas {
             replica.in_sync = [false; REPLICAS];
         }
     }
@@ -144,7 +144,7 @@ impl World {
     fn come_back(&mut self) {
         if let Some(n) = self.away.take() {
             self.replicas[n].store.mark_stale(partition(), self.now);
-            for replica in self.replicas.iter_mut() {
+            for replica in &mut self.replicas {
                 replica.in_sync = [false; REPLICAS];
             }
             for other in (0..REPLICAS).filter(|other| *other != n) {
@@ -157,7 +157,7 @@ impl World {
     fn restart(&mut self, n: usize) {
         self.in_flight.retain(|delivery| delivery.from != n && delivery.to != n);
         self.replicas[n].store = store(self.past.len() as u32 + 100 + n as u32, self.budget);
-        for replica in self.replicas.iter_mut() {
+        for replica in &mut self.replicas {
             replica.in_sync = [false; REPLICAS];
         }
         // The replica counts only after repair.

@@ -34,7 +34,7 @@ fn add_fields(node: &Node, level: &str, key: &str, fields: Range<usize>) {
 fn keep_last(mut nodes: Vec<Node>) -> Node {
     assert_eq!(count(&nodes, "checksum_mismatches"), 0.0);
     let last = nodes.pop().expect("a node");
-    for node in nodes.iter() {
+    for node in &nodes {
         node.signal("KILL");
     }
     last
@@ -55,8 +55,8 @@ fn writes_replicate_only_their_changes() {
                     let write =
                         move |n| run(node, level, &format!("HSET h f{n} {}\nSETRANGE s {n} {before}", node.main));
                     scope.spawn(move || {
-                        for item in (0..20).map(write) {
-                            drop(item);
+                        for n in 0..20 {
+                            write(n);
                         }
                     });
                 }

@@ -66,8 +66,8 @@ fn changes_apply_at_once_on_every_node() {
     set_user(&mut admin, "app off");
     assert!(!can_log_in(&nodes[1], "app new") && app.ask("LLEN app:list") == ":1");
     assert_eq!(admin.ask("ACL DELUSER app nobody app"), ":1");
-    for item in [app, news, blocked] {
-        expect_closed(item);
+    for client in [app, news, blocked] {
+        expect_closed(client);
     }
     assert_eq!(observer.ask("ACL USERS"), "[default]");
 }

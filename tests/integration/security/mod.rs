@@ -349,7 +349,7 @@ fn failed_logins_are_throttled_per_address() {
 fn native(node: &Node, hello: Hello<'_>, then: &[Message<'_>]) -> String {
     let mut sent = PREFACE.to_vec();
     sent.extend_from_slice(&to_bytes(&Message::Hello(hello)));
-    for message in then.iter() {
+    for message in then {
         sent.extend_from_slice(&to_bytes(message));
     }
     let (mut answer, mut response) = (bytes::BytesMut::from(&send_raw(&node.main, sent)[..]), String::new());

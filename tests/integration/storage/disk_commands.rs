@@ -125,7 +125,7 @@ fn damage(file: &Path, percent: usize) -> String {
     let mut bytes = fs::read(file).unwrap();
     let at = bytes.len() * percent / 100;
     let block = blocks(&bytes).into_iter().rfind(|block| *block <= at).unwrap_or(0);
-    for byte in bytes[at..at + 64].iter_mut() {
+    for byte in &mut bytes[at..at + 64] {
         *byte = if *byte == 0 { 1 } else { 0 };
     }
     fs::write(file, bytes).unwrap();

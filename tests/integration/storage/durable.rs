@@ -177,7 +177,7 @@ fn three_nodes_killed_at_once_under_load_have_everything_acknowledged_and_need_n
                 scope.spawn(move || writer.write(address, acknowledged));
             }
             until("some writes", || (acknowledged.load(Ordering::Relaxed) > 150).then_some(()));
-            for node in nodes.iter() {
+            for node in &nodes {
                 node.signal("KILL");
             }
             for node in nodes.drain(..) {
@@ -189,7 +189,7 @@ fn three_nodes_killed_at_once_under_load_have_everything_acknowledged_and_need_n
         if round % 2 == 1 {
             await_settled(&nodes);
         }
-        for writer in writers.iter() {
+        for writer in &writers {
             writer.check(&nodes[round % 3].main);
         }
     }
@@ -272,8 +272,8 @@ fn batch_reads_succeed_during_offload() {
         let sets: String = keys.map(|n| format!("SET k{n} {n}.{}\r\n", "v".repeat(2_000))).collect();
         assert_eq!(send_inline(main, &sets, 500), "+OK\r\n".repeat(500));
     };
-    for item in (0..KEYS).step_by(500) {
-        set(item);
+    for first in (0..KEYS).step_by(500) {
+        set(first);
     }
     let done = AtomicU64::new(0);
     std::thread::scope(|scope| {

@@ -252,7 +252,7 @@ fn queue_survives_beside_a_cache(policy: &str, durable: bool) {
         assert!(status["eviction"] == policy && status["memory_bytes"].as_u64() < Some(2_200_000), "{status}");
         cluster.nodes[n].signal("KILL");
     }
-    for reply in cluster.run(2, "one", "GET key#", 0..KEYS).iter() {
+    for reply in &cluster.run(2, "one", "GET key#", 0..KEYS) {
         assert_ne!(reply, "old");
     }
     assert_eq!((cluster.count(2, "one", "job", "v"), cluster.count(2, "one", "kept", "v")), (KEYS, KEYS));

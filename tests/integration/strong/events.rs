@@ -37,7 +37,7 @@ fn create_keyspace(nodes: &mut [Node]) {
 fn subscriber(node: &Node, channels: &[&str]) -> Client {
     let mut client = Client::of(&node.main);
     assert_eq!(client.ask("CONFIG SET notify-keyspace-events KA"), "+OK");
-    for channel in channels.iter() {
+    for channel in channels {
         client.ask(&format!("SUBSCRIBE {channel}"));
     }
     client
@@ -89,7 +89,7 @@ fn an_uncommitted_write_causes_a_gap_and_no_event() {
     let mut writer = Client::of(&nodes[0].main);
     assert_eq!(writer.ask("SET s:b 1"), "+OK");
     assert_eq!(watch.next(), "set s:b");
-    for node in nodes[1..].iter() {
+    for node in &nodes[1..] {
         node.signal("STOP");
     }
     let reply = writer.ask("EVAL \"redis.call('set', KEYS[1], 1) redis.call('publish', 'c', 'early')\" 1 s:a");

@@ -26,7 +26,7 @@ impl Cluster {
         cluster.start(ids[0]);
         stdout_of(&cli(&cluster.any().main, &format!("keyspace create q --prefix q: --mode strong --shards {shards}")));
         cluster.increment();
-        for id in ids[1..].iter() {
+        for id in &ids[1..] {
             cluster.start(id);
         }
         cluster.wait_for_voters();
@@ -71,8 +71,8 @@ impl Cluster {
 
     /// Waits until the running nodes are ready and are the voters of every group.
     fn wait_for_voters(&self) {
-        for value in self.nodes.values() {
-            wait_until_ready(value);
+        for node in self.nodes.values() {
+            wait_until_ready(node);
         }
         let is_current = |member: &Json| {
             member["voter"] == true && member["lag"] == 0 && self.nodes.contains_key(member["node"].as_str().unwrap())

@@ -230,7 +230,7 @@ impl Host {
 
     pub(crate) fn step_system_clock(&self, ms: i64) {
         self.skew_ms.set(self.skew_ms.get() + ms);
-        for handles in self.handles.borrow().iter() {
+        if let Some(handles) = &*self.handles.borrow() {
             handles.clock.step_system_clock(ms);
         }
     }

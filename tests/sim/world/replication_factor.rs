@@ -66,7 +66,7 @@ impl Plan {
 impl Run {
     /// Starts a rolling restart with a new replication factor.
     pub(super) fn roll(&mut self, copies: Replication) {
-        for host in self.hosts.iter() {
+        for host in &self.hosts {
             host.copies.set(copies);
         }
         self.rolling = Some(RollingRestart { left: (0..self.hosts.len()).rev().collect(), away: None });

@@ -56,10 +56,10 @@ fn a_retried_incr_counts_once_although_its_first_coordinator_was_two_seconds_beh
     };
     attempt(&nodes[0], false);
     // After a restart the replicas have the value but not the request ID, as they do after repair.
-    for node in nodes.iter_mut() {
+    for node in &mut nodes {
         node.stop();
     }
-    for node in nodes.iter_mut() {
+    for node in &mut nodes {
         node.start(0);
     }
     await_replicated(&nodes);
@@ -74,16 +74,16 @@ fn a_flush_survives_an_outage_after_which_the_first_node_has_an_old_clock() {
     assert_eq!(run(&nodes[0], "all", "SET flushed 1"), "+OK");
     nodes[0].stop();
     // The other two run for another hour.
-    for node in nodes[1..].iter() {
+    for node in &nodes[1..] {
         node.handles().clock.move_by(HOUR_MS);
     }
     until("the flush", || (run(&nodes[1], "quorum", "FLUSHALL") == "+OK").then_some(()));
     until("a later write", || (run(&nodes[1], "quorum", "SET later 1") == "+OK").then_some(()));
-    for node in nodes.iter_mut() {
+    for node in &mut nodes {
         node.stop();
     }
     nodes[0].start(0);
-    for node in nodes[1..].iter_mut() {
+    for node in &mut nodes[1..] {
         node.start(HOUR_MS);
     }
     for (key, expected) in [("flushed", ":0"), ("later", ":1")] {

@@ -67,7 +67,7 @@ impl Machines {
     }
 
     fn kill(&mut self, ids: &[&str]) {
-        for id in ids.iter() {
+        for id in ids {
             self.nodes.remove(*id);
         }
     }

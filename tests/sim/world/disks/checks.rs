@@ -43,7 +43,7 @@ impl Run {
         while statuses.iter().any(Json::is_null) && self.sim.elapsed() < deadline {
             self.step().then_some(())?;
             for (host, status) in self.up().zip(&mut statuses) {
-                for answer in host.status.take() {
+                if let Some(answer) = host.status.take() {
                     *status = answer;
                 }
             }

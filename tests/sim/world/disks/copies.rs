@@ -29,7 +29,7 @@ impl Script<'_> {
         }
         self.exempt_recent_writes();
         let (stopped_at, loses_power, mut emptied) = (self.run.sim.elapsed(), self.rng.chance(30), Vec::new());
-        for n in stopped.iter() {
+        for n in &stopped {
             self.apply(if loses_power { Fault::PowerOff(*n) } else { Fault::Crash(*n) });
         }
         for n in replaced.iter().copied() {

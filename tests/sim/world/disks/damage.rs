@@ -70,7 +70,7 @@ impl Script<'_> {
         let damaged = if self.rng.chance(50) { leader } else { self.rng.pick(&others) };
         if damaged == leader {
             // With one more entry than the others, it wins the next election.
-            for n in others.iter() {
+            for n in &others {
                 self.apply(Fault::Crash(*n));
             }
             let (node, write) = (load.targets.borrow()[0], format!("SET {} 1", load.ledger.key("extra")));

@@ -106,7 +106,7 @@ impl Script<'_> {
         if self.rng.chance(50) {
             // As `trellis init` writes them. Otherwise the first node has no seeds, as in the guides.
             let seeds = Vec::from_iter((0..VOTERS).map(|n| cluster::address(&self.run.sim, n).to_string()));
-            for host in self.run.hosts[..VOTERS].iter() {
+            for host in &self.run.hosts[..VOTERS] {
                 host.seeds.borrow_mut().clone_from(&seeds);
             }
         }

@@ -126,7 +126,7 @@ impl Script<'_> {
         if self.run.plan.fsync != Fsync::Always {
             self.exempt_recent_writes();
         }
-        for n in nodes.iter() {
+        for n in nodes {
             self.apply(Fault::PowerOff(*n));
         }
         // Under load, a replica that returns late downloads a snapshot, which would hide a difference.
