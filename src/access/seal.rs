@@ -142,16 +142,19 @@ impl Seals {
             Some(&VERSION_SEALED) if sealed.len() >= HEAD_BYTES + TAG_BYTES => {}
             _ => return Ok(sealed.to_vec()),
         }
+
         let (head, body) = sealed.split_at(HEAD_BYTES);
         let id = u32::from_le_bytes(head[12..16].try_into().expect("four bytes"));
         let session_id = head[16..24].try_into().expect("eight bytes");
         let number = number_at(head, 24);
         let at_ms = number_at(head, 32);
+
         let key = keys.find(id).ok_or(Refused::Key)?;
         let known = self.senders.get(&(id, session_id));
         if known.is_some_and(|known| !known.is_new(number)) {
             return Err(Refused::Replayed);
         }
+
         let derived = known.is_none().then(|| cipher(key, session_id));
         let cipher = known.map(|known| &known.cipher).or(derived.as_ref()).expect("one or the other");
         let mut body = body.to_vec();
@@ -159,6 +162,7 @@ impl Seals {
         let mut open = head[..OPEN_BYTES].to_vec();
         open[3] = VERSION;
         open.extend_from_slice(opened);
+
         // The timestamp can be trusted only after authentication.
         if let Some(cipher) = derived {
             if at_ms.saturating_add(AGE_MS_MAX) < now_ms {

@@ -161,8 +161,10 @@ impl<'a> RequestError<'a> {
         };
         let outcomes = [Applied::No, Applied::Unknown, Applied::Yes];
         let (text, outcome) = outcomes.into_iter().find_map(split).unwrap_or((line, None));
+
         let text = text.utf8_chunks().next().map_or("", |chunk| chunk.valid());
         let (word, message) = text.split_once(' ').unwrap_or((text, ""));
+
         let reason = match str::from_utf8(line).unwrap_or_default() {
             reply::BUSY => Reason::Overloaded,
             reply::STOPPING => Reason::Stopping,

@@ -15,6 +15,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let mut t = 0;
     let mut star: Option<(usize, usize)> = None;
     let mut steps_left = STEPS_PER_TEXT_BYTE * text.len() + STEPS_PER_PATTERN_BYTE * pattern.len();
+
     while t < text.len() {
         let step = match pattern.get(p) {
             Some(b'*') => {
@@ -42,6 +43,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
             (None, None) => return false,
         }
     }
+
     pattern[p..].iter().all(|b| *b == b'*')
 }
 
@@ -51,6 +53,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 fn matches_in_parallel(pattern: &[u8], text: &[u8]) -> bool {
     let words = pattern.len() / 64 + 1;
     let set_bit = |bits: &mut [u64], n: usize| bits[n / 64] |= 1 << (n % 64);
+
     // The positions that each byte may enter, and those that a star follows.
     let mut enters = vec![0; 256 * words];
     let mut stays = vec![0; words];
@@ -65,19 +68,26 @@ fn matches_in_parallel(pattern: &[u8], text: &[u8]) -> bool {
         elements += 1;
         let mut next = None;
         for (byte, bits) in (0..=u8::MAX).zip(enters.chunks_mut(words)) {
-            next = one(pattern, p, byte).inspect(|_| set_bit(bits, elements)).or(next);
+            if let Some(after) = one(pattern, p, byte) {
+                set_bit(bits, elements);
+                next = Some(after);
+            }
         }
         let Some(next) = next else { return false };
         p = next;
     }
+
     let mut positions = vec![0; words];
     positions[0] = 1;
     for byte in text {
         let mut carry = 0;
         for ((word, enters), stays) in positions.iter_mut().zip(&enters[usize::from(*byte) * words..]).zip(&stays) {
-            (*word, carry) = (((*word << 1 | carry) & enters) | (*word & stays), *word >> 63);
+            let advanced = *word << 1 | carry;
+            carry = *word >> 63;
+            *word = (advanced & enters) | (*word & stays);
         }
     }
+
     positions[elements / 64] >> (elements % 64) & 1 == 1
 }
 
@@ -95,6 +105,7 @@ fn set(pattern: &[u8], mut p: usize, byte: u8) -> Option<usize> {
     let negated = pattern.get(p) == Some(&b'^');
     p += usize::from(negated);
     let mut found = false;
+
     loop {
         match (pattern.get(p), pattern.get(p + 1), pattern.get(p + 2)) {
             (Some(b'\\'), Some(escaped), _) => {
@@ -116,6 +127,7 @@ fn set(pattern: &[u8], mut p: usize, byte: u8) -> Option<usize> {
             }
         }
     }
+
     (found != negated).then_some(p + 1)
 }
 

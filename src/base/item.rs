@@ -170,6 +170,7 @@ impl ItemOptions {
         if let Some(deadline) = self.recache {
             put_expiry(data, RECACHE, Expiry::Until(deadline));
         }
+
         match self.only {
             None => {}
             Some(Precondition::Cas(cas)) => put(data, ONLY_CAS, &cas.to_le_bytes()),
@@ -181,6 +182,7 @@ impl ItemOptions {
         if let Some(cas) = self.cas {
             put(data, CAS, &cas.get().to_le_bytes());
         }
+
         for (letter, number, default) in [(DELTA, self.delta, 1), (INITIAL, self.initial, 0)] {
             if number != default {
                 put(data, letter, &number.to_le_bytes());
@@ -191,6 +193,7 @@ impl ItemOptions {
                 put(data, letter, &number.to_le_bytes());
             }
         }
+
         let switches = [
             (STALE, self.stale),
             (RECACHE_LAST, self.recache_last),
@@ -200,6 +203,7 @@ impl ItemOptions {
             (BARE, self.bare),
         ];
         data.extend(switches.iter().filter(|(_, on)| *on).map(|(letter, _)| *letter));
+
         data.push(u8::try_from(data.len() - begin).expect("encoded options are under 256 bytes"));
     }
 

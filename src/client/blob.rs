@@ -114,6 +114,7 @@ impl Client {
         let mut node = if is_member { upload.node.clone() } else { self.upload_node()? };
         let id = upload.id;
         let mut received: u64 = self.upload_request(&mut node, Request::Offset { upload: id }).await?;
+
         let mut digest = Context::new(&SHA256);
         let mut start = 0;
         loop {
@@ -124,6 +125,7 @@ impl Client {
             }
             digest.update(&part);
             let part = Bytes::from(part);
+
             while (start..start + length).contains(&received) {
                 let data = part.slice((received - start) as usize..);
                 received =
@@ -132,6 +134,7 @@ impl Client {
             start += length;
             progress(length);
         }
+
         let hash = Hex(digest.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"));
         Ok(self.upload_request(&mut node, Request::Finish { upload: id, hash }).await?)
     }

@@ -92,6 +92,7 @@ async fn execute_at(inner: &Inner, ops: Vec<Op>, level: Level, options: CallOpti
         let table = inner.table();
         let groups = split(inner, &table, std::mem::take(&mut left));
         let sent = groups.into_iter().map(|(to, group)| send_group(inner, &table, to, group, level, options));
+
         let mut begins_until = clock::now();
         let mut is_elsewhere = false;
         let mut is_stale = false;
@@ -125,6 +126,7 @@ async fn execute_at(inner: &Inner, ops: Vec<Op>, level: Level, options: CallOpti
                 }
             }
         }
+
         let in_doubt = left.iter().any(|pending| pending.is_unknown);
         let mut next = clock::now() + retry::pause(attempt, is_elsewhere, rand::random());
         if in_doubt && level != Level::One {
@@ -135,12 +137,14 @@ async fn execute_at(inner: &Inner, ops: Vec<Op>, level: Level, options: CallOpti
         if left.is_empty() || next >= options.deadline {
             break;
         }
+
         if is_stale {
             inner.refresh_soon();
         }
         left.sort_unstable_by_key(|pending| pending.index);
         tokio::time::sleep_until(next).await;
     }
+
     for pending in left {
         results[pending.index] = Some(Err(give_up(inner, &pending, options)));
     }
@@ -184,6 +188,7 @@ async fn send_group(
         None => (true, inner.any_node()),
     };
     let Some(node) = node else { return vec![(AttemptOutcome::Elsewhere, group)] };
+
     let mut done = Vec::new();
     let mut is_answered = true;
     let mut group = group.into_iter().peekable();
@@ -194,6 +199,7 @@ async fn send_group(
             bytes += op_bytes(&pending.op);
             part.push(pending);
         }
+
         let attempt_outcome = match is_answered {
             true => send(inner, table, &node, &mut part, is_relay, level, options).await,
             false => AttemptOutcome::Held,
@@ -234,6 +240,7 @@ async fn send(
             return AttemptOutcome::Elsewhere;
         }
     };
+
     let permit = match tokio::time::timeout_at(options.deadline, link.reserve()).await {
         Ok(Ok(permit)) => permit,
         Ok(Err(_)) => {
@@ -243,6 +250,7 @@ async fn send(
         // The node is busy but healthy, so it is not avoided.
         Err(_) => return AttemptOutcome::Held,
     };
+
     let left = options.deadline.saturating_duration_since(clock::now());
     let begun_ms = part.iter().map(|pending| pending.begun_ms).fold(link.node_time_ms(options.begun), u64::min);
     for pending in part.iter_mut() {
@@ -260,6 +268,7 @@ async fn send(
         ops: part.iter().map(|pending| (pending.sequence, pending.op.borrowed())).collect(),
     };
     let call = if is_relay { Call::relay(&forward) } else { Call::forward(&forward) };
+
     match tokio::time::timeout_at(options.deadline, link.ask(permit, &call)).await {
         Ok(Ok(payload)) => {
             let attempt_outcome = read(inner, table, node, &payload, part.len());

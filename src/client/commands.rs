@@ -57,6 +57,7 @@ fn dispatch(args: &[Bytes], value_bytes_max: usize) -> Dispatch {
             Dispatch::Any { is_retryable: false }
         };
     };
+
     let mut parsed: Args = args.iter().cloned().collect();
     parsed[0] = args[0].slice_ref(name);
     let parsed = parse(&mut parsed, &Context { now: clock::unix_ms(), value_bytes_max })
@@ -130,6 +131,7 @@ impl Client {
         let requested = RequestOverrides { level, timeout: None };
         let value_bytes_max = self.inner.table().value_bytes_max;
         let mut results: Vec<Result<Value>> = Vec::with_capacity(commands.len());
+
         // A node of 0.1.0 would store a prefixed key in database 0, and cannot decode a collection.
         let needs_upgrade = |args: &Vec<Bytes>| {
             args.first().is_some_and(|name| database::is_reserved(name)) || restore::is_command(args)
@@ -138,6 +140,7 @@ impl Client {
             true => self.databases().await.map_or_else(Some, |count| (count == 1).then(|| refused(NEEDS_UPGRADE))),
             false => None,
         };
+
         let mut run = Vec::new();
         let mut indices = Vec::new();
         for args in commands {
@@ -159,6 +162,7 @@ impl Client {
                 }
             }
         }
+
         self.run(run, &indices, requested, &mut results).await;
         results
     }
@@ -212,6 +216,7 @@ impl Client {
             // The node would close the connection, failing every request that shares it.
             return Err(refused(format!("ERR a command may have at most {FRAME_BYTES_MAX} bytes, nothing was done")));
         }
+
         let _room = self.inner.reserve(1, bytes, deadline).await?;
         let level = requested.level.or(self.inner.options.consistency);
         let ask = Ask::Command { level, args: args.iter().map(|arg| Key(arg)).collect() };
@@ -219,6 +224,7 @@ impl Client {
             Answer::Reply(bytes) => Some(reply::value(&Bytes::copy_from_slice(bytes))),
             _ => None,
         };
+
         let response = self.inner.ask(&ask, None, is_retryable, deadline, read).await;
         response.map_err(|error| match error.applied() {
             // A read-only command has no effect, so its outcome is never unknown.

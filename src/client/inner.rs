@@ -299,6 +299,7 @@ impl Inner {
                 Some(node) => self.ask_node(node, &call, deadline).await,
                 None => Err(Lost::Unsent),
             };
+
             match answer {
                 Ok(payload) => {
                     let error = match frame::decode(&payload) {
@@ -324,12 +325,14 @@ impl Inner {
                 }
                 Err(_) => {}
             }
+
             let next = clock::now() + retry::pause(attempt, only.is_none(), rand::random());
             if next >= deadline {
                 break;
             }
             tokio::time::sleep_until(next).await;
         }
+
         Err(last.unwrap_or_else(|| match self.is_linked() {
             true => Error::new(ErrorKind::Timeout, Applied::No, "no answer in time, applied: no"),
             false => self.unreachable(Applied::No),

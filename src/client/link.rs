@@ -226,6 +226,7 @@ async fn write(mut to: impl AsyncWriteExt + Unpin, shared: &Shared, progress: &N
             }
             state.is_leaving
         };
+
         if chunks.is_empty() {
             if is_done {
                 return to.shutdown().await;
@@ -233,6 +234,7 @@ async fn write(mut to: impl AsyncWriteExt + Unpin, shared: &Shared, progress: &N
             shared.wake.notified().await;
             continue;
         }
+
         let mut written = 0;
         let wrote = |bytes: usize| {
             written += bytes;
@@ -262,6 +264,7 @@ async fn read(mut from: impl AsyncReadExt + Unpin, buf: BytesMut, shared: &Share
                 Err(_) => return,
             }
         }
+
         tokio::select! {
             read = from.read_buf(frames.read_target()) => match read {
                 Ok(0) | Err(_) => return,

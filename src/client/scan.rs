@@ -104,6 +104,7 @@ impl Client {
         if replica_level.is_some() {
             args.extend([fixed("FROM"), fixed("REPLICAS")]);
         }
+
         let overrides = RequestOverrides { level: replica_level, timeout: None };
         let deadline = self.deadline(overrides);
         let page = loop {
@@ -117,6 +118,7 @@ impl Client {
                 page => break page?,
             }
         };
+
         let Value::Array(parts) = &page else { return Err(Error::unexpected(page)) };
         let [Value::Bulk(cursor), Value::Array(keys)] = &parts[..] else { return Err(Error::unexpected(page)) };
         let key = |key: &Value| {

@@ -77,6 +77,7 @@ impl<'a> Replicas<'a> {
             in_zone: vec![0; P * input.zone_count],
             loads: vec![0; members],
         };
+
         let mut walk: Vec<usize> = (0..members).collect();
         for partition in 0..P {
             walk.sort_unstable_by_key(|&member| (input.distance(partition, member), member));

@@ -77,6 +77,7 @@ fn shift<B: Assignments>(board: &mut B, start: usize, direction: Direction, fits
             Direction::Away => board.each_from(at, &mut note),
             Direction::Towards => board.each_to(at, &mut note),
         }
+
         let fitting = next
             .iter()
             .flatten()
@@ -88,6 +89,7 @@ fn shift<B: Assignments>(board: &mut B, start: usize, direction: Direction, fits
             }
             return true;
         }
+
         for pass in next.into_iter().flatten() {
             reached_by[far_end(pass, direction)] = Some(pass);
             queue.push_back(far_end(pass, direction));

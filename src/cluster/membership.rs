@@ -367,9 +367,11 @@ impl Membership {
     /// Merges `other` atomically. An error leaves this membership unchanged.
     pub fn merge(&mut self, other: &Self) -> Result<Changes, Refused> {
         other.validate()?;
+
         let mut merged = self.clone();
         let mut changes = Changes::default();
         merged.floor = merged.floor.max(other.floor);
+
         for (id, theirs) in &other.members {
             let Some(ours) = merged.members.get_mut(id) else {
                 if !(theirs.is_tombstone() && theirs.ended_epoch <= merged.floor) {
@@ -378,6 +380,7 @@ impl Membership {
                 }
                 continue;
             };
+
             let held = ours.held.max(theirs.held);
             if held != ours.held {
                 changes.held.push(id.clone());
@@ -388,10 +391,12 @@ impl Membership {
             }
             ours.held = held;
         }
+
         merged.drop_old_tombstones();
         if merged.present().count() > MEMBERS_MAX {
             return Err(Refused::TooManyMembers);
         }
+
         changes.records.retain(|id| merged.members.contains_key(id));
         changes.floor = merged.floor > self.floor;
         *self = merged;
@@ -408,6 +413,7 @@ impl Membership {
         if known.is_some_and(|known| known.incarnation.max(known.held.incarnation) > me.incarnation) {
             return Err(Refused::LaterLife(me.id));
         }
+
         me.state = MemberState::Joined;
         me.ended_epoch = 0;
         me.held = known.map_or(me.held, |known| known.held.max(me.held));
@@ -417,15 +423,18 @@ impl Membership {
             let held_revision = if same_incarnation { me.held.held_revision + 1 } else { 0 };
             me.held = Held { incarnation: me.incarnation, held_revision, ..Held::default() };
         }
+
         me.revision = known.map_or(1, |known| known.revision);
         if known == Some(&me) {
             return Ok(false);
         }
+
         me.revision += u64::from(known.is_some());
         me.validate(&me.id)?;
         if known.is_none_or(Member::is_tombstone) && self.present().count() >= MEMBERS_MAX {
             return Err(Refused::TooManyMembers);
         }
+
         self.members.insert(me.id.clone(), me);
         Ok(true)
     }
@@ -461,6 +470,7 @@ impl Membership {
         if member.held.incarnation > incarnation {
             return Err(Refused::LaterLife(id.clone()));
         }
+
         let same_incarnation = member.held.incarnation == incarnation;
         if same_incarnation && member.held.partitions == partitions && member.held.founding == founding {
             return Ok(false);
@@ -469,6 +479,7 @@ impl Membership {
         if held_revision > REVISION_MAX {
             return Err(Refused::BadRevision(id.clone()));
         }
+
         // Only partitions that the member still owns count as lost.
         let lost = Some(member.lost().intersection(owned).difference(&partitions)).filter(|lost| !lost.is_empty());
         member.held = Held { incarnation, held_revision, partitions, founding, lost };
@@ -494,7 +505,7 @@ impl Membership {
         let there = self.members[id].address.clone();
         formers.retain(|other| to > MemberState::Leaving && self.members[other].address == there);
         for former in &formers {
-            self.advance(former, MemberState::Forgotten).map(drop)?;
+            self.advance(former, MemberState::Forgotten)?;
         }
         self.drop_old_tombstones();
         Ok(true)

@@ -157,6 +157,7 @@ impl PathState {
             Change::RelayLost(lost) => _ = self.relay.take_if(|(relay, _)| *relay == lost),
             Change::Answered(_) => {}
         }
+
         if self.path() != before {
             self.lost_at = self.path().is_none().then_some(now);
             self.samples.clear();

@@ -87,12 +87,14 @@ pub(super) fn fair_shares(weights: &[u64], zones: &[usize], zone_count: usize, c
         }
         sums
     };
+
     let mut shares = vec![0; weights.len()];
     let mut add = |part: Vec<u64>| {
         for (share, part) in shares.iter_mut().zip(part) {
             *share += part;
         }
     };
+
     let total = copies as u64 * ONE_COPY;
     if zone_count >= copies {
         // At most one copy in a zone.
@@ -102,6 +104,7 @@ pub(super) fn fair_shares(weights: &[u64], zones: &[usize], zone_count: usize, c
         }
         return shares;
     }
+
     // At least one copy in a zone: zones too light for that get one, the others share the rest.
     let mut light = vec![false; zone_count];
     let mut left = total;
@@ -113,6 +116,7 @@ pub(super) fn fair_shares(weights: &[u64], zones: &[usize], zone_count: usize, c
             add(part);
             return shares;
         }
+
         for zone in short {
             light[zone] = true;
             left -= ONE_COPY;

@@ -123,6 +123,7 @@ pub fn ring_after(view: &View, change: &Change) -> Result<Ring, PlanError> {
             membership.leave(&peer.member.id)?;
         }
     }
+
     let named = |id: &NodeId| membership.member(id).cloned().ok_or(PlanError::NoMember);
     match change {
         Change::Join { id, .. } if membership.member(id).is_some() => return Err(PlanError::IsMember(id.clone())),
@@ -143,6 +144,7 @@ pub fn ring_after(view: &View, change: &Change) -> Result<Ring, PlanError> {
             membership.join(member)?;
         }
     }
+
     Ok(Ring::build(&membership))
 }
 

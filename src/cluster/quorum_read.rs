@@ -253,6 +253,7 @@ impl KeyRead {
                 verdicts.entry(*request).or_insert(Verdict::InDoubt);
             }
         }
+
         let Some(begun_ms) = begun_ms else { return verdicts };
         // Clock skew is bounded, because versions further ahead are rejected.
         let begun = Version::earliest_at(begun_ms.saturating_sub(CLOCK_AHEAD_MAX.as_millis() as u64));

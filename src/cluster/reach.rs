@@ -98,6 +98,7 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
             }),
         ]
     };
+
     let is_full = view.paths.relayed.load(Ordering::Relaxed) >= RELAYED_MAX;
     let full = is_full.then(|| format!("relay limit of {RELAYED_MAX} connections reached; new ones are refused"));
     let fragile = view.roles().map(|roles| roles.voters.len()).filter(|voters| *voters < 3);
@@ -110,6 +111,7 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
             possible / 2
         )
     });
+
     let others = view.others().filter(|(ix, _)| view.may_answer(*ix));
     others.flat_map(describe).flatten().chain(full).chain(fragile).chain(unused).collect()
 }

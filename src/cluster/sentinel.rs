@@ -200,6 +200,7 @@ impl Statuses {
                 known.failed_with = None;
             }
         }
+
         let Some(me) = view.peer(view.me) else { return Vec::new() };
         let mut due = Vec::new();
         for (ix, peer) in reporting(view) {
@@ -307,6 +308,7 @@ impl Statuses {
         };
         let is_in_cluster = !view.is_stopped() && view.missing_seeds.is_empty();
         let master = instance(master_peer, None, can_serve && !lacks_majority(view, level) && is_in_cluster);
+
         let mut replicas = Vec::new();
         let mut sentinels = Vec::new();
         for (ix, peer) in public_members(view) {
@@ -317,6 +319,7 @@ impl Statuses {
             if fitness == Fitness::Failed && view.peers().any(is_successor) {
                 continue;
             }
+
             if ix != master_ix {
                 replicas.push(instance(peer, self.status(view, ix, peer).replica_port, fitness <= Fitness::Unreported));
             }
@@ -324,6 +327,7 @@ impl Statuses {
                 sentinels.push(instance(peer, Some(port), fitness < Fitness::Stopping));
             }
         }
+
         let epoch = self.status(view, master_ix, master_peer).ready_since.unwrap_or(0);
         let epoch = view.roles().map_or(epoch, |roles| roles.term);
         Some(Topology { my_id: view.peer(view.me)?.member.id.cluster_id(), master, epoch, replicas, sentinels })

@@ -259,12 +259,14 @@ impl Planner {
         self.catch_up.view_changed(view);
         self.reset_if_forgotten(view);
         self.adopt_winning_bootstrap(view);
+
         let concerned = view.owned().union(&self.held).union(&self.recovered);
         for partition in Partition::all() {
             if !concerned.contains(partition) {
                 self.pairs.forget(partition);
                 continue;
             }
+
             let route = view.route(partition);
             let peers = route.replicas().filter(|peer| *peer != view.me);
             self.pairs.renew(partition, peers, |peer, known| {
@@ -287,6 +289,7 @@ impl Planner {
                 })
             });
         }
+
         self.pending.retain(|peer, _| alive(view, *peer).is_some());
         self.turns.retain(|peer| alive(view, peer).is_some());
         if let Some(round) = &mut self.round {
@@ -353,21 +356,25 @@ impl Planner {
         if result.adopted {
             self.foreign.remove(partition);
         }
+
         let in_flight = self.in_flight.remove(&(partition, peer));
         if in_flight.is_some_and(|in_flight| in_flight.valid) && !result.incomplete {
             self.catch_up.repaired(peer, partition);
         }
+
         if let Some(pair) = self.pairs.get_mut(partition, peer) {
             // Leased keys were skipped and may have writes acknowledged without this node.
             pair.clean = result.pulled_old == 0 && !result.incomplete;
             pair.agreed = in_flight.filter(|_| result.agreed).map(|in_flight| in_flight.mark);
             let holds = in_flight.filter(|in_flight| in_flight.valid);
             pair.in_sync = holds.filter(|_| pair.clean && result.pushed_old == 0).map(|in_flight| in_flight.mark);
+
             // Compare again to confirm convergence, or because a claim is waiting for the peer to learn the new route.
             if pair.in_sync.is_none() || pair.agreed.is_none() && !self.held.contains(partition) {
                 self.pending.entry(peer).or_insert(PartitionSet::EMPTY).insert(partition);
             }
         }
+
         if let Some(round) = &mut self.round {
             round.differing += result.differing;
             if let Some(left) = round.left.get_mut(&peer) {
@@ -410,23 +417,27 @@ impl Planner {
         if std::mem::take(&mut self.was_forgotten) {
             steps.push(Step::Lapse(PartitionSet::FULL));
         }
+
         let held = self.held;
         self.claim(view, now, &mut steps);
         self.release(view, filled, now, &mut steps);
         if self.held != held {
             self.next_claim_ms = now + CLAIM_EVERY_MS;
         }
+
         self.note_progress(view, now);
         if self.may_depart(view, filled, now) {
             steps.push(Step::Depart);
         }
         self.settle(view, unsettled, now, &mut steps);
         self.begin_round(view, now);
+
         for (peer, pending) in &mut self.pending {
             let waits = self.not_before_ms.get(peer).is_some_and(|at| *at > now) || self.busy.contains(peer);
             if waits || alive(view, *peer).is_none() {
                 continue;
             }
+
             let chosen = shared_with(view, *peer, &std::mem::take(pending));
             if !chosen.is_empty() {
                 self.busy.insert(*peer);
@@ -458,6 +469,7 @@ impl Planner {
     fn claim(&mut self, view: &View, now: UnixMs, steps: &mut Vec<Step>) {
         self.end_discovery(view, now);
         self.reclaim(view, now);
+
         // An isolated node must not claim, unless it is the only member left.
         let is_last = self.bootstrap_id.is_some() && view.others().next().is_none();
         let alone = !is_last && view.others().all(|(_, peer)| peer.liveness != Liveness::Alive);
@@ -466,12 +478,14 @@ impl Planner {
         if !bootstrapped && self.seeds_met_ms.is_none_or(|at| now < at + BOOTSTRAP_AFTER_MS) {
             return;
         }
+
         let lacking = view.owned().difference(&self.held);
         let may_claim = |&partition: &Partition| {
             let route = view.route(partition);
             let settled = self.changed_ms.get(&partition).is_none_or(|at| *at + grace_ms(view) <= now);
             let compared = |peer: &PeerIx| self.pairs.get(partition, *peer).filter(|pair| pair.clean);
             let living = route.replicas().filter(|peer| *peer != view.me && view.is_alive(*peer));
+
             // Once most holders use the new route, the old route cannot form a quorum.
             let agrees = |peer: &&PeerIx| compared(peer).is_some_and(|pair| pair.agreed == Some(route.mark));
             let heard = route.holders.iter().filter(agrees).count() + usize::from(self.recovered.contains(partition));
@@ -479,6 +493,7 @@ impl Planner {
                 |(survivors, needed): (Peers, usize)| survivors.iter().filter(agrees).count() >= needed;
             let enough =
                 heard >= route.holders_required(Level::Quorum) && route.after_losses().is_none_or(enough_survivors);
+
             // Owners claim in order. Two concurrent claimants could form a majority that other members do not know
             // about.
             let is_late = self.changed_ms.get(&partition).is_some_and(|at| *at + CLAIM_TURN_MS_MAX <= now);
@@ -486,8 +501,10 @@ impl Planner {
             let is_next = is_late
                 || route.holders.is_empty()
                 || before().all(|owner| route.holders.contains(owner) || !view.is_alive(*owner));
+
             settled && !alone && enough && is_next && living.into_iter().all(|peer| compared(&peer).is_some())
         };
+
         let complete: PartitionSet =
             lacking.iter().filter(|partition| self.can_persist && may_claim(partition)).collect();
         if complete == lacking || now >= self.next_claim_ms {
@@ -495,6 +512,7 @@ impl Planner {
         }
         // A claimed partition has been repaired and shares the cluster's lineage.
         self.foreign = self.foreign.difference(&self.held);
+
         let kept_nothing = self.recovered.is_empty() && view.claims_of_before();
         if (self.held != view.claimed() || kept_nothing) && !self.is_awaited(view, now) {
             // The first claim fixes the bootstrap ID.

@@ -51,6 +51,7 @@ impl SystemClocks {
         self.reports.insert(view.me, (system_ahead_ms, now));
         let is_member = |peer: &PeerIx| view.peer(*peer).is_some_and(|peer| !peer.member.is_tombstone());
         self.reports.retain(|peer, (_, at)| now < *at + REPORT_AGE_MAX && is_member(peer));
+
         let before = self.setting;
         // A node that has yet to meet its cluster is not a majority.
         let knows_members = view.is_standalone() || view.is_replicated() && view.bootstrap().is_some();
@@ -63,10 +64,12 @@ impl SystemClocks {
         if let Some(offset) = offset.filter(|_| !injected_bug!(ExtraBug::IgnoredSystemClock)) {
             self.setting = WallSetting { revision: before.revision.saturating_add(1), offset };
         }
+
         let tells_all = self.setting != before || !agree(system_ahead_ms, self.setting.offset.0);
         if !tells_all && self.setting.revision == 0 {
             return Vec::new();
         }
+
         let others = view.others().map(|(peer, _)| peer);
         let mut peers: Vec<_> =
             others.filter(|peer| view.may_answer(*peer) && view.peer_supports(*peer, Feature::WallTime)).collect();

@@ -512,18 +512,21 @@ impl ViewBuilder {
             let ix = *self.numbers.entry(member.id.clone()).or_insert(next);
             peers.insert(ix, self.peer(member, reports));
         }
+
         let ring_numbers: Vec<PeerIx> = ring.members().iter().map(|member| self.numbers[&member.id]).collect();
         for (ix, member) in ring_numbers.iter().zip(ring.members()) {
             if let Some(peer) = peers.get_mut(ix) {
                 peer.partitions = member.places;
             }
         }
+
         let sets = |of: fn(&Member) -> PartitionSet| -> Vec<(PeerIx, PartitionSet)> {
             peers.iter().map(|(ix, peer)| (*ix, of(&peer.member))).filter(|(_, set)| !set.is_empty()).collect()
         };
         let kept = sets(Member::held_before);
         let lost = sets(Member::lost);
         let held = claims(&peers, &membership.superseded());
+
         // Partitions with the same owners and claims share a route, so only a few dozen routes are built.
         let reported: Vec<&PartitionSet> = held.iter().chain(&kept).chain(&lost).map(|(_, set)| set).collect();
         let mut routes = Vec::new();
@@ -545,6 +548,7 @@ impl ViewBuilder {
                 })
             })
             .collect();
+
         let me = PeerIx(0);
         let superseded = membership.superseded().into_iter().map(|id| self.numbers[id]).collect();
         let mut view = View {
@@ -573,6 +577,7 @@ impl ViewBuilder {
             owned: PartitionSet::EMPTY,
             ring: ring.clone(),
         };
+
         view.owned = view.routed(|route| route.owners.contains(&me));
         view
     }

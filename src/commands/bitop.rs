@@ -46,6 +46,7 @@ pub(super) fn parse(args: &[Bytes]) -> Result<Parsed, ErrorText> {
 
 fn run(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let (_, operator) = operator(args[2]).ok_or(MALFORMED)?;
+
     let mut result = Vec::new();
     let mut any = Vec::new();
     let mut several = Vec::new();
@@ -70,9 +71,11 @@ fn run(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> R
             Ok(())
         })?;
     }
+
     for (at, byte) in result.iter_mut().enumerate() {
         *byte = operator(*byte, any[at], several[at]);
     }
+
     out.int(result.len());
     if !result.is_empty() {
         tx.put(NewValue::Owned(&result.into()), Metadata::default())?;

@@ -158,6 +158,7 @@ fn fields(args: &Args, context: &Context) -> Result<Vec<Field>, ErrorText> {
             at += 2;
             continue;
         }
+
         let verb: fn(i64) -> Verb = match arg {
             arg if is(arg, "get") && left >= 2 => |_| Verb::Get,
             arg if is(arg, "set") && left >= 3 => Verb::Set,
@@ -169,6 +170,7 @@ fn fields(args: &Args, context: &Context) -> Result<Vec<Field>, ErrorText> {
         let offset = offset(&args[at + 2], Some(bits), (!reads).then_some(context.value_bytes_max))?;
         let verb = verb(if reads { 0 } else { integer(&args[at + 3])? });
         let field = Field { signed, bits, offset, verb, overflow };
+
         if fields.len() == BITFIELD_OPS_MAX {
             return Err(format!("ERR more than {BITFIELD_OPS_MAX} operations in one command").into());
         }
@@ -245,12 +247,14 @@ pub(crate) fn run_bitfield(tx: &mut dyn Transaction, operations: &[u8], may_writ
         let read = |field| Some(stored.map_or(0, |stored| bitmap::read(field, stored.value)));
         return Ok(Reply::Ints(fields.iter().map(read).collect()));
     };
+
     let end = checked_len(end, tx.value_bytes_max() + FIELD_BYTES_MAX)?;
     // As in Redis, the string grows to cover the farthest write, even if that write fails.
     let value = tx.get(Access::Update).map_or(&[][..], |stored| stored.value);
     let mut changed = value.len() < end;
     let mut written = BTreeMap::new();
     let mut results = Vec::with_capacity(fields.len());
+
     for field in &fields {
         // Work on a copy of the field's bytes, which includes the writes of earlier operations.
         let offsets = (field.offset / 8) as usize..field.end_bytes() as usize;
@@ -263,6 +267,7 @@ pub(crate) fn run_bitfield(tx: &mut dyn Transaction, operations: &[u8], may_writ
         results.push(result);
         changed |= changes;
     }
+
     if changed {
         let splices = written.iter().map(|(at, byte)| Splice::overwrite(*at, std::slice::from_ref(byte)));
         tx.patch(&splices.collect::<Vec<_>>())?;

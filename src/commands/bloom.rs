@@ -161,10 +161,12 @@ fn add_items(
             bytes += chain.last().bytes;
         }
         check_probes(&chain, items.len())?;
+
         // Each bit may be the first of its block.
         let bits = items.len() * chain.last().hashes as usize;
         tx.check_growth((bits * BLOCK_MEMORY).min(2 * bytes as usize + bits))?;
     }
+
     tx.update(CollectionType::Bloom, |editor| {
         let mut chain = Chain::of(editor.view()).map_or_else(create, Ok)?;
         let mut results = 0;
@@ -172,6 +174,7 @@ fn add_items(
             results += 1;
             out.boolean(is_new);
         });
+
         match added {
             Ok(()) => {}
             Err(error) if !is_array => return Err(error.into()),
@@ -183,6 +186,7 @@ fn add_items(
         if is_array {
             out.prepend(|out| out.array(results));
         }
+
         if editor.changed {
             chain.store(editor);
             editor.notify(Classes::MODULE, "bf.add");
@@ -216,6 +220,7 @@ fn info(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
     if args.len() > 3 {
         return Err(wrong_arity("bf.info"));
     }
+
     let (chain, _) = read(tx, Access::Read)?.ok_or(NOT_FOUND)?;
     let filters = chain.filters.len() as u64;
     let mut fields = vec![
@@ -227,6 +232,7 @@ fn info(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
         ("expansion", "Expansion rate", chain.scales().then_some(chain.expansion.into())),
     ];
     fields.retain(|(name, ..)| args.get(2).is_none_or(|wanted| is(wanted, name)));
+
     let has_titles = args.len() == 2 || out.is_resp3();
     match fields.len() {
         0 => return Err("Invalid information value".into()),

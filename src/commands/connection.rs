@@ -65,6 +65,7 @@ fn hello(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
             _ => return Err("NOPROTO unsupported protocol version".into()),
         });
     }
+
     let mut at = 2;
     while at < args.len() {
         let more = args.len() - at - 1;
@@ -79,6 +80,7 @@ fn hello(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
             return Err(ErrorText([b"ERR Syntax error in HELLO option '", option, b"'"].concat().into()));
         }
     }
+
     for_session(SessionCommand::Hello(hello))
 }
 

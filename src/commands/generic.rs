@@ -34,12 +34,14 @@ pub(super) fn encode(command: &Command, args: &mut Args) -> Result<Parsed, Error
             _ => command.key_indices(args.len()).collect(),
         },
     };
+
     if keys.iter().any(|index| is_reserved(&args[*index])) {
         return Err(RESERVED_KEY.into());
     }
     if keys.iter().any(|index| args[*index].len() > KEY_BYTES_MAX) {
         return Err(format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes").into());
     }
+
     let (first, others) = keys.split_first().ok_or(MALFORMED)?;
     let parts = others.iter().map(|index| &args[*index]).chain(args.iter());
     // Exact for short arguments, which lets `Bytes` take the buffer without another allocation.
@@ -47,11 +49,13 @@ pub(super) fn encode(command: &Command, args: &mut Args) -> Result<Parsed, Error
     if bytes > VALUE_BYTES_MAX / 2 {
         return Err(TOO_LARGE.into());
     }
+
     let mut value = Vec::with_capacity(bytes);
     put_varint(&mut value, others.len());
     for part in parts {
         put_bytes(&mut value, part);
     }
+
     let act = OpKind::Command { writes: command.writes() };
     Ok(Parsed::Request(Request::One(Op { key: take(args, *first), act, value: value.into() })))
 }

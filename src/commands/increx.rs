@@ -99,6 +99,7 @@ fn run(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> R
         None if options.keeps_expiry => return Err("ERR ENX flag requires an expiration".into()),
         None => None,
     };
+
     let (old, metadata, exists) = match tx.string(Access::Update)? {
         Some(stored) => (options.number(stored.value, "value")?, stored.metadata, true),
         None => (Extended::ZERO, Metadata::default(), false),
@@ -106,16 +107,19 @@ fn run(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> R
     if !old.is_finite() {
         return Err("ERR value cannot be Infinity".into());
     }
+
     let sum = old.plus(options.by.or(Extended::parse(b"1")).ok_or(NOT_A_FLOAT)?);
     let bound = if sum.is_less_than(lower) { Some(lower) } else { upper.is_less_than(sum).then_some(upper) };
     let is_refused = bound.is_some() && !options.saturates;
     let new = if is_refused { old } else { bound.unwrap_or(sum) };
+
     out.array(2);
     let text = options.write(new, out)?;
     options.write(new.minus(old), out)?;
     if is_refused {
         return Ok(());
     }
+
     let deadline = if options.keeps_expiry && metadata.expires_at.is_some() { None } else { deadline };
     if deadline.is_some_and(|deadline| deadline <= now) {
         if exists {
@@ -124,6 +128,7 @@ fn run(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> R
         }
         return Ok(());
     }
+
     let expires_at = if options.persists { None } else { deadline.or(metadata.expires_at) };
     tx.put(NewValue::Copied(text.as_bytes()), Metadata { expires_at, ..metadata })?;
     tx.notify(Classes::STRING, if options.is_float { "incrbyfloat" } else { "incrby" });

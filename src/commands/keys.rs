@@ -66,6 +66,7 @@ fn keys_matching(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 
 fn scan(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let cursor = number::cursor(&args[1]).ok_or("ERR invalid cursor")?;
+
     let mut pattern = None;
     let mut count = SCAN_COUNT_DEFAULT;
     let mut nothing = false;
@@ -94,6 +95,7 @@ fn scan(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         }
         at += 2;
     }
+
     let query = KeyQuery { action, ..KeyQuery::matching(pattern.as_deref().unwrap_or(b"*")) };
     let pattern = Some(query.encode()).filter(|pattern| pattern != "*");
     Ok(Parsed::Request(Request::Cluster(ClusterOp::Scan { cursor, pattern, count, nothing, replicas })))

@@ -150,6 +150,7 @@ impl Edit {
             }
             Self::Delete(_) => return Err("ERR Library not found".into()),
         };
+
         let mut added = Libraries::default();
         let mut values = BTreeMap::new();
         for library in self.added() {
@@ -159,6 +160,7 @@ impl Edit {
             added.require_new_functions(library)?;
             added.index(library);
         }
+
         let mut changes = Vec::new();
         let mut kept = Libraries::default();
         for (name, value) in catalog.iter(Section::Libraries) {
@@ -175,6 +177,7 @@ impl Edit {
                 }
             }
         }
+
         for library in self.added() {
             kept.require_new_functions(library)?;
             changes.push(change(&library.name, Some(library.encode())));

@@ -332,6 +332,7 @@ fn lpos(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
             _ => return Err(SYNTAX.into()),
         }
     }
+
     let elements = tx.read(List, Access::Read)?.section(ELEMENTS);
     let indices: Vec<usize> = end
         .walk(elements.iter().enumerate())
@@ -340,6 +341,7 @@ fn lpos(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
         .skip(rank - 1)
         .take(count.map_or(1, unlimited_if_zero))
         .collect();
+
     if count.is_some() {
         out.array(indices.len());
     } else if indices.is_empty() {

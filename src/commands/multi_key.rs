@@ -108,6 +108,7 @@ fn lcs(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
         }
         at += 1;
     }
+
     let want = match (idx, len) {
         (true, true) => return Err("ERR If you want both the length and indexes, please just use IDX.".into()),
         (true, false) => LcsOutput::Matches { shortest, with_length },

@@ -112,12 +112,14 @@ fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
         }
         at += 1;
     }
+
     let expiry = match integer(&args[2])? {
         ..0 => return Err(BAD_TTL.into()),
         0 => Expiry::Clear,
         _ => Expiry::Until(expiry_args::any(&args[2], form, "restore", context)?),
     };
     let (when, answer) = if replaces { (When::Always, SetReply::Done) } else { (When::Absent, SetReply::Restored) };
+
     if let Some(converted) = restore::convert(&args[3], context.value_bytes_max)? {
         args[3] = converted;
     }
@@ -128,6 +130,7 @@ fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
         let op = restore::op(take(args, 1), (expiry, when, SetReply::Restored), &args[3]);
         return Ok(Parsed::Request(Request::One(op)));
     }
+
     let (value, flags) = dump::unpack(&args[3]).ok_or(BAD_PAYLOAD)?;
     let act = OpKind::Set { expiry, when, answer, flags };
     Ok(Parsed::Request(Request::One(Op { key: take(args, 1), act, value })))

@@ -84,11 +84,13 @@ pub(crate) fn run(
     for (key, source) in sources {
         copies.insert(&key[..], if let Source::Copy(bytes) = source { Some(Copied::decode(bytes)?) } else { None });
     }
+
     let mut effects = Effects::default();
     let mut reply = Vec::new();
     let mut out = ReplyWriter::new(&mut reply, if is_resp3 { Wire::Resp3 } else { Wire::Resp2 });
     let overlay: &mut dyn Transaction = &mut Overlay { tx, copy: None, copies: &copies, writes, effects: &mut effects };
     overlay.on(first_key, |tx| run(tx, args, &mut out))?;
+
     match effects.missing_bytes {
         _ if effects.missing.is_empty() => {
             Ok(Computed::Done { kind: out.kind(), reply: reply.into(), result: effects.result.into() })

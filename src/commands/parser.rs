@@ -57,6 +57,7 @@ fn parse_any(args: &mut Args, context: &Context) -> Result<(&'static Command, Pa
         };
         return Err(ParseError { command: None, text, is_late: false });
     };
+
     let fail = |command, text| Err(ParseError { command: Some(command), text, is_late: false });
     if !command.subcommands.is_empty() && args.len() > 1 {
         match command.subcommand(&args[1]) {
@@ -64,6 +65,7 @@ fn parse_any(args: &mut Args, context: &Context) -> Result<(&'static Command, Pa
             None => return fail(command, unknown_subcommand(command, &args[1])),
         }
     }
+
     if !command.takes(args.len()) {
         return fail(command, command.refusal(wrong_arity(command.name).0));
     }
@@ -73,6 +75,7 @@ fn parse_any(args: &mut Args, context: &Context) -> Result<(&'static Command, Pa
     if command.key_indices(args.len()).any(|index| is_reserved(&args[index])) {
         return fail(command, RESERVED_KEY.into());
     }
+
     let parsed = match command.handler {
         Handler::Parse(parse) => parse(args, context),
         Handler::Generic(_) => generic::encode(command, args),

@@ -80,6 +80,7 @@ fn run(tx: &mut dyn Transaction, args: &[&[u8]], is_trusted: bool, out: &mut Rep
         let options = restore_part::Options { replaces: when == When::Always, expires_at, is_trusted };
         return restore_part::run(tx, part, &options).map(|()| out.ok());
     }
+
     let existed = tx.get(Access::Update).is_some();
     let stores = !existed || when == When::Always;
     if stores {
@@ -90,6 +91,7 @@ fn run(tx: &mut dyn Transaction, args: &[&[u8]], is_trusted: bool, out: &mut Rep
         } else if answer == SetReply::Restored {
             shift_times(&mut collection.edit(None), -tx.wall().0);
         }
+
         tx.put_collection(&collection, expires_at)?;
         if expires_at.is_none_or(|at| at > tx.now()) {
             notify(tx, answer, existed);
@@ -97,6 +99,7 @@ fn run(tx: &mut dyn Transaction, args: &[&[u8]], is_trusted: bool, out: &mut Rep
             tx.notify(Classes::GENERIC, "del");
         }
     }
+
     match answer {
         SetReply::Restored if stores => out.ok(),
         SetReply::Restored => return Err(BUSY_KEY.into()),

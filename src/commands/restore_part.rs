@@ -38,6 +38,7 @@ pub(super) fn run(
     } else if tx.incomplete_type() != Some(kind) {
         return Err("ERR the earlier parts of the collection are missing, nothing was done".into());
     }
+
     // The parts of a conversion stay in their cluster.
     let shift_ms =
         if part.checksum.is_none() || options.is_trusted { 0 } else { part.wall.0.saturating_sub(tx.wall().0) };
@@ -45,6 +46,7 @@ pub(super) fn run(
     tx.update_incomplete(kind, &mut |editor| {
         is_appended = append(editor, &part, options.is_trusted).map(|()| shift_times(editor, shift_ms)).is_some();
     })?;
+
     if !is_appended {
         tx.delete();
         return Err(BAD_FORMAT.into());

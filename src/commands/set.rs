@@ -153,10 +153,12 @@ fn spop(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
         }
         _ => return Err(SYNTAX.into()),
     };
+
     let rng = tx.rng();
     tx.update(Set, |editor| {
         let set = Dict::of(editor.view());
         let mut indices = sample(rng, count, set.len(), 0, Some)?;
+
         let mut popped = indices.iter().filter_map(|index| Some(set.at(*index)?.key));
         if args.len() == 2 {
             out.bulk_or_null(popped.next());
@@ -168,6 +170,7 @@ fn spop(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
                 out.bulk(member);
             }
         }
+
         let section = if set.is_large { dict::LARGE } else { dict::SMALL };
         indices.sort_unstable();
         for run in indices.chunk_by(|a, b| a + 1 == *b).rev() {

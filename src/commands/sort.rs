@@ -73,6 +73,7 @@ impl<'a> Options<'a> {
             get: Vec::new(),
             store: None,
         };
+
         let mut rest = args.get(2..).unwrap_or_default();
         while let Some(name) = rest.split_off_first() {
             match rest {
@@ -98,6 +99,7 @@ impl<'a> Options<'a> {
                 _ => options.from = End::parse(name, ["asc", "desc"])?,
             }
         }
+
         if options.get.is_empty() {
             options.get.push(b"#");
         }
@@ -225,17 +227,20 @@ fn sort(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
         Ok(tx.read(kind.unwrap_or(List), Access::Read)?.to_collection())
     })?;
     let source = snapshot.view();
+
     if !options.sorts && source.kind == Set && (options.store.is_some() || args.ends_with(&[SCRIPTED])) {
         // A set has no order of its own, so Redis sorts it to make stored lists and scripts deterministic.
         options.sorts = true;
         options.alpha = true;
     }
+
     let selected = if options.sorts {
         sorted(tx, source, &options)?
     } else {
         elements(source, options.from, options.skip, options.count)
     };
     let values = lookup_all(tx, &options.get, &selected)?;
+
     if options.store.is_none() {
         out.array(values.len());
         for value in &values {
@@ -243,6 +248,7 @@ fn sort(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
         }
         return Ok(());
     }
+
     out.int(values.len());
     let mut list = Collection::new(List);
     for value in values {

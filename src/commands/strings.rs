@@ -310,6 +310,7 @@ fn set_value(tx: &mut dyn Transaction, set: Set, condition: Condition<'_>, value
     let stored = tx.get(if set.answer == SetReply::Old { Access::Inspect } else { Access::Update });
     let existed = stored.is_some();
     let holds = condition.holds(stored.map(|stored| stored.value))?;
+
     let reply = match set.answer {
         SetReply::Done | SetReply::Restored if holds => Reply::Ok,
         SetReply::Done => Reply::Null,
@@ -317,6 +318,7 @@ fn set_value(tx: &mut dyn Transaction, set: Set, condition: Condition<'_>, value
         SetReply::Flag | SetReply::Copied | SetReply::Moved => Reply::Int(holds.into()),
         SetReply::Old => stored.map_or(Reply::Null, |stored| stored.to_reply()),
     };
+
     if holds {
         let expires_at = match set.expiry {
             Expiry::Keep => stored.and_then(|stored| stored.metadata.expires_at),

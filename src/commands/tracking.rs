@@ -33,6 +33,7 @@ impl Options {
         let mut options = Self::default();
         let mut args = args.iter();
         let mode = args.next().ok_or(SYNTAX)?;
+
         while let Some(arg) = args.next() {
             match &arg.to_ascii_lowercase()[..] {
                 b"bcast" => options.broadcast = true,
@@ -63,6 +64,7 @@ impl Options {
                  different mode."
             )
         };
+
         if !self.broadcast && !self.prefixes.is_empty() {
             return Err("ERR PREFIX option requires BCAST mode to be enabled".into());
         } else if current.is_some_and(|current| current.broadcast != self.broadcast) {
@@ -74,10 +76,12 @@ impl Options {
         } else if current.is_some_and(|current| self.opt_in && current.opt_out || self.opt_out && current.opt_in) {
             return Err(switched("OPTIN/OPTOUT mode").into());
         }
+
         if self.broadcast && self.prefixes.is_empty() {
             self.prefixes.insert(Bytes::new());
         }
         self.prefixes.extend(current.iter().flat_map(|current| current.prefixes.iter().cloned()));
+
         if let Some((a, b)) = self.prefixes.iter().zip(self.prefixes.iter().skip(1)).find(|(a, b)| b.starts_with(a)) {
             let a = a.escape_ascii();
             let b = b.escape_ascii();

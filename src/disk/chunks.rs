@@ -137,12 +137,14 @@ impl ChunkStore {
         if self.get(hash)?.is_some() {
             return Ok(());
         }
+
         let mut stripe = self.stripe(hash);
         let mut chunk = Chunk { is_verified: true, ..Chunk::default() };
         if let Some(concurrent) = stripe.get_mut(&hash) {
             concurrent.is_marked = false;
             return Ok(());
         }
+
         if let Some(files) = &self.files {
             let admitted = self.space.as_ref().map(|space| space.admit_upload(data.len() as u64));
             let _admitted = admitted.map(|admitted| admitted.ok_or(io::ErrorKind::StorageFull)).transpose()?;
@@ -158,6 +160,7 @@ impl ChunkStore {
             memory.report(MemoryUse::fixed(bytes));
             chunk.data = Bytes::copy_from_slice(data);
         }
+
         stripe.insert(hash, chunk);
         self.missing().0.remove(&hash);
         self.count.fetch_add(1, Relaxed);

@@ -190,12 +190,14 @@ impl Directory {
         let mut names = fs.names().map_err(io)?;
         let others = [LOST_AND_FOUND, super::raft::DIRECTORY, super::chunks::DIRECTORY, super::set_aside::DIRECTORY];
         names.retain(|name| !others.contains(&name.as_str()));
+
         let unfinished = |name: &&String| name.ends_with(UNFINISHED) && is_ours(name.trim_end_matches(UNFINISHED));
         // Other files are the operator's, but without any of a node they suggest a wrong path.
         let is_in_use = names.iter().any(|name| name != LOCK && is_ours(name));
         if let Some(name) = names.iter().find(|name| !is_in_use && !is_ours(name) && !unfinished(name)) {
             return Err(OpenError::Foreign { place, name: name.clone() });
         }
+
         let numbered = |kind: &str| {
             let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name, kind)).collect();
             numbers.sort_unstable();
@@ -204,6 +206,7 @@ impl Directory {
         let data = numbered("data").last().copied();
         let logs: Vec<u64> = numbered("log").into_iter().filter(|number| Some(*number) >= data).collect();
         let last = logs.last().copied().max(data).unwrap_or(0);
+
         let mut directory = Self {
             fs,
             parts: Vec::new(),
@@ -220,6 +223,7 @@ impl Directory {
             next: last + 1,
             last_log: LogPosition::default(),
         };
+
         if names.iter().any(|name| name == NODE) {
             directory.read_node()?;
         }
@@ -278,7 +282,8 @@ impl Directory {
         };
         self.node = Some(record);
         self.required = LogPosition { log: head.follows, offset: head.before_synced };
-        (self.node_extension, self.formats) = (blocks.pop().unwrap_or_default(), Formats::of_number(extent.format));
+        self.node_extension = blocks.pop().unwrap_or_default();
+        self.formats = Formats::of_number(extent.format);
         self.format = extent.format;
         Ok(())
     }
@@ -332,6 +337,7 @@ impl Directory {
     fn add_logs(&mut self, logs: &[u64]) -> Result<Option<Damage>, OpenError> {
         let (begun, empty) = self.scan_logs(logs)?;
         self.leftovers.extend(empty);
+
         // Number and valid length of the previous log.
         let mut last: Option<(u64, u64)> = None;
         // The end of the first incomplete log, and whether a header has declared that changes are missing.
@@ -341,6 +347,7 @@ impl Directory {
             if extent.bad_head.is_some() {
                 return Ok(extent.bad_head);
             }
+
             let name = log_name(number);
             let is_first = last.is_none() && self.data.map_or(head.follows == 0, |data| data == number);
             let available = last.filter(|(before, _)| *before == head.follows).map_or(0, |(_, valid_len)| valid_len);
@@ -351,6 +358,7 @@ impl Directory {
                 incomplete.get_or_insert_with(previous_end);
                 has_gap |= head.before == FileHead::GAP;
             }
+
             last = Some((number, extent.valid_len));
             if incomplete.is_none() {
                 self.last_log = LogPosition { log: number, offset: extent.valid_len };
@@ -365,6 +373,7 @@ impl Directory {
                 return Ok(Some(extent.damage(&name)));
             }
         }
+
         // A log is created before its snapshot, so it must exist.
         Ok(self.data.filter(|_| self.logs().is_empty()).map(|number| Damage::new(&log_name(number), 0)))
     }
@@ -374,6 +383,7 @@ impl Directory {
         let failed = |error: io::Error| self.io(io::Error::new(error.kind(), format!("{name}: {error}")));
         let bad_head =
             |is_foreign| Extent { bad_head: Some(Damage { is_foreign, ..Damage::new(name, 0) }), ..Extent::default() };
+
         let mut file = self.fs.open(name).map_err(failed)?;
         let mut bytes = Vec::new();
         file.by_ref().take(FILE_HEAD_BYTES as u64).read_to_end(&mut bytes).map_err(failed)?;
@@ -387,6 +397,7 @@ impl Directory {
             Err(BadFile::Foreign) => return Ok(bad_head(true)),
             Err(why) => return Err(self.unreadable(name, why)),
         };
+
         let mut extent = Extent { head: Some(head), valid_len: FILE_HEAD_BYTES as u64, ..Extent::default() };
         extent.format = FileHead::format(&bytes);
         let mut content = Vec::new();
@@ -397,6 +408,7 @@ impl Directory {
                 extent.whole = true;
                 return Ok(extent);
             }
+
             content.clear();
             let block = bytes.first_chunk().and_then(|bytes| BlockHead::decode(bytes, head.nonce));
             if let Some(block) = block {
@@ -409,6 +421,7 @@ impl Directory {
                     continue;
                 }
             }
+
             bytes.extend_from_slice(&content);
             file.read_to_end(&mut bytes).map_err(failed)?;
             extent.synced = extent.synced.max(synced_after(&bytes, head.nonce));

@@ -151,6 +151,7 @@ impl Space {
     pub(super) fn update(&self, store_bytes: u64) {
         self.store_bytes.store(store_bytes, Relaxed);
         self.measure();
+
         // A state ends later than it begins, so that coordination does not move back and forth.
         let old = self.room();
         let free = self.free_bytes();
@@ -161,11 +162,13 @@ impl Space {
         if room < Room::Critical {
             self.missed_bytes.store(0, Relaxed);
         }
+
         match (old >= Room::Full, room >= Room::Full) {
             (false, true) => tracing::error!(free, "the disk is full: writes that add data are refused"),
             (true, false) => tracing::warn!(free, "the disk has room again"),
             _ => {}
         }
+
         if room < Room::Full && !self.has_allocated.swap(true, Relaxed) {
             let mut allocation = lock(&self.allocation);
             let missing = allocation.len() as u64..ALLOCATED_FILES;

@@ -194,6 +194,7 @@ impl Disk {
         let since = count(&state.unsynced_since_ms);
         let cold_failed = self.cold.as_ref().is_some_and(ColdStore::is_failed);
         let reason = || lock(&state.reason).clone();
+
         Status {
             fsync: self.fsync.name(),
             on_disk: self.fsync.on_disk(),

@@ -117,6 +117,7 @@ impl Tables {
             std::fs::rename(&temporary, place)?;
             place.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
         }
+
         // `fjall` leaves permissions to the umask.
         set_permissions(place, Permissions::from_mode(0o700))?;
         let recovered = match recover(place) {
@@ -128,9 +129,11 @@ impl Tables {
             recovered => recovered,
         };
         let path = recovered.map_err(to_io_error)?;
+
         let lock = File::options().write(true).open(place.join("lock"))?;
         lock.try_lock()?;
         clear_journals(place)?;
+
         let seqno = SequenceNumberCounter::default();
         let tree = Config::new(path, seqno.clone(), SequenceNumberCounter::default())
             .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))

@@ -133,17 +133,20 @@ impl Directory {
         write_node(&*self.fs, &node, (config.now)(), self.last_log, formats).map_err(refused)?;
         let LogPosition { log, offset } = self.last_log;
         let log = Log::begin(&*self.fs, self.next, log, offset, offset).map_err(refused)?;
+
         let memory_bytes = (0..config.stores).map(|_| AtomicU64::new(u64::MAX)).collect();
         let state = Arc::new(State { memory_bytes, ..State::default() });
         state.formats.insert(formats);
         state.data_bytes.store(self.data_bytes(), Ordering::Relaxed);
         state.log_bytes.store(self.bytes() - self.data_bytes(), Ordering::Relaxed);
+
         let (to, from) = channel();
         let (jobs, taken) = channel();
         let (snapshot_jobs, snapshots) = channel();
         let space = Arc::new(Space::new(self.fs.clone()));
         let cold = config.cold.clone();
         let disk = Disk { to: to.clone(), state: state.clone(), fsync: config.fsync, space: space.clone(), cold };
+
         let writer = Writer {
             fs: self.fs.clone(),
             config,
@@ -173,11 +176,13 @@ impl Directory {
             needed: self.last_log,
             log_bytes_min,
         };
+
         #[cfg(any(test, feature = "sim"))]
         if super::simulated::is_mounted() {
             tokio::task::spawn_local(writer.run_simulated([taken, snapshots], to));
             return Ok(disk);
         }
+
         let spawn = |name: &str| std::thread::Builder::new().name(name.into());
         spawn("disk").spawn(move || writer.run()).map_err(refused)?;
         for (name, jobs) in [("disk sync", taken), ("disk snapshot", snapshots)] {
@@ -416,6 +421,7 @@ impl Writer {
                 self.syncing_since_ms = Some(now);
             }
         }
+
         if now >= self.next_time_ms && !self.broken && self.space.room() < Room::Critical {
             let was_quiet = self.log.is_quiet();
             match self.append() {
@@ -426,6 +432,7 @@ impl Writer {
             self.publish_unsynced();
             open_block(&mut self.block);
         }
+
         self.compact_if_due(now);
     }
 
@@ -521,6 +528,7 @@ impl Writer {
     fn on_page(&mut self, number: u64, page: &[u8], last: bool) {
         let now = self.now();
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.number == number) else { return };
+
         let head = block_head(&[page], snapshot.nonce, now, 0);
         let bytes = (BLOCK_HEAD_BYTES + page.len()) as u64;
         self.space.prepare_write(bytes);
@@ -528,6 +536,7 @@ impl Writer {
         if let Err(error) = snapshot.sink.append(&head).and_then(|()| snapshot.sink.append(page)) {
             return self.abort_snapshot(&error);
         }
+
         let before = snapshot.bytes;
         snapshot.bytes += bytes;
         snapshot.stores -= usize::from(last);
@@ -536,6 +545,7 @@ impl Writer {
         if snapshot.bytes / SNAPSHOT_SYNC_BYTES > before / SNAPSHOT_SYNC_BYTES {
             self.submit(Job::Advance { snapshot: number, sink: sink.clone() });
         }
+
         if is_complete {
             // The snapshot includes concurrent changes, which must be synced in the log before it is installed.
             self.write();

@@ -132,24 +132,29 @@ pub(super) fn json(input: &[u8]) {
     let mut lines = input.splitn(3, |byte| *byte == b'\n');
     let [path, value, text] = [(); 3].map(|()| lines.next().unwrap_or_default());
     let steps = path::parse(path);
+
     let parsed = parse(text, None);
     let reference = serde_json::from_slice::<serde_json::Value>(text);
     assert!(parsed.is_ok() || reference.is_err(), "valid JSON was refused");
     let Ok(parsed) = parsed else { return };
     // The reference has a lower limit on depth.
     assert_eq!(serde_json::from_slice::<serde_json::Value>(&parsed.text).ok(), reference.ok());
+
     let rounded = parse(text, Some(Precision::Half)).into_iter();
     for canonical in rounded.map(|rounded| rounded.text).chain([parsed.text.clone()]) {
         assert_eq!(parse(&canonical, None).map(|again| again.text), Ok(canonical));
     }
+
     let collection = edit::build(&parsed.text);
     let built = Document(collection.view());
     assert!(document::is_valid(collection.view()) && built.text(built.root()) == parsed.text);
+
     let mut selector = Selector::new(built);
     selector.work_left = PATH_WORK_MAX;
     if !steps.is_ok_and(|steps| selector.locations(&steps).is_ok()) {
         return;
     }
+
     let writes: [(&str, &[&[u8]]); 10] = [
         ("JSON.SET k", &[path, value]),
         ("JSON.MERGE k", &[path, value]),
@@ -162,6 +167,7 @@ pub(super) fn json(input: &[u8]) {
         ("JSON.CLEAR k", &[path]),
         ("JSON.DEL k", &[path]),
     ];
+
     let mut store = OneKey::new();
     let (write, args) = writes[input.len() % writes.len()];
     assert_eq!(store.call("JSON.SET k $", &[text]), Value::OK);

@@ -183,6 +183,7 @@ impl Job {
         {
             return false;
         }
+
         let is_missed = self.state == State::Scheduled && self.failures == 0 && now - self.due_ms > SKIP_AFTER_MS;
         let skipping = self.cron.as_ref().filter(|cron| is_missed && cron.missed == Missed::Skip);
         if let Some(next) = skipping.and_then(|cron| cron.next_after(now - SKIP_AFTER_MS)) {
@@ -192,6 +193,7 @@ impl Job {
                 return true;
             }
         }
+
         if self.history.len() >= HISTORY_MAX {
             self.history.remove(0);
         }
@@ -218,6 +220,7 @@ impl Job {
         let failed = result.error.is_some();
         let started_ms = attempt.started_ms;
         attempt.result = Some(result);
+
         self.state = State::Scheduled;
         self.token = 0;
         self.failures += u32::from(failed);

@@ -135,6 +135,7 @@ impl SystemOp {
         if matches!(self, Self::PutJob(_) | Self::CancelJob) {
             reply.was_running = value.and_then(decode::<Header<'_>>).is_some_and(|job| job.state == State::Running);
         }
+
         let effect = match self {
             Self::CancelJob if injected_bug!(IgnoredCancel) => None,
             Self::DeleteTransient(_) if injected_bug!(KeptTransient) => None,
@@ -185,6 +186,7 @@ impl SystemOp {
             Self::SetReference { upload, is_present } => set_reference(value, upload, is_present),
             Self::DeleteTransient(delivered) => (version == Some(delivered)).then_some(Effect::Delete),
         };
+
         reply.changed = effect.is_some();
         (effect, reply)
     }

@@ -48,6 +48,7 @@ pub async fn handshake(
     sending();
     // Defer a write error: the server may have sent a rejection before closing.
     let sent = stream.write_all(&hello).await;
+
     loop {
         let payload = loop {
             if buf.starts_with(b"HTTP") {
@@ -64,6 +65,7 @@ pub async fn handshake(
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
             }
         };
+
         match greeting.take(&payload, rand::random)? {
             Step::Done(welcomed) => return Ok(welcomed),
             Step::Wait => {}

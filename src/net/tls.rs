@@ -125,12 +125,14 @@ pub(super) fn roots(text: &str) -> Result<Arc<RootCertStore>, BadTls> {
 /// Verifies the node's own certificate chain as a peer would: for both ends of a connection, at the current time.
 fn verify(own: &CertifiedKey, authorities: Option<&Arc<RootCertStore>>) -> Result<(), BadTls> {
     use CertificateError::{BadSignature, ExpiredContext, InvalidPurposeContext, NotValidYetContext, UnknownIssuer};
+
     let (leaf, chain) = own.cert.split_first().ok_or(BadTls::Nothing { name: "tls-cert", what: "certificate" })?;
     let parsed = ParsedCertificate::try_from(leaf).map_err(BadTls::Certificate)?;
     let now = UnixTime::now();
     let algorithms = provider().signature_verification_algorithms.all;
     let as_server =
         |roots: &RootCertStore| verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, algorithms);
+
     let Some(roots) = authorities else {
         // The clients' authorities are unknown, but dates and purpose are checked before the issuer.
         return match as_server(&RootCertStore::empty()) {
@@ -140,6 +142,7 @@ fn verify(own: &CertifiedKey, authorities: Option<&Arc<RootCertStore>>) -> Resul
             _ => Ok(()),
         };
     };
+
     let clients = client_verifier(roots)?;
     match as_server(roots).and_then(|()| clients.verify_client_cert(leaf, chain, now)) {
         Ok(_) if is_for(&parsed, MEMBER) => Ok(()),

@@ -40,6 +40,7 @@ pub async fn write_chunks_noting(
             return Err(io::ErrorKind::WriteZero.into());
         }
         wrote(written);
+
         let mut left = written;
         while first < chunks.len() && left >= chunks[first].len() {
             left -= chunks[first].len();
@@ -49,6 +50,7 @@ pub async fn write_chunks_noting(
             chunks[first].advance(left);
         }
     }
+
     chunks.clear();
     Ok(())
 }

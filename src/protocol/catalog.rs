@@ -154,11 +154,13 @@ impl Catalog {
         if sections == self.sections {
             return Ok(None);
         }
+
         let sequence = now.max(self.version.sequence.saturating_add(1));
         let [users, mut libraries, mut cluster, indexes] = sections.clone();
         cluster.extend(indexes.into_iter().map(|(name, value)| (format!("{INDEX_PREFIX}{name}"), value)));
         cluster.sort();
         libraries.extend(cluster.into_iter().map(|(name, value)| (format!("{CLUSTER_PREFIX}{name}"), value)));
+
         let body = encode_payload(&(bootstrap, sequence, [users, libraries]));
         let checksum = xxh3_64(&body);
         let encoded = [&MAGIC[..], &checksum.to_le_bytes(), &body].concat();
@@ -175,16 +177,19 @@ impl Catalog {
             let is_later = magic[..7] == MAGIC[..7] && magic[7] > MAGIC[7];
             return Err(if is_later { BadCatalog::LaterFormat } else { BadCatalog::Corrupt });
         }
+
         let (checksum, body) = rest.split_first_chunk::<8>().ok_or(BadCatalog::Corrupt)?;
         let checksum = u64::from_le_bytes(*checksum);
         if encoded.len() > CATALOG_BYTES_MAX || xxh3_64(body) != checksum {
             return Err(BadCatalog::Corrupt);
         }
+
         let (bootstrap, sequence, lists): (u64, u64, [Entries; 2]) =
             decode_payload(body).map_err(|_| BadCatalog::Corrupt)?;
         if !lists.iter().all(|entries| entries.is_sorted_by(|a, b| a.0 < b.0)) {
             return Err(BadCatalog::Corrupt);
         }
+
         let [users, mut libraries] = lists;
         let mut cluster = libraries.split_off(libraries.partition_point(|(name, _)| !name.starts_with(CLUSTER_PREFIX)));
         for (name, _) in &mut cluster {

@@ -118,7 +118,9 @@ pub(crate) struct Part<'a> {
 impl<'a> Part<'a> {
     pub(crate) fn pack(&self, kind: CollectionType) -> Bytes {
         let mut encoded = encode_payload(self);
-        encoded.extend((!self.wall.is_zero()).then(|| encode_payload(&self.wall)).into_iter().flatten());
+        if !self.wall.is_zero() {
+            encoded.extend(encode_payload(&self.wall));
+        }
         pack_as(PART_VERSION, &encoded, kind as u32)
     }
 

@@ -65,6 +65,7 @@ fn expiring(collection: CollectionRef<'_>) -> impl Iterator<Item = (&[u8], UnixM
 pub fn to_json(payload: &[u8]) -> Option<Box<RawValue>> {
     let owned = dump::unpack_collection(payload)?.to_collection();
     let collection = Some(owned.view()).filter(|collection| expiring(*collection).next().is_none())?;
+
     let text = |bytes: &[u8]| serde_json::to_string(str::from_utf8(bytes).ok()?).ok();
     let score = |score: f64| if score.is_finite() { format!("{score:?}") } else { format!("\"{score}\"") };
     let parts: Option<Vec<String>> = match collection.kind {
@@ -81,6 +82,7 @@ pub fn to_json(payload: &[u8]) -> Option<Box<RawValue>> {
         }
         Stream | CollectionType::Array | Bloom => None,
     };
+
     let body = Some(parts?.join(",")).filter(|body| body.len() <= VALUE_BYTES_MAX)?;
     RawValue::from_string(if matches!(collection.kind, List | Set) {
         format!("[{body}]")
@@ -97,6 +99,7 @@ pub fn to_json(payload: &[u8]) -> Option<Box<RawValue>> {
 pub fn from_json(type_name: &str, json: &RawValue) -> Result<Bytes, String> {
     let kind = CollectionType::ALL.into_iter().find(|kind| kind.name() == type_name);
     let kind = kind.ok_or("`type` must be string, hash, list, set, zset, stream, array, ReJSON-RL or MBbloom--")?;
+
     let expected = |form: &str| format!("the `value` of a {type_name} must be {form} of strings or numbers");
     let array = || {
         let elements: Option<Vec<&RawValue>> = serde_json::from_str(json.get()).ok();
@@ -105,6 +108,7 @@ pub fn from_json(type_name: &str, json: &RawValue) -> Result<Bytes, String> {
             .ok_or_else(|| expected("an array"))
     };
     let object = || json.deserialize_map(OrderedPairs).map_err(|_| expected("an object"));
+
     let mut collection = Collection::new(kind);
     match kind {
         Hash => {
@@ -135,6 +139,7 @@ pub fn from_json(type_name: &str, json: &RawValue) -> Result<Bytes, String> {
         Bloom => return Err("a Bloom filter needs `dump_base64`; import BF.ADD commands to create one".into()),
         Stream => return Err("a stream needs `dump_base64`; import XADD commands to create one".into()),
     }
+
     if collection.view().is_empty() {
         return Err(format!("the `value` of a {type_name} cannot be empty"));
     }
@@ -180,6 +185,7 @@ impl<'de> Visitor<'de> for OrderedPairs {
 pub fn to_commands(key: &Bytes, payload: &[u8]) -> Option<Vec<Vec<Bytes>>> {
     let owned = dump::unpack_collection(payload)?.to_collection();
     let collection = owned.view();
+
     let mut commands = vec![vec!["DEL".into(), key.clone()]];
     let mut bytes = COMMAND_BYTES;
     let mut add = |name: &'static str, args: &[&[u8]]| {
@@ -190,6 +196,7 @@ pub fn to_commands(key: &Bytes, payload: &[u8]) -> Option<Vec<Vec<Bytes>>> {
         bytes += args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum::<usize>();
         commands.last_mut().expect("a command was added").extend(args.iter().map(|arg| Bytes::copy_from_slice(arg)));
     };
+
     match collection.kind {
         Hash => {
             for pair in Dict::of(collection).iter() {
@@ -233,6 +240,7 @@ pub fn to_commands(key: &Bytes, payload: &[u8]) -> Option<Vec<Vec<Bytes>>> {
         }
         Stream => return None,
     }
+
     commands.extend(expiring(collection).map(|(field, at)| {
         vec![
             "HPEXPIREAT".into(),

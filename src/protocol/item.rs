@@ -106,6 +106,7 @@ pub(super) fn put_head(reply: &ItemReply<ItemValue<'_>>, out: &mut Vec<u8>) {
         | bit(marks.cas.is_some(), OWN_CAS)
         | bit(marks.flags != 0, FLAGS);
     let outcome = OUTCOMES.iter().position(|known| *known == reply.outcome).expect("every outcome is listed");
+
     let mut head = [0; 27];
     head[..3].copy_from_slice(&[ITEM, outcome as u8, bits]);
     head[3..11].copy_from_slice(&reply.version.time.to_le_bytes());
@@ -113,6 +114,7 @@ pub(super) fn put_head(reply: &ItemReply<ItemValue<'_>>, out: &mut Vec<u8>) {
     head[15..23].copy_from_slice(&reply.age_ms.to_le_bytes());
     head[23..].copy_from_slice(&reply.len.to_le_bytes());
     out.extend_from_slice(&head);
+
     out.extend(reply.ttl_ms.into_iter().flat_map(u64::to_le_bytes));
     out.extend(marks.cas.into_iter().flat_map(|cas| cas.get().to_le_bytes()));
     if marks.flags != 0 {
@@ -146,10 +148,12 @@ fn read_item<'a>(head: &'a [u8], rest: impl FnOnce(usize) -> Content<'a>) -> Opt
     let version = Version { time: u64::from_le_bytes(take(from)?), origin: u32::from_le_bytes(take(from)?) };
     let age_ms = u64::from_le_bytes(take(from)?);
     let len = u32::from_le_bytes(take(from)?);
+
     let mut optional = |bit| if bits & bit == 0 { Some(None) } else { take(from).map(u64::from_le_bytes).map(Some) };
     let ttl_ms = optional(DEADLINE)?;
     let cas = optional(OWN_CAS)?;
     let flags = if bits & FLAGS == 0 { 0 } else { u32::from_le_bytes(take(from)?) };
+
     let marks = ItemMetadata {
         flags,
         is_stale: bits & STALE != 0,

@@ -85,6 +85,7 @@ pub(crate) fn apply(value: Bytes, patch: &[Splice<'_>]) -> Bytes {
     if patch.is_empty() {
         return value;
     }
+
     let len = len_after(value.len(), patch);
     let capacity = len.max(value.len() + if len > value.len() { value.len() / SPARE_DIVISOR } else { 0 });
     let mut buffer = match value.try_into_mut() {
@@ -96,6 +97,7 @@ pub(crate) fn apply(value: Bytes, patch: &[Splice<'_>]) -> Bytes {
             buffer
         }
     };
+
     for splice in patch {
         let old_end = splice.offset + splice.remove;
         let new_end = splice.offset + splice.insert.len();

@@ -164,6 +164,7 @@ impl<'a> Calls<'a> {
         if command.is_some_and(|command| command.span == Span::Sort) {
             sort::mark_scripted(args);
         }
+
         match self.parse(args) {
             Err(text) => Called::Reply(Value::error(text)),
             Ok((_, Parsed::Request(request))) => Called::Request(request),
@@ -195,6 +196,7 @@ impl<'a> Calls<'a> {
             let refused = refusal.text("ERR ACL failure in script:", user.name(), command);
             return Err(if command.has(Flag::NoScript) { NOT_ALLOWED.into() } else { refused });
         }
+
         let is_on_replica = self.call.client.is_read_only;
         let refusal = if is_on_replica { READ_ONLY_REPLICA } else { READ_ONLY };
         let (command, mut parsed) = parse(args, &self.context).map_err(|error| match error.command {
@@ -205,6 +207,7 @@ impl<'a> Calls<'a> {
             Some(command) if command.writes() && !self.may_write => refusal.into(),
             Some(_) => error.text,
         })?;
+
         if let Some(user) = self.call.user.as_ref().filter(|user| !user.has_rules()) {
             access::command(user, command, &parsed)
                 .map_err(|denied| access::text(denied, command.name).into_owned())?;
@@ -213,6 +216,7 @@ impl<'a> Calls<'a> {
         if !self.may_write && (command.writes() || publishes && !is_on_replica) {
             return Err(refusal.into());
         }
+
         if let Parsed::Request(_) = parsed {
             scope_command(command, &mut parsed, self.database).map_err(|error| error.text)?;
         }

@@ -99,6 +99,7 @@ fn write_table(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result
         stack.push_element(-1, n);
         write_value(stack, out, depth + 1)?;
     }
+
     if len == 0 {
         out.push(b'{');
         let start = out.len();
@@ -120,6 +121,7 @@ fn write_table(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result
             write_value(stack, out, depth + 1)
         })?;
     }
+
     out.push(if len == 0 { b'}' } else { b']' });
     Ok(())
 }

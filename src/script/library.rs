@@ -20,9 +20,11 @@ impl Library {
         if source.len() > SOURCE_BYTES_MAX {
             return Err(format!("ERR a function library may have at most {SOURCE_BYTES_MAX} bytes").into());
         }
+
         let name = parse_header(&source)?;
         let sha = sha1_hex(&source);
         let mut out = Vec::new();
+
         let entry_point = EntryPoint::Library;
         let call = Call {
             inputs: None,
@@ -34,9 +36,11 @@ impl Library {
             key_count: 0,
             args: vec![],
         };
+
         let mut host = LoadingHost { clock, deadline_us: clock() + LOAD_US_MAX };
         execute(&call, Some(&mut host), Wire::Resp2, &mut out)
             .map_err(|(Failure::Raised(text) | Failure::Stopped(text))| text)?;
+
         let functions: Vec<_> = record::decode(&out).unwrap_or_default();
         if functions.is_empty() {
             return Err("ERR No functions registered".into());

@@ -57,13 +57,19 @@ fn write_table(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result
     let mut highest = 0.0;
     if let Some(len) = stack.array_keys(|key| highest = key.max(highest))?.filter(|len| *len as f64 == highest) {
         _ = encode::write_array_len(out, len as u32);
-        return (1..=len).try_for_each(|n| {
+        for n in 1..=len {
             stack.push_element(-1, n);
-            write(stack, out, depth)
-        });
+            write(stack, out, depth)?;
+        }
+        return Ok(());
     }
+
     _ = encode::write_map_len(out, stack.count_pairs()? as u32);
-    stack.for_each_pair(|stack| (0..2).try_for_each(|_| write(stack, out, depth)))
+    stack.for_each_pair(|stack| {
+        // The key, then the value.
+        write(stack, out, depth)?;
+        write(stack, out, depth)
+    })
 }
 
 /// Returns the next offset, or -1 at the end, and up to `limit` values. If both arguments are 0, returns all values only.
@@ -106,6 +112,7 @@ fn read_header(input: &mut &[u8]) -> Option<(Marker, u64)> {
 
 fn read(stack: &mut Stack<'_>, input: &mut &[u8], depth: usize) -> Result<(), Error> {
     use Marker::*;
+
     stack.run().work(1)?;
     let (marker, n) = read_header(input).ok_or(TRUNCATED)?;
     let value = match marker {
@@ -125,6 +132,7 @@ fn read(stack: &mut Stack<'_>, input: &mut &[u8], depth: usize) -> Result<(), Er
         FixArray(_) | Array16 | Array32 | FixMap(_) | Map16 | Map32 => Value::Table,
         _ => return Err("Bad data format in input.".into()),
     };
+
     stack.push(value);
     if value == Value::Table {
         for index in 1..=n {

@@ -58,6 +58,7 @@ impl<'a> Format<'a> {
                     continue;
                 }
             };
+
             if size > INTEGER_BYTES_MAX {
                 return Err(format!("integral size {size} is larger than limit of {INTEGER_BYTES_MAX}").into());
             }
@@ -86,6 +87,7 @@ fn pack(stack: &mut Stack<'_>) -> Returned {
     let mut format = Format::new(stack, "pack")?;
     let mut out = Vec::new();
     let mut arg = 1;
+
     while let Some(Field { code, start, size }) = format.field(stack, out.len())? {
         out.resize(start, 0);
         arg += i32::from(code != b'x');
@@ -114,6 +116,7 @@ fn pack(stack: &mut Stack<'_>) -> Returned {
         }
         stack.check_buffer(out.len())?;
     }
+
     stack.result(Value::String(&out))
 }
 
@@ -122,10 +125,12 @@ fn unpack(stack: &mut Stack<'_>) -> Returned {
     let data = stack.string_arg(2, "unpack")?;
     let position = stack.integer_arg_or(3, "unpack", 1)? as usize;
     let mut offset = position.checked_sub(1).ok_or_else(|| bad_argument(3, "unpack", "offset must be 1 or greater"))?;
+
     let too_short = || bad_argument(2, "unpack", "data string too short");
     if offset > data.len() && !format.rest.is_empty() {
         return Err(too_short());
     }
+
     while let Some(Field { code, start, mut size }) = format.field(stack, offset)? {
         let rest = data.get(start..).ok_or_else(too_short)?;
         if code == b's' {
@@ -135,6 +140,7 @@ fn unpack(stack: &mut Stack<'_>) -> Returned {
             size = previous.ok_or("format 'c0' needs a previous size")? as i64 as usize;
             stack.pop(1);
         }
+
         let bytes = rest.get(..size).ok_or_else(too_short)?;
         match code {
             b'x' => {}
@@ -144,6 +150,7 @@ fn unpack(stack: &mut Stack<'_>) -> Returned {
         }
         offset = start + size;
     }
+
     stack.push(Value::Number((offset + 1) as i64 as f64));
     Ok(stack.top() - stack.args())
 }

@@ -53,6 +53,7 @@ impl<'a> Matcher<'a> {
         if depth > RECURSION_MAX {
             return Err("pattern too complex".into());
         }
+
         loop {
             let text = &self.text[at..];
             let (len, rest) = match pattern {
@@ -87,6 +88,7 @@ impl<'a> Matcher<'a> {
                     (item, rest) => (text.first().filter(|byte| item_matches(item, **byte)).map(|_| 1), rest),
                 },
             };
+
             let Some(len) = len else { return Ok(None) };
             at += len;
             pattern = rest;
@@ -102,6 +104,7 @@ impl<'a> Matcher<'a> {
                 _ => None,
             });
             let (n, start) = open.ok_or("invalid pattern capture")?;
+
             self.captures[n] = Capture::Text(&self.text[start..at]);
             let end = self.match_at(run, rest, at, depth)?;
             if end.is_none() {
@@ -109,11 +112,13 @@ impl<'a> Matcher<'a> {
             }
             return Ok(end);
         }
+
         if self.captures.len() == CAPTURES_MAX {
             return Err("too many captures".into());
         }
         let (capture, len) =
             if pattern.starts_with(b"()") { (Capture::Position(at), 2) } else { (Capture::Open(at), 1) };
+
         self.captures.push(capture);
         let end = self.match_at(run, &pattern[len..], at, depth)?;
         if end.is_none() {
@@ -127,6 +132,7 @@ impl<'a> Matcher<'a> {
         let quantifier = rest[0];
         let rest = &rest[1..];
         let mut last = at;
+
         loop {
             run.work(item.len())?;
             if quantifier == b'-'
@@ -139,6 +145,7 @@ impl<'a> Matcher<'a> {
             }
             last += 1;
         }
+
         if quantifier != b'-' {
             for next in (at + usize::from(quantifier == b'+')..=last).rev() {
                 if let Some(end) = self.match_at(run, rest, next, depth)? {

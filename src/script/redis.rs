@@ -62,6 +62,7 @@ fn command<'a, 's: 'a>(stack: &mut Stack<'s>, numbers: &'a mut Numbers) -> Resul
     if stack.args() == 0 {
         return fail(stack, "ERR Please specify at least one argument for this redis lib call");
     }
+
     let mut args = ArgRefs::new();
     let mut bytes = 0;
     for at in 1..=stack.args() {
@@ -75,10 +76,12 @@ fn command<'a, 's: 'a>(stack: &mut Stack<'s>, numbers: &'a mut Numbers) -> Resul
             }
             _ => return fail(stack, "ERR Lua redis lib command arguments must be strings or integers"),
         };
+
         bytes += text.len();
         stack.check_buffer(bytes)?;
         args.push(text);
     }
+
     let numbers: &'a Numbers = numbers;
     for (at, text) in numbers {
         args[*at] = text;

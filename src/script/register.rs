@@ -26,6 +26,7 @@ pub(super) fn register_function(stack: &mut Stack<'_>) -> Returned {
     if stack.run().registered.is_none() {
         return fail(stack, "ERR redis.register_function can only be called on FUNCTION LOAD command");
     }
+
     let arguments = match stack.args() {
         1 => named(stack),
         2 => positional(stack),
@@ -34,6 +35,7 @@ pub(super) fn register_function(stack: &mut Stack<'_>) -> Returned {
     let Arguments { name, description, flags } = arguments.or_else(|text| fail(stack, text))?;
     let Some(name) = valid_name(&name) else { return fail(stack, INVALID_NAME) };
     let callback = stack.top();
+
     // A call ignores case, so names that differ only in case are duplicates. The prefix is valid in no name.
     let folded = format!("={}", name.to_ascii_lowercase());
     stack.push_field(REGISTRY, CALLBACKS);
@@ -41,6 +43,7 @@ pub(super) fn register_function(stack: &mut Stack<'_>) -> Returned {
         return fail(stack, "ERR Function already exists in the library");
     }
     stack.pop(1);
+
     stack.set_field(&folded, Value::Bool(true));
     stack.push_bytes(name.as_bytes());
     stack.push_copy(callback);
@@ -79,6 +82,7 @@ fn named(stack: &mut Stack<'_>) -> Result<Arguments, &'static str> {
     if stack.arg(1) != Value::Table {
         return Err(NOT_A_TABLE);
     }
+
     let mut arguments = Arguments::default();
     let mut name = None;
     let mut callback_key = None;
@@ -101,6 +105,7 @@ fn named(stack: &mut Stack<'_>) -> Result<Arguments, &'static str> {
         }
         stack.pop(1);
     }
+
     arguments.name = name.ok_or("ERR redis.register_function must get a function name argument")?;
     stack.push_field(1, &callback_key.ok_or("ERR redis.register_function must get a callback argument")?);
     Ok(arguments)

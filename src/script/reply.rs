@@ -27,6 +27,7 @@ pub(crate) fn push(stack: &mut Stack<'_>, input: &mut &[u8]) -> Option<()> {
     let head = input.split_off(..=memchr::memchr(b'\n', input)?)?;
     let (kind, text) = head.strip_suffix(b"\r\n")?.split_first()?;
     let len = || usize::try_from(number::integer(text)?).ok();
+
     match kind {
         b'+' => stack.push_record("ok", Value::String(text)),
         b'-' => {
@@ -74,6 +75,7 @@ pub(crate) fn push(stack: &mut Stack<'_>, input: &mut &[u8]) -> Option<()> {
 pub(crate) fn encode(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result<(), Error> {
     let wire = stack.run().client_wire;
     let has_booleans = stack.run().script_wire == Wire::Resp3;
+
     match stack.get(-1) {
         Value::String(text) => bulk(out, text),
         Value::Number(number) => integer(out, numbers::to_long(number)),
@@ -102,6 +104,7 @@ pub(crate) fn encode(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> 
         }
         _ => out.extend_from_slice(null(wire)),
     }
+
     stack.pop(1);
     stack.check_buffer(out.len())
 }
@@ -111,6 +114,7 @@ fn encode_tagged(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Resu
     let table = stack.top();
     let start = out.len();
     let resp3 = stack.run().client_wire != Wire::Resp2;
+
     for tag in ["err", "ok", "double", "big_number", "verbatim_string", "map", "set"] {
         match (tag, stack.push_field(table, tag.as_bytes())) {
             (_, Value::Nil) => {}
@@ -140,6 +144,7 @@ fn encode_tagged(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Resu
             }
             _ => {}
         }
+
         stack.pop(1);
         if out.len() > start {
             return Ok(true);

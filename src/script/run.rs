@@ -153,6 +153,7 @@ pub(crate) fn execute<'a>(
         stack_start: stack_address(),
         work: 0,
     };
+
     let Some(mut state) = state.or_else(|| State::new(enter, record_error)) else {
         return Err(Failure::Stopped("ERR cannot start the Lua interpreter, nothing was done".into()));
     };
@@ -160,13 +161,16 @@ pub(crate) fn execute<'a>(
     if let Some(panic) = run.panic {
         std::panic::resume_unwind(panic);
     }
+
     // Lua bypasses the error handler only when it is out of memory or stack.
     if state.is_exhausted() || !returned && run.error.is_none() && run.stop.is_none() {
         return Err(Failure::Stopped(if state.is_exhausted() { MEMORY_LIMIT } else { STACK_LIMIT }.into()));
     }
+
     if run.is_sandboxed && state.used_bytes() <= IDLE_BYTES_MAX {
         STATES.with_borrow_mut(|idle| idle.push(state));
     }
+
     *out = run.buffer;
     match (run.stop, run.error) {
         (Some(reason), _) => Err(Failure::Stopped(reason)),
@@ -179,6 +183,7 @@ fn enter(stack: &mut Stack<'_>) -> Returned {
     if !stack.run().is_sandboxed {
         build_sandbox(stack)?;
     }
+
     let call = stack.run().call;
     let (keys, args) = call.args.split_at(call.key_count);
     match call.entry_point {
@@ -204,6 +209,7 @@ fn enter(stack: &mut Stack<'_>) -> Returned {
             stack.call(0);
         }
     }
+
     let mut out = std::mem::take(&mut stack.run().buffer);
     out.clear();
     reply::encode(stack, &mut out, 0)?;
@@ -271,6 +277,7 @@ fn build_sandbox(stack: &mut Stack<'_>) -> Result<(), Error> {
             stack.pop(1);
             stack.push(Value::Table);
         }
+
         for (name, function) in library {
             stack.push_bytes(name.as_bytes());
             stack.push_function(*function);
@@ -278,6 +285,7 @@ fn build_sandbox(stack: &mut Stack<'_>) -> Result<(), Error> {
         }
         stack.raw_set(GLOBALS);
     }
+
     if !stack.compile(include_bytes!("sandbox.lua"), false) {
         return Err(Error::Pushed);
     }
@@ -285,10 +293,12 @@ fn build_sandbox(stack: &mut Stack<'_>) -> Result<(), Error> {
     stack.push(Value::Null);
     stack.call(2);
     register(stack, GLOBALS_AT);
+
     for (at, name) in [(KEYS_NAME_AT, b"KEYS"), (ARGV_NAME_AT, b"ARGV")] {
         stack.push_bytes(name);
         register(stack, at);
     }
+
     stack.run().is_sandboxed = true;
     Ok(())
 }

@@ -163,6 +163,7 @@ pub(super) unsafe fn invoke(lua: *mut lua_State, function: impl FnOnce(&mut Stac
         let mut shared = ptr::null_mut();
         ffi::lua_getallocf(lua, &raw mut shared);
         let mut stack = Stack { lua, shared: &*shared.cast(), args: ffi::lua_gettop(lua) };
+
         match function(&mut stack) {
             Ok(results) => return results.clamp(0, stack.top()),
             Err(Error::Pushed) => _ = stack.checked(-1),

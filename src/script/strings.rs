@@ -119,6 +119,7 @@ fn gsub(stack: &mut Stack<'_>) -> Returned {
     if stack.text(3).is_none() && !matches!(stack.arg(3), Value::Table | Value::Function) {
         return Err(bad_argument(3, "gsub", "string/function/table expected"));
     }
+
     // The output is kept in the Lua heap during callbacks, so that nested calls stay within the memory limit.
     const CHUNK_BYTES: usize = 32 * 1024;
     let mut matcher = Matcher::new(text);
@@ -128,6 +129,7 @@ fn gsub(stack: &mut Stack<'_>) -> Returned {
     let mut copied = 0;
     let mut from = 0;
     let mut spilled = 0;
+
     while count < count_max
         && let Some(found) = matcher.find(stack.run(), pattern, from, is_anchored)?
     {
@@ -136,6 +138,7 @@ fn gsub(stack: &mut Stack<'_>) -> Returned {
             spilled += out.len();
             stack.push_bytes(&std::mem::take(&mut out));
         }
+
         count += 1;
         copied = found.end;
         from = found.end + usize::from(found.is_empty());
@@ -143,6 +146,7 @@ fn gsub(stack: &mut Stack<'_>) -> Returned {
         replace(stack, whole, captures_or(&mut matcher, whole), &mut out)?;
         stack.check_buffer(spilled + out.len())?;
     }
+
     let mut result = Vec::with_capacity(spilled + out.len() + text.len() - copied);
     for chunk in base + 1..=stack.top() {
         result.extend_from_slice(stack.text(chunk).unwrap_or_default());
@@ -150,6 +154,7 @@ fn gsub(stack: &mut Stack<'_>) -> Returned {
     result.extend_from_slice(&out);
     result.extend_from_slice(&text[copied..]);
     stack.run().work(result.len())?;
+
     stack.push_bytes(&result);
     stack.push(Value::Number(count.into()));
     Ok(2)
@@ -173,6 +178,7 @@ fn replace(stack: &mut Stack<'_>, whole: &[u8], captures: &[Capture<'_>], out: &
         }
         return Ok(());
     }
+
     stack.check_limits()?;
     if stack.arg(3) == Value::Table {
         push_captures(stack, &captures[..1])?;
@@ -182,6 +188,7 @@ fn replace(stack: &mut Stack<'_>, whole: &[u8], captures: &[Capture<'_>], out: &
         let args = push_captures(stack, captures)?;
         stack.call(args);
     }
+
     let keeps_match = !stack.get(-1).is_true();
     let kind = stack.get(-1).type_name();
     let replacement = if keeps_match { Some(whole) } else { stack.text(-1) };

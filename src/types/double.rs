@@ -61,12 +61,14 @@ pub(crate) fn format(number: f64) -> Text {
     if number.is_nan() {
         return Text::from_slice(b"nan");
     }
+
     let mut text = Text::from_slice(if number.is_sign_negative() { b"-" } else { b"" });
     let mut append = |parts: &[&[u8]]| {
         for part in parts {
             text.extend_from_slice(part);
         }
     };
+
     let number = number.abs();
     let mut buffer = itoa::Buffer::new();
     if number.is_infinite() {
@@ -79,6 +81,7 @@ pub(crate) fn format(number: f64) -> Text {
         let places = scale.unsigned_abs() as usize;
         let exponent = scale + digits.len() as i32 - 1;
         let zeros = b"0000000";
+
         if (0..=7).contains(&scale) {
             append(&[digits, &zeros[..places]]);
         } else if !(-6..0).contains(&scale) && exponent.abs() >= 4 {
@@ -105,8 +108,12 @@ static POWERS: [(u64, i32); 87] = {
         let mut exponent = -127;
         let mut steps = FIRST_POWER + 8 * index as i32;
         while steps != 0 {
-            (mantissa, exponent) =
-                if steps > 0 { ((mantissa >> 4) * 10, exponent + 4) } else { (mantissa / 10, exponent) };
+            if steps > 0 {
+                mantissa = (mantissa >> 4) * 10;
+                exponent += 4;
+            } else {
+                mantissa /= 10;
+            }
             exponent -= mantissa.leading_zeros() as i32;
             mantissa <<= mantissa.leading_zeros();
             steps -= steps.signum();

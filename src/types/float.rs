@@ -61,11 +61,13 @@ impl Extended {
             Self::Binary(n) if n.is_finite() => (format!("{:e}", n.abs()), 0),
             Self::Binary(n) => return n.to_string().to_ascii_lowercase(),
         };
+
         let sign = if self.to_f64().is_sign_negative() { "-" } else { "" };
         let (mantissa, exponent) = scientific.split_once('e').expect("the format has an exponent");
         let exponent = exponent.parse::<i32>().expect("an exponent is an integer") - scale;
         let digits = mantissa.replace('.', "");
         let places = exponent.unsigned_abs() as usize;
+
         let (text, suffix) = match exponent {
             -4..0 => (format!("0.{}{digits}", "0".repeat(places - 1)), String::new()),
             0..17 => {
@@ -163,6 +165,7 @@ fn fixed(text: &str) -> Option<Extended> {
     if !whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit()) {
         return None;
     }
+
     // The exponent shifts the decimal point.
     let point = i64::try_from(whole.len()).ok()?.checked_add(exponent)?;
     let digits = || whole.bytes().chain(fraction.bytes());
@@ -176,10 +179,12 @@ fn fixed(text: &str) -> Option<Extended> {
             Ok(_) => sticky |= byte != b'0',
         }
     }
+
     let missing = u32::try_from(point.saturating_sub(digits().count() as i64).max(0)).ok()?;
     if units > 0 {
         units = units.checked_mul(10u64.checked_pow(missing)?)?;
     }
+
     let scale = 10u128.pow(READ_PLACES as u32);
     let places = places.iter().fold(0u128, |sum, digit| sum * 10 + u128::from(*digit)) << 64;
     let size = rounded((u128::from(units) << 64) | (places / scale), sticky || places % scale != 0)?;

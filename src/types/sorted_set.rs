@@ -192,6 +192,7 @@ impl<'a> Entry<'a> {
                 None => set.insert(LARGE, at, &key, &value),
             };
         }
+
         self.remove(set);
         let ranking = Ranking::of(set.view());
         if ranking.len() < SMALL_LEN_MAX && member.len() <= SMALL_MEMBER_BYTES_MAX {
@@ -200,9 +201,10 @@ impl<'a> Entry<'a> {
         } else {
             let small = set.view().to_collection();
             set.remove(SMALL, 0..usize::MAX);
-            for scored in Ranking::of(small.view()).iter().chain([(score, member)]) {
+            for scored in Ranking::of(small.view()).iter() {
                 add_large(set, scored);
             }
+            add_large(set, (score, member));
         }
     }
 

@@ -112,6 +112,7 @@ impl Encoder {
             Command::MetaNoop => return out.extend_from_slice(b"mn\r\n"),
             Command::Ping => unreachable!("PING is a Redis command"),
         };
+
         out.extend_from_slice(before);
         self.key(out, command, key);
         out.extend_from_slice(after);

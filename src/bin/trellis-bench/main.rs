@@ -84,6 +84,7 @@ fn run_benchmark(arguments: &Arguments) -> Result<u64, Failure> {
     arguments.check().map_err(Failure::Usage)?;
     let mix = Mix::new(&arguments.mix, arguments.protocol).map_err(Failure::Usage)?;
     let servers = servers(arguments)?;
+
     if arguments.load || arguments.load_only {
         for server in &servers {
             for phase in Phase::loads(arguments.protocol, &mix) {
@@ -104,6 +105,7 @@ fn run_benchmark(arguments: &Arguments) -> Result<u64, Failure> {
     if arguments.load_only {
         return Ok(0);
     }
+
     let mut failures = 0;
     let mut rounds: Vec<(Server, Vec<Run>)> = servers.into_iter().map(|server| (server, Vec::new())).collect();
     let round_count = if arguments.compare.is_empty() { 1 } else { arguments.rounds as usize };
@@ -117,6 +119,7 @@ fn run_benchmark(arguments: &Arguments) -> Result<u64, Failure> {
             rounds[n].1.push(done);
         }
     }
+
     print(arguments, &mix, &rounds)?;
     Ok(failures)
 }
@@ -162,6 +165,7 @@ fn print(arguments: &Arguments, mix: &Mix, rounds: &[(Server, Vec<Run>)]) -> Res
         };
         return Ok(write!(out, "{message}")?);
     }
+
     let runs: Vec<_> = rounds
         .iter()
         .flat_map(|(server, runs)| runs.iter().map(|run| report::json_of(run, server, arguments, mix)))

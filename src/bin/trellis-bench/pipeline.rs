@@ -151,6 +151,7 @@ impl Pipeline {
             bytes = &bytes[end + 1..];
             self.awaits_login = false;
         }
+
         let mut replies = 0;
         while !bytes.is_empty() {
             // An unsolicited reply is a protocol error.

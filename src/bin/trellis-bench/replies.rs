@@ -181,6 +181,7 @@ fn memcached(line: &[u8], command: Command) -> Result<Header, ProtocolError> {
         let word = rest.split(|byte| *byte == b' ').nth(words).ok_or(ProtocolError)?;
         decimal(word).map(Header::Value).ok_or(ProtocolError)
     };
+
     let outcome = match (first, command) {
         (b"VALUE", Command::Get | Command::Gets) => return value(3),
         (b"VA", Command::MetaGet) => return value(1),

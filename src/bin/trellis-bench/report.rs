@@ -112,6 +112,7 @@ pub(crate) fn run_table(run: &Run, arguments: &Arguments, mix: &Mix) -> String {
         cells.extend([number(micros(latencies, 1.0), 0), misses.to_string()]);
         table.add_row(cells);
     };
+
     for (command, command_stats) in mix.commands().iter().zip(&run.tally.commands) {
         row(
             arguments.protocol.name(*command),
@@ -124,6 +125,7 @@ pub(crate) fn run_table(run: &Run, arguments: &Arguments, mix: &Mix) -> String {
         let misses = run.tally.commands.iter().map(|command_stats| command_stats.misses).sum();
         row("all", run.tally.successes(), misses, &run.tally.latencies());
     }
+
     let server = number(run.server_micros(), 2);
     let own = number(run.own_micros(), 2);
     let mut formatted = format!("{table}\nprocessor us a request: server {server}, generator {own}\n");
@@ -179,6 +181,7 @@ pub(crate) fn comparison(rounds: &[(Server, Vec<Run>)]) -> String {
         "own us",
         "failed",
     ];
+
     let mut table = table(&header);
     let first = Rounds(&rounds[0].1);
     for (server, runs) in rounds {
@@ -209,12 +212,14 @@ pub(crate) fn json_compared(rounds: &[(Server, Vec<Run>)]) -> Json {
     let formatted = |ratio: Option<Ratio>| {
         ratio.map(|ratio| json!({ "medians": ratio.medians, "least": ratio.spread.0, "most": ratio.spread.1 }))
     };
+
     let one = |(server, runs): &(Server, Vec<Run>)| {
         let results = Rounds(runs);
         let of = |values: &[f64]| {
             let spread = spread(values).unwrap_or_default();
             json!({ "median": median(values), "least": spread.0, "most": spread.1 })
         };
+
         let percentiles: serde_json::Map<String, Json> = PERCENTILES
             .iter()
             .map(|(name, quantile)| {
@@ -225,6 +230,7 @@ pub(crate) fn json_compared(rounds: &[(Server, Vec<Run>)]) -> Json {
             .collect();
         let cpu = results.figures(Run::server_micros);
         let first_cpu = first.figures(Run::server_micros);
+
         json!({
             "server": server.name,
             "rate": of(&results.rates()),
@@ -236,6 +242,7 @@ pub(crate) fn json_compared(rounds: &[(Server, Vec<Run>)]) -> Json {
             "failures": results.failures(),
         })
     };
+
     rounds.iter().map(one).collect()
 }
 

@@ -125,10 +125,12 @@ pub(crate) fn run(
     let workload = workload(arguments, phase)?;
     let endpoints = server.endpoints(arguments.cluster, &workload.login)?;
     let pids = server.processes(&endpoints);
+
     let count = usize::try_from(arguments.connections).expect("a u32").max(endpoints.len());
     let threads = usize::try_from(arguments.threads).expect("a u32").min(count);
     let depth = usize::try_from(arguments.pipeline).expect("a u32");
     let depth = if phase == Phase::Measure { depth } else { depth.max(LOAD_DEPTH) };
+
     let mut groups: Vec<Vec<Connection>> = (0..threads).map(|_| Vec::new()).collect();
     for n in 0..count {
         let (address, slots) = &endpoints[n % endpoints.len()];
@@ -143,11 +145,13 @@ pub(crate) fn run(
         let stream = connect(*address).map_err(|error| Failure::Unreachable(format!("{address}: {error}")))?;
         groups[n * threads / count].push(Connection::new(*address, stream, pipe));
     }
+
     let progress: Vec<Progress> = groups.iter().map(|_| Progress::default()).collect();
     let (sender, receiver) = channel();
     let clock = Clock::start();
     let task = |n| task(arguments, phase, depth, Share { n: n as u64, of: threads as u64 });
     let from = task(0).from;
+
     thread::scope(|scope| {
         let mut before = (from == 0).then(|| (cpu_time(&pids), cpu::own()));
         for (n, connections) in groups.into_iter().enumerate() {
@@ -157,6 +161,7 @@ pub(crate) fn run(
             scope.spawn(move || work(workload, task(n), clock, progress, connections, &sender));
         }
         drop(sender);
+
         let mut tally = Tally::new(workload.mix.commands().len(), from);
         let mut left = threads;
         let mut report_at = 0;
@@ -181,6 +186,7 @@ pub(crate) fn run(
                 watch(sum(|of| of.replies.load(Ordering::Relaxed)), sum(|of| of.errors.load(Ordering::Relaxed)));
             }
         }
+
         let (server_before, own_before) = before.unwrap_or_default();
         let used = |now: Option<Duration>, before: Option<Duration>| now?.checked_sub(before?);
         let server = used(cpu_time(&pids), server_before);

@@ -106,6 +106,7 @@ impl<'a> Worker<'a> {
                 poll.registry().register(stream, Token(n), Interest::READABLE | Interest::WRITABLE)?;
             }
         }
+
         let timer = Timer::new(poll.registry(), Token(usize::MAX))?;
         let tally = Tally::new(workload.mix.commands().len(), task.from);
         let rng = SmallRng::seed_from_u64(task.seed);
@@ -135,12 +136,14 @@ impl<'a> Worker<'a> {
         for n in 0..self.connections.len() {
             self.refill(n);
         }
+
         while !self.is_over() {
             let wait = self.send_due()?;
             match self.poll.poll(&mut events, Some(wait)) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 polled => polled?,
             }
+
             // Skip the timer's event, which only wakes the poll.
             let count = self.connections.len();
             for event in events.iter().filter(|event| event.token().0 < count) {
@@ -148,6 +151,7 @@ impl<'a> Worker<'a> {
             }
             self.reconnect();
         }
+
         for connection in &mut self.connections {
             connection.pipe.fail_pending(UNANSWERED, self.workload, &mut self.tally);
         }
@@ -197,6 +201,7 @@ impl<'a> Worker<'a> {
             // Send the login, which `refill` does not do in an open loop.
             return self.write(n);
         }
+
         loop {
             let connection = &mut self.connections[n];
             let Some(stream) = &mut connection.stream else { return };
@@ -208,6 +213,7 @@ impl<'a> Worker<'a> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 Err(_) => return self.disconnect(n),
             };
+
             let now = self.clock.now();
             let before = self.tally.failures();
             let arrived = connection.pipe.on_input(&buffer[..leftover + read], now, self.workload, &mut self.tally);
@@ -217,11 +223,13 @@ impl<'a> Worker<'a> {
             }
             self.progress.replies.fetch_add(replies, Ordering::Relaxed);
             self.progress.errors.fetch_add(self.tally.failures() - before, Ordering::Relaxed);
+
             // A short read has drained the socket. More data raises a new event.
             if leftover + read < buffer.len() {
                 break;
             }
         }
+
         if self.connections[n].pipe.pending() == 0 && self.task.arrivals.is_none() {
             self.refill(n);
         } else if !self.connections[n].pipe.unsent().is_empty() {
@@ -252,6 +260,7 @@ impl<'a> Worker<'a> {
     /// Sends the requests that are due in an open loop. Returns the poll timeout.
     fn send_due(&mut self) -> io::Result<Duration> {
         let Some(mut arrivals) = self.task.arrivals else { return Ok(POLL_TIMEOUT) };
+
         let now = self.clock.now();
         let mut is_full = false;
         while arrivals.due() <= now && arrivals.due() < self.task.end && self.started < self.task.quota {
@@ -270,9 +279,11 @@ impl<'a> Worker<'a> {
             arrivals.advance();
         }
         self.task.arrivals = Some(arrivals);
+
         while let Some(n) = self.filled.pop() {
             self.write(n);
         }
+
         let wait = self.clock.until(arrivals.due());
         if !is_full && wait < POLL_TIMEOUT {
             return Ok(self.timer.set(wait)?.min(POLL_TIMEOUT));

@@ -87,6 +87,7 @@ impl Response {
         if (200..300).contains(&self.status) {
             return serde_json::from_str(&self.body).map_err(Error::unexpected);
         }
+
         let body: Json = serde_json::from_str(&self.body).unwrap_or_default();
         let error = &body["error"];
         let kind = match (self.status, error["code"].as_str()) {
@@ -99,6 +100,7 @@ impl Response {
             (507, _) => ErrorKind::OutOfMemory,
             _ => ErrorKind::Command,
         };
+
         let mut message = error["message"].as_str().map_or_else(|| format!("status {}", self.status), str::to_owned);
         if let Some(field) = error["field"].as_str().filter(|field| !message.contains(field)) {
             message = format!("{field}: {message}");
@@ -107,6 +109,7 @@ impl Response {
         if applied == Applied::Unknown && !message.contains("applied: unknown") {
             message.push_str(", applied: unknown");
         }
+
         let error = Error::new(kind, applied, message);
         Err(if self.was_resent { error.in_doubt() } else { error })
     }
@@ -125,10 +128,12 @@ impl Client {
         if request.len() > REQUEST_BYTES_MAX {
             return Err(invalid(format_args!("the request exceeds the limit of {REQUEST_BYTES_MAX} bytes")));
         }
+
         let node = node.map(Address::from);
         let deadline = self.deadline(RequestOverrides::default());
         let _permit = self.inner.reserve(1, request.len(), deadline).await?;
         let ask = Ask::Admin(request.trim_end().as_bytes());
+
         let mut resends = 0;
         loop {
             let was_resent = resends > 0;
@@ -139,6 +144,7 @@ impl Client {
                 _ => None,
             };
             let result = self.inner.ask(&ask, node.as_ref(), method == "GET", deadline, read).await;
+
             let was_interrupted = result.as_ref().is_err_and(|error| error.applied() == Applied::Unknown);
             if !was_interrupted || body.is_empty() || resends == RESENDS_MAX || clock::now() >= deadline {
                 return result.map_err(|error| if was_resent { error.in_doubt() } else { error });

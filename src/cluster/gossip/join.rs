@@ -69,15 +69,18 @@ impl Gossip {
             (true, false) => unheard.clone(),
             (true, true) => missing.choose(&mut self.rng).into_iter().collect(),
         };
+
         let own = self.address();
         let away = self.view.members().filter(|m| matches!(m.state, MemberState::Down | MemberState::Left));
         let away = away.map(|m| m.address).filter(|&address| address != own && !self.view.lives_at(address));
         to.extend(away.sample(&mut self.rng, ANNOUNCE_DOWN_MAX));
+
         to.sort_unstable();
         to.dedup();
         for address in to {
             self.announce_to(address);
         }
+
         let pause_ms = if self.buffer.connected {
             self.announcing.search_ms = None;
             // Retry unanswered seeds quickly, or the nodes met so far might bootstrap a second cluster.
@@ -114,9 +117,10 @@ impl Gossip {
         if self.rng.random_range(0..taken.len()) < CHALLENGERS {
             let others = lost.iter().map(|known| known.identity.address).filter(|address| *address != latest);
             let other = others.choose(&mut self.rng);
-            for address in other.into_iter().chain([latest]) {
-                self.announce_to(address);
+            if let Some(other) = other {
+                self.announce_to(other);
             }
+            self.announce_to(latest);
         }
         self.probe_lost_soon();
     }

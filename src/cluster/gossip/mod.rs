@@ -119,6 +119,7 @@ impl Gossip {
         if !identity::can_write_to(config.address) {
             return Err(BadTiming::Address);
         }
+
         let mut rng = StdRng::seed_from_u64(seed);
         let identity = Identity {
             node: config.node,
@@ -130,6 +131,7 @@ impl Gossip {
         let foca_rng = StdRng::seed_from_u64(rng.random());
         let stamp = Stamp { cluster: config.cluster.fingerprint(), ..Stamp::default() };
         let dirty = Arc::new(AtomicBool::new(false));
+
         let mut gossip = Self {
             foca: Foca::new(identity, timing.foca(), foca_rng, ChangeTrackingCodec { dirty: dirty.clone() }),
             dirty,
@@ -151,6 +153,7 @@ impl Gossip {
             has_rejoined: false,
             faults: 0,
         };
+
         gossip.seeds(now_ms, config.seeds);
         Ok(gossip)
     }

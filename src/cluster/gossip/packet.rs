@@ -61,12 +61,14 @@ impl Gossip {
         if self.has_left {
             return;
         }
+
         let outcome = match datagram::decode(self.buffer.stamp.cluster, bytes) {
             Ok(datagram) => self.open(datagram.kind, datagram.payload, datagram.stamp),
             Err(datagram::Refused::Garbage) => Err(Refusal::Garbage),
             Err(datagram::Refused::Version(version)) => Err(Refusal::Version(version)),
             Err(datagram::Refused::Cluster) => Err(Refusal::Cluster),
         };
+
         // A process with this node's ID does not count as a seed.
         if outcome == Ok(Sender::Heard) {
             self.heard_from(from);
@@ -81,6 +83,7 @@ impl Gossip {
             let log = due(&mut self.logged.refusals[slot], self.clock.now_ms);
             self.buffer.effects.push_back(Effect::Refused { refusal, from, log });
         }
+
         self.drain_foca();
     }
 
@@ -116,10 +119,12 @@ impl Gossip {
         if let Some(own) = self.own_name(&header.src) {
             return Ok(own);
         }
+
         let updates = decode_updates(header, &mut rest)?;
         if !self.has_room_for(header, &updates) {
             return Err(Refusal::Full);
         }
+
         let (doubted, accepted): (Vec<_>, Vec<_>) =
             updates.into_iter().partition(|update| update.id().node != header.src.node && self.doubts(update));
         let filtered = (!doubted.is_empty()).then(|| encode_packet(header, &accepted));
@@ -128,6 +133,7 @@ impl Gossip {
             Err(foca::Error::Encode(_)) => self.faults += 1,
             Err(_) => return Err(Refusal::Garbage),
         }
+
         self.heard(&header.src, stamp);
         for update in &doubted {
             self.probe(&update.id().node, State::Down);

@@ -53,10 +53,12 @@ impl SeedWatch {
             };
             self.silent.push(Silent { name: seed.name.clone(), address, finding });
         }
+
         if self.silent.is_empty() {
             self.next = None;
             return false;
         }
+
         let (at, pause_ms) = *self.next.get_or_insert((now_ms + FIRST_MS, FIRST_MS));
         let due = now_ms >= at;
         if due {

@@ -66,6 +66,7 @@ impl Gossip {
         if known.identity != probe.target || known.heard != probe.heard || known.state != MemberState::Alive {
             return;
         }
+
         let refuted = known.refuted;
         if !probe.last {
             self.challenge(&probe.target, refuted, State::Alive);
@@ -73,6 +74,7 @@ impl Gossip {
             self.set_alarm(at, Alarm::Probe(Probe { last: true, ..probe }));
             return;
         }
+
         let node = probe.target.node.clone();
         let suspect = Member::new(probe.target, refuted, State::Suspect);
         let raised = self.foca.apply_many(std::iter::once(suspect), true, &mut self.buffer);
@@ -80,6 +82,7 @@ impl Gossip {
         let gossip_result = self.foca.gossip(&mut self.buffer);
         self.count_error(gossip_result);
         self.refresh();
+
         // The originator of a suspicion uses the same timeout as foca.
         let down_at = self.clock.awake_ms() + self.timing.suspect_ms;
         if let Some(known) = self.view.known.get_mut(&node) {

@@ -135,6 +135,7 @@ impl Gossip {
         let down_at = awake_ms + self.timing.backstop_ms;
         let mut changed = false;
         let mut suspected = false;
+
         let own = &self.foca.identity().node;
         for member in self.foca.iter_membership_state().filter(|m| m.id().node != *own) {
             let id = member.id();
@@ -168,6 +169,7 @@ impl Gossip {
                     down_at,
                 }),
             };
+
             if state == MemberState::Suspect {
                 known.down_at = down_at;
                 suspected = true;

@@ -85,6 +85,7 @@ impl AdvertisedSubscriptions {
     /// Records the names whose subscribers have changed, and the current event classes. Returns the resulting version.
     pub fn changed<S>(&mut self, names: &[Name], subscriptions: &SubscriptionTable<S>, classes: Classes) -> u64 {
         let classes = subscriptions.heard(classes);
+
         let count = subscriptions.names_len();
         let bytes = subscriptions.bytes();
         let too_many = |share: usize| count > INTEREST_NAMES_MAX / share || bytes > INTEREST_BYTES_MAX / share;
@@ -94,11 +95,13 @@ impl AdvertisedSubscriptions {
         let turned = (everything, omits_names) != (self.everything, self.omits_names);
         self.everything = everything;
         self.omits_names = omits_names;
+
         if !turned && classes == self.classes && names.is_empty() {
             return self.version;
         }
         self.version += 1;
         self.classes = classes;
+
         for state in self.peers.values_mut() {
             state.needs_full_sync |= turned;
             if !omits_names && !state.needs_full_sync {
@@ -132,6 +135,7 @@ impl AdvertisedSubscriptions {
         if !state.alive || state.in_flight.is_some() || (state.known == self.version && !state.needs_full_sync) {
             return None;
         }
+
         let mut added = Vec::new();
         let mut removed = Vec::new();
         let changed = state.take_changed();
@@ -145,12 +149,11 @@ impl AdvertisedSubscriptions {
                 list.push((kind, name));
             }
         }
+
         let base = if state.needs_full_sync { 0 } else { state.known };
         state.needs_full_sync = false;
         state.in_flight = Some(self.version);
-        let version = self.version;
-        let everything = self.everything;
-        let classes = self.classes;
+        let Self { version, everything, classes, .. } = *self;
         Some((state.incarnation, Change { base, version, everything, classes, added, removed }))
     }
 

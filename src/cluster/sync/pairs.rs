@@ -65,8 +65,8 @@ impl Pairs {
     }
 
     pub(super) fn clear(&mut self) {
-        for item in &mut self.0 {
-            item.clear();
+        for pairs in &mut self.0 {
+            pairs.clear();
         }
     }
 }

@@ -13,6 +13,7 @@ impl Planner {
         let owned = view.owned();
         let mut released = PartitionSet::EMPTY;
         let mut drop = PartitionSet::EMPTY;
+
         for partition in filled.union(&self.held).difference(&owned).iter() {
             let route = view.route(partition);
             let all_hold = !route.owners.is_empty()
@@ -20,6 +21,7 @@ impl Planner {
             if !all_hold {
                 continue;
             }
+
             let is_safe =
                 route.owners.iter().all(|owner| self.is_clean(partition, owner) && !self.is_due(partition, owner));
             if self.held.contains(partition) {
@@ -45,6 +47,7 @@ impl Planner {
                 }
             }
         }
+
         if now >= self.next_claim_ms || released == self.held.difference(&owned) {
             self.held = self.held.difference(&released);
             self.changed_ms.extend(released.iter().map(|partition| (partition, now)));
@@ -52,6 +55,7 @@ impl Planner {
                 steps.push(Step::Lapse(released));
             }
         }
+
         if !drop.is_empty() {
             for partition in drop.iter() {
                 self.pairs.forget(partition);

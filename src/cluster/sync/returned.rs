@@ -32,6 +32,7 @@ impl Planner {
         {
             return;
         }
+
         let owned = view.owned();
         let kept = self.recovered;
         let is_late = now >= self.started_ms + AWAITED_MS_MAX;

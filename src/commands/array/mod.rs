@@ -298,15 +298,18 @@ fn arinfo(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -
     const LAYOUT: [&str; 6] =
         ["slices", "directory-size", "super-dir-entries", "slice-size", "dense-slices", "sparse-slices"];
     const AVERAGES: [&str; 3] = ["avg-dense-size", "avg-dense-fill", "avg-sparse-size"];
+
     let (layout, averages) = match args[2..] {
         [] => (&LAYOUT[..4], &AVERAGES[..0]),
         [option] if is(option, "full") => (&LAYOUT[..], &AVERAGES[..]),
         _ => return Err(SYNTAX.into()),
     };
+
     let array = read(tx)?;
     if array.count() == 0 {
         return Err(NO_SUCH_KEY.into());
     }
+
     out.map(3 + layout.len() + averages.len());
     let mut field = |name: &str, number| {
         out.bulk(name.as_bytes());
@@ -315,6 +318,7 @@ fn arinfo(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -
     field("count", array.count() as u64);
     field("len", array.len());
     field("next-insert-index", if array.cursor() > INDEX_MAX { 0 } else { array.cursor() });
+
     for name in layout {
         field(name, 0);
     }

@@ -138,6 +138,7 @@ pub(super) fn argrep(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
     let end = bound(args[3])?;
     let search = Search::parse(&args[4..])?;
     let array = read(tx)?;
+
     let last = array.len().saturating_sub(1);
     let mut steps_left = STEPS_MAX;
     let mut found = Vec::new();
@@ -152,6 +153,7 @@ pub(super) fn argrep(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
             }
         }
     }
+
     write_elements(out, &found, search.with_values);
     Ok(())
 }

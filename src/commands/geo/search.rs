@@ -102,6 +102,7 @@ impl Query {
             Syntax::Search => &args[2..],
             Syntax::SearchStore => &args[3..],
         };
+
         let is_search = matches!(syntax, Syntax::Search | Syntax::SearchStore);
         let may_store = is(args[0], "georadius") || is(args[0], "georadiusbymember");
         while let Some(name) = rest.split_off_first() {
@@ -143,6 +144,7 @@ impl Query {
                 _ => query.order = Some(End::parse(name, ["asc", "desc"])?),
             }
         }
+
         query.check(args[0], is_search).map(|()| query)
     }
 

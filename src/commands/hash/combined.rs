@@ -73,6 +73,7 @@ impl<'a> Options<'a> {
         let (command, flag, flagged) =
             if sets { ("hsetex", "KEEPTTL", Lifetime::Keep) } else { ("hgetex", "PERSIST", Lifetime::Persist) };
         let formats = [("ex", SECONDS), ("px", MILLISECONDS), ("exat", UNIX_SECONDS), ("pxat", UNIX_MILLISECONDS)];
+
         let mut options = Self::default();
         while let Some(name) = rest.split_off_first() {
             let format = formats.into_iter().find(|(option, _)| is(name, option));
@@ -101,6 +102,7 @@ impl<'a> Options<'a> {
                 return Err("ERR Only one of FXX or FNX arguments can be specified".into());
             }
         }
+
         Ok(options)
     }
 }
@@ -115,9 +117,11 @@ fn read_and_change(
     if let Lifetime::ExpireAt(_) = lifetime {
         check_memory(tx, fields)?;
     }
+
     let now = tx.now();
     let hash = Fields::of(tx.read(Hash, Access::Update)?, now);
     check_reply_size(fields.iter().filter_map(|field| hash.get(field)).map(<[u8]>::len))?;
+
     out.array(fields.len());
     update(tx, fields, |hash| {
         let mut event = None;
@@ -128,6 +132,7 @@ fn read_and_change(
                 event = lifetime.apply(hash, field).or(event);
             }
         }
+
         if let Some(event) = event {
             hash.notify(Classes::HASH, event);
         }
@@ -157,18 +162,21 @@ fn hsetex(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -
     if let Lifetime::ExpireAt(_) = lifetime {
         check_memory(tx, fields)?;
     }
+
     let names = || pairs.iter().map(|[field, _]| field);
     let is_set = update(tx, names(), |hash| {
         let stored = Dict::of(hash.view());
         if must_exist.is_some_and(|must_exist| names().any(|field| stored.get(field).is_some() != must_exist)) {
             return Ok(false);
         }
+
         for [field, value] in pairs {
             dict::put(hash, field, value);
             if lifetime != Lifetime::Delete {
                 lifetime.apply(hash, field);
             }
         }
+
         hash.touch();
         hash.notify(Classes::HASH, "hset");
         if let Lifetime::ExpireAt(_) = lifetime {
@@ -176,6 +184,7 @@ fn hsetex(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -
         }
         Ok(true)
     })?;
+
     if is_set && lifetime == Lifetime::Delete {
         // A separate edit, because a hash that is empty after its first one has no events.
         tx.update(Hash, |hash| {
@@ -186,6 +195,7 @@ fn hsetex(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -
             Ok(())
         })?;
     }
+
     out.int(is_set);
     Ok(())
 }

@@ -119,6 +119,7 @@ fn expire(
 ) -> Result<(), ErrorText> {
     // A wrong type takes precedence over invalid arguments.
     tx.read(Hash, Access::Update)?;
+
     let now = tx.now();
     let at = format.parse(args[2], args[0], tx)?;
     let condition = ["nx", "xx", "gt", "lt"].into_iter().find(|name| is(args[3], name));
@@ -129,9 +130,11 @@ fn expire(
         Some("lt") => old.is_none_or(|old| at < old),
         _ => true,
     };
+
     let rest = &args[3 + usize::from(condition.is_some())..];
     let named = named_fields(rest, "ERR Parameter `numFields` should be greater than 0")?;
     check_memory(tx, named)?;
+
     out.array(named.len());
     update(tx, named, |hash| {
         let mut event = None;
@@ -151,6 +154,7 @@ fn expire(
                 CHANGED
             });
         }
+
         if let Some(event) = event {
             hash.notify(Classes::HASH, event);
         }

@@ -228,14 +228,17 @@ fn hrandfield(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_
     if with_values && count.abs() > i64::MAX / 2 {
         return Err("ERR value is out of range".into());
     }
+
     let rng = tx.rng();
     let hash = read(tx)?;
     let at = |index| hash.stored.at(index).filter(|pair| !hash.is_expired(pair.key));
     let pairs = sample(rng, count, hash.stored.len(), hash.expired, at)?;
+
     if args.len() == 2 {
         out.bulk_or_null(pairs.first().map(|pair| pair.key));
         return Ok(());
     }
+
     check_reply_size(pairs.iter().map(|pair| pair.key.len() + if with_values { pair.value.len() } else { 0 }))?;
     out.array(if with_values && !out.is_resp3() { 2 * pairs.len() } else { pairs.len() });
     for pair in pairs {

@@ -78,7 +78,7 @@ pub(super) fn reply_with<'a>(
                 (_, false) => out.array(len),
             }
             for member in document.members(value) {
-                if let Some(name) = &text::string(member.name) {
+                if let Some(name) = text::string(member.name) {
                     out.bulk(name.as_bytes());
                 }
                 reply_with(document, member.value, style, out)?;
@@ -136,14 +136,17 @@ pub(super) fn get(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrite
             _ => paths.push(arg),
         }
     }
+
     if paths.is_empty() {
         paths.push(&b"."[..]);
     }
+
     let Some(document) = document(tx, Access::Read)? else {
         out.null();
         return Ok(());
     };
     let mut selector = Selector::new(document);
+
     if style != Style::Text && out.is_resp3() {
         out.array(paths.len());
         for path in paths {
@@ -155,6 +158,7 @@ pub(super) fn get(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrite
         }
         return Ok(());
     }
+
     let json = text_of(&mut selector, &paths)?;
     let indented = match spacing.apply(&json, VALUE_BYTES_MAX).ok_or("ERR the indented reply would exceed 512 MiB")? {
         Cow::Owned(indented) => Some(indented),
@@ -191,6 +195,7 @@ pub(super) fn mget(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrit
     let path = args[args.len() - 1];
     let steps = path::parse(path);
     let is_legacy = path::is_legacy(path);
+
     let mut base = WORK_BASE;
     out.array(keys.len());
     for key in keys {
@@ -209,6 +214,7 @@ pub(super) fn mget(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrit
             (Err(error), _) if !is_wrong_type(&error) => Err(error),
             _ => Ok(()),
         })?;
+
         out.bulk_or_null(Some(&json[..]).filter(|json| !json.is_empty()));
         check_size(out.bytes())?;
     }
@@ -250,6 +256,7 @@ impl Query {
             out.null();
             error.map_or(Ok(()), |error| Err(error.into()))
         };
+
         let Some(document) = document(tx, Access::Read)? else {
             return fail(self.no_key[usize::from(!is_legacy)], out);
         };
@@ -258,6 +265,7 @@ impl Query {
             Err(_) if is_legacy && self.no_value.is_none() => Vec::new(),
             steps => selector.values(&steps?)?,
         };
+
         match is_legacy {
             true if values.is_empty() => return fail(self.no_value, out),
             true => values.truncate(1),
@@ -337,16 +345,18 @@ pub(super) fn array_index(
     args: &[&[u8]],
     out: &mut ReplyWriter<'_>,
 ) -> Result<(), ErrorText> {
-    let [start, end] = [4, 5].map(|at| args.get(at).map_or(Ok(0), |arg| integer(arg)));
-    let start = start?;
-    let end = end?;
+    let bound = |at: usize| args.get(at).map_or(Ok(0), |arg| integer(arg));
+    let start = bound(4)?;
+    let end = bound(5)?;
     if args.len() > 6 {
         return Err(wrong_arity("json.arrindex"));
     }
+
     let value = parse(args[3], None).map_err(|error| format!("ERR {}", error.trim_start_matches("ERR ")))?;
     let stored = edit::build(&value.text);
     let wanted = Document(stored.view());
     let kind = (Kind::Array, "WRONGTYPE wrong type of path value - expected array");
+
     Query { no_key: [Some(NO_PATH); 2], kind: Some(kind), ..Query::ANY }.run(
         tx,
         &args[2..],

@@ -139,6 +139,7 @@ fn add_member(
         Step::Indices(indices) => indices.len() == 1,
         _ => false,
     };
+
     let original = selector.document;
     let (name, parents) = match steps.split_last() {
         _ if !steps.iter().all(is_single) => return Err(NOT_ONE_MEMBER.into()),
@@ -146,11 +147,13 @@ fn add_member(
         _ if selector.values(steps)?.is_empty() => return Err("ERR array index out of range".into()),
         _ => return Ok(false),
     };
+
     let Some(parent) = parents.first() else { return Ok(false) };
     let object = edit::value_at(original, parent);
     if Kind::of(object) != Kind::Object || original.find(object, name).is_some() {
         return Ok(false);
     }
+
     check_room(selector, &parents, 1, std::slice::from_ref(value))?;
     edit::append(editor, parent, &[Member { name, value: &value.text }]);
     Ok(true)
@@ -217,16 +220,19 @@ pub(super) fn merge(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
         check_format(option.get(1).ok_or_else(|| wrong_arity(EVENT))?)?;
     }
     let value = parse(args[3], None)?;
+
     let mut merge_all = |selector: &mut Selector<'_>, editor: &mut Editor<'_>| {
         let steps = path::parse(args[2])?;
         let mut locations = selector.locations(&steps)?;
         if locations.is_empty() {
             return add_member(selector, editor, &steps, &value);
         }
+
         locations.sort_unstable();
         locations.dedup();
         check_room(selector, &locations, 0, std::slice::from_ref(&value))?;
         selector.charge(MERGE_WORK * value.text.len() * (locations.len() - 1))?;
+
         let stored = edit::build(&value.text);
         let patch = Document(stored.view());
         for location in &locations {
@@ -237,6 +243,7 @@ pub(super) fn merge(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
         }
         Ok(true)
     };
+
     let is_merged = match document(tx, Access::Update)? {
         Some(_) => apply(tx, EVENT, &mut merge_all)?,
         None => set_value(tx, args[2], &value, When::Always, EVENT)?,

@@ -58,6 +58,7 @@ impl<'a> Update<'a> {
                 }
             }
             check_room(selector, &locations, usize::from(self.kind == Kind::Array), self.added)?;
+
             // A change can move only the values inside it.
             let mut order = Vec::from_iter(0..locations.len());
             order.sort_by_key(|n| Reverse(locations[*n].len()));
@@ -65,6 +66,7 @@ impl<'a> Update<'a> {
                 selector.charge(current(editor, &locations[n]).len())?;
                 results[indices[n]] = change(editor, &locations[n])?;
             }
+
             if let Some(missing) = self.missing {
                 let last =
                     (0..locations.len()).max_by_key(|n| self.shifts.then(|| redis_order(original, &locations[*n])));
@@ -131,10 +133,12 @@ pub(super) fn calculate(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut Repl
         name if is(name, "json.nummultby") => ("json.nummultby", i64::checked_mul, |a, b| a * b),
         _ => ("json.numpowby", |a, b| a.checked_pow(b.try_into().ok()?), f64::powf),
     };
+
     // The error texts are those of Redis.
     let operand = parse(args[3], None).and_then(|value| Ok(Number::of(&value.text).ok_or("bad input number")?));
     let mut update = Update::new(event, args[2], Kind::Number, "ERR Path does not exist or does not contains a number");
     update.missing.take_if(|_| out.is_resp3());
+
     let results = update.run(tx, &|editor, location| {
         let result = match (Number::of(current(editor, location)).ok_or(super::NO_PATH)?, operand.clone()?) {
             (Number::Integer(a), Number::Integer(b)) => {
@@ -145,11 +149,13 @@ pub(super) fn calculate(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut Repl
                 Number::Float(result.ok_or("ERR result is not a number")?)
             }
         };
+
         let mut text = Vec::new();
         result.write(&mut text);
         edit::replace(editor, location, &text);
         Ok(text)
     })?;
+
     if out.is_resp3() || update.missing.is_some() {
         return update.reply(&results, if out.is_resp3() { Style::Expanded } else { Style::Text }, out);
     }
@@ -220,12 +226,14 @@ pub(super) fn pop(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrite
         [option, name, rest @ ..] if is(option, "format") => (Style::parse(name, b"STRINGS")?, rest),
         rest => (Style::Text, rest),
     };
+
     let update = Update::of_arrays("json.arrpop", rest.first().unwrap_or(&&b"."[..]));
     if rest.len() < args.len() - 2 && !out.is_resp3() {
         return Err(read::NEEDS_RESP3.into());
     } else if style != Style::Text && update.missing.is_some() {
         return Err("Legacy paths are supported only with FORMAT STRINGS".into());
     }
+
     let index = rest.get(1).and_then(|index| number::integer(index)).unwrap_or(-1);
     let reply_bytes = Cell::new(0);
     let results = update.run(tx, &|editor, location| {
@@ -235,6 +243,7 @@ pub(super) fn pop(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrite
         let position = clamp_index(index, len).min(len.saturating_sub(1));
         let Some(element) = document.members_from(array, position).next() else { return Ok(Vec::new()) };
         let text = document.text(element.value);
+
         // The reply must not fail after the change. An expanded value is under three times as long as its text.
         reply_bytes.set(reply_bytes.get() + 16 + text.len() * if style == Style::Text { 1 } else { 3 });
         check_reply_size(std::iter::once(reply_bytes.get()))?;
@@ -264,16 +273,19 @@ pub(super) fn clear(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
     if args.len() > 3 {
         return Err(wrong_arity(EVENT));
     }
+
     let cleared = |value: &[u8]| match Kind::of(value) {
         Kind::Array => Some(&b"[]"[..]).filter(|empty| value != *empty),
         Kind::Object => Some(&b"{}"[..]).filter(|empty| value != *empty),
         _ => Number::of(value).filter(|number| number.to_float() != 0.0).map(|_| &b"0"[..]),
     };
+
     let mut clear_all = |selector: &mut Selector<'_>, editor: &mut Editor<'_>| {
         let original = selector.document;
         let mut locations = selector.locations(&path::parse(args.get(2).unwrap_or(&&b"$"[..]))?)?;
         locations.retain(|location| cleared(edit::value_at(original, location)).is_some());
         out.int(locations.len());
+
         locations.sort_unstable();
         for location in locations.iter().rev() {
             if let Some(text) = cleared(current(editor, location)) {
@@ -282,5 +294,6 @@ pub(super) fn clear(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
         }
         Ok(!locations.is_empty())
     };
+
     apply(tx, EVENT, &mut clear_all).map(drop)
 }

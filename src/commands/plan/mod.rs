@@ -126,6 +126,7 @@ impl Planner<'_> {
         } else if !self.has_transactions {
             return self.in_phases(requests, false);
         }
+
         let needs: Vec<Need> = requests.iter().map(|request| self.need(request)).collect();
         let is_on_one_store = |requests: &[Request], needs: &[Need]| {
             needs.iter().all(|need| matches!(need, Need::Store | Need::Script))
@@ -134,6 +135,7 @@ impl Planner<'_> {
         if is_on_one_store(&requests, &needs) {
             return self.without_locks(requests);
         }
+
         // One transaction takes everything from the first request that may need locks to the last.
         let may_need_locks = |need: &Need| matches!(need, Need::Script | Need::Locks);
         let mut steps = Vec::new();
@@ -149,6 +151,7 @@ impl Planner<'_> {
             let part = Vec::from_iter(requests.by_ref().take(count));
             let needs = &rest[..count];
             rest = &rest[count..];
+
             if is_on_one_store(&part, needs) {
                 steps.extend(self.without_locks(part));
             } else if may_need_locks(first) {
@@ -183,6 +186,7 @@ impl Planner<'_> {
             self.has_one_store && (self.keyspaces.is_empty() || self.need(request) != Need::Group)
                 || self.keyspaces.request_scope(request).is_some()
         };
+
         let mut steps = Vec::new();
         let mut count = 0;
         for request in requests {
@@ -195,6 +199,7 @@ impl Planner<'_> {
                     ops.len() > 1 && (may_fail_halfway || is_strong()) && has_scope(&request)
                 }
             };
+
             // The operations of one request must not fall into different chunks.
             count += request.ops();
             let overflows = request.ops() > 1 && count > BATCH_OPS_MAX && !self.has_locks;

@@ -23,6 +23,7 @@ pub(super) enum Need {
 pub(super) fn need(keyspaces: &Keyspaces, has_one_store: bool, request: &Request) -> Need {
     let is_strong = |key: &Bytes| keyspaces.group_of(key).is_some();
     let fits_store = || has_one_store || request.partition().is_some();
+
     let fits = match request {
         Request::One(op) if !keyspaces.is_empty() && generic::stored_keys(op).any(|key| is_strong(&key)) => {
             return Need::Group;

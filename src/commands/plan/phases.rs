@@ -74,9 +74,11 @@ pub(super) fn assign(keyspaces: &Keyspaces, requests: &[Request], is_strict: boo
     let mut phase_of_key: BTreeMap<Bytes, usize> = BTreeMap::new();
     let main_shard = keyspaces.main_shard().map(Scope::Group);
     let mut main_phase = 0;
+
     let assign = |request| {
         let name = if is_strict { None } else { write_name(request) };
         let scope = keyspaces.request_scope(request);
+
         let mut phase = earliest;
         request.for_each_key(|key| phase = phase.max(phase_of_key.get(key).copied().unwrap_or(0)));
         if let Some(last) = &last
@@ -90,6 +92,7 @@ pub(super) fn assign(keyspaces: &Keyspaces, requests: &[Request], is_strict: boo
             main_phase = main_phase.max(phase);
             phase = main_phase;
         }
+
         match &mut last {
             _ if name.is_none() && !is_strict => {}
             Some(last) if last.number > phase => {}
@@ -102,11 +105,13 @@ pub(super) fn assign(keyspaces: &Keyspaces, requests: &[Request], is_strict: boo
         if phase > 0 {
             request.for_each_key(|key| _ = phase_of_key.insert(key.clone(), phase));
         }
+
         // Later requests may use keys that this one has not declared.
         if matches!(request, Request::One(op) if is_script(op) || !generic::pattern_prefixes(op).is_empty()) {
             earliest = phase;
         }
         phase
     };
+
     requests.iter().map(assign).collect()
 }

@@ -90,6 +90,7 @@ fn lookup(name: &[u8]) -> Option<&'static Command> {
 pub(crate) fn parse(args: &mut Args, context: &Context) -> Result<(&'static Command, Option<Parsed>), ParseError> {
     let fail = |command, text| Err(ParseError { command, text, is_late: false });
     let Some(mut command) = lookup(&args[0]) else { return fail(None, unknown_command(args)) };
+
     if !command.subcommands.is_empty()
         && let Some(name) = args.get(1)
     {
@@ -111,9 +112,11 @@ pub(crate) fn parse(args: &mut Args, context: &Context) -> Result<(&'static Comm
             None => return fail(Some(command), unknown_subcommand(command, name)),
         };
     }
+
     if !command.takes(args.len()) {
         return fail(Some(command), wrong_arity(command.name).0);
     }
+
     let is_query = matches!(
         command.special,
         Special::Sentinel | Special::Failover | Special::Role | Special::Info | Special::Tracking
@@ -129,6 +132,7 @@ pub(crate) fn parse(args: &mut Args, context: &Context) -> Result<(&'static Comm
 pub(crate) fn answer(command: &Command, args: &[Bytes], topology: &Topology, facts: &Facts<'_>, out: &mut ReplyBuf) {
     let names = facts.names.iter();
     let name = args.get(2).and_then(|wanted| facts.names.iter().find(|name| name.as_bytes() == wanted));
+
     let reply = match (command.word(), name) {
         _ if command.special == Special::Role => {
             Value::Array(vec![Value::bulk("sentinel"), Value::Array(names.map(text).collect())])

@@ -44,6 +44,7 @@ impl Instance {
             (false, "master") => "s_down,o_down,master,disconnected".to_owned(),
             (false, _) => format!("s_down,{role},disconnected"),
         };
+
         let common = [
             ("name", name),
             ("ip", &self.host),
@@ -57,6 +58,7 @@ impl Instance {
             ("last-ping-reply", "0"),
             ("down-after-milliseconds", &facts.failure_timeout_ms.to_string()),
         ];
+
         // rueidis recognises a failed replica only by this field.
         let (before, after) = common.split_at(common.len() - 1);
         let down_time = (!self.is_up).then_some(("s-down-time", "0"));
@@ -150,6 +152,7 @@ impl Topology {
         if !self.master.has_address_of(&old.master) {
             events.push(("+switch-master", format!("{name} {} {} {master}", old.master.host, old.master.port)));
         }
+
         for (added, now, before) in
             [("+slave", &self.replicas, &old.replicas), ("+sentinel", &self.sentinels, &old.sentinels)]
         {

@@ -376,9 +376,11 @@ pub(crate) fn memory_stats(facts: &InfoFacts, details: &Details) -> Value {
 pub(crate) fn memory_report(facts: &InfoFacts, details: &Details) -> String {
     /// Below this difference, the program and its buffers explain the resident size.
     const UNEXPLAINED_BYTES_MIN: u64 = 128 << 20;
+
     let used = facts.used_memory;
     let resident = facts.used_memory_rss;
     let mut report = format!("This node stores {} and has {} resident.\n", human(used), human(resident));
+
     let findings = [
         (
             resident > used + UNEXPLAINED_BYTES_MIN.max(used / 2),
@@ -393,6 +395,7 @@ pub(crate) fn memory_report(facts: &InfoFacts, details: &Details) -> String {
             "Tombstones and Raft logs take most of the memory. Check that every member is up.\n",
         ),
     ];
+
     for (_, advice) in findings.iter().filter(|(applies, _)| *applies) {
         report += advice;
     }

@@ -362,6 +362,7 @@ impl Session {
             self.is_untouched,
         ];
         let flags: String = "OPxbtT".chars().zip(states).filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
+
         format!(
             "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={} qbuf=0 qbuf-free=0 \
              argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd={} user={} redir={} resp={} \
@@ -392,6 +393,7 @@ impl Session {
         if let Some(name) = hello.name {
             set(&mut self.name, &name);
         }
+
         if let Some((user, _)) = &hello.auth {
             let answer = self.login.authenticate(Some(user));
             if answer != Value::OK {
@@ -401,9 +403,11 @@ impl Session {
         if self.login.needs_auth() {
             return Value::error(NOAUTH_HELLO);
         }
+
         if let Some(wire) = hello.wire {
             self.wire = wire;
         }
+
         let fields = [
             ("server", Value::bulk("redis")),
             ("version", Value::bulk(REDIS_VERSION)),

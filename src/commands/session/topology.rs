@@ -198,6 +198,7 @@ impl Topology {
                 Some(Health::Failed) | None => failed += slots(range),
             }
         }
+
         let state = if failed == 0 { "ok" } else { "fail" };
         let size = self.nodes.iter().filter(|node| !node.leads.is_empty()).count();
         let (sent, received) = messages;

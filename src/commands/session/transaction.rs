@@ -244,6 +244,7 @@ impl ReadyTransaction {
             if after_hello.any(|queued| matches!(queued.parsed, Ok(Parsed::Request(_)))) {
                 return Err(HELLO_INSIDE.into());
             }
+
             for queued in &mut self.queue {
                 if let Ok(Parsed::Request(request)) = &mut queued.parsed {
                     database_op::send_to_shard(request, keyspaces);
@@ -251,9 +252,11 @@ impl ReadyTransaction {
             }
             return Ok(());
         }
+
         let Some(key) = self.strong_keys(keyspaces).map(|(key, _)| key).next() else { return Ok(()) };
         let writes = self.strong_keys(keyspaces).any(|(_, writes)| writes);
         let home = keyspaces.scope(&key);
+
         for queued in &mut self.queue {
             let Ok(Parsed::Request(request)) = &mut queued.parsed else { continue };
             if let Request::Cluster(op) = request
@@ -265,6 +268,7 @@ impl ReadyTransaction {
                 run_beside(op, &key);
             }
         }
+
         let is_atomic =
             self.scope(keyspaces) == Some(home) && self.watched.keys().all(|key| keyspaces.scope(key) == home);
         if writes && !is_atomic { Err(keyspaces.cross_slot([key])) } else { Ok(()) }

@@ -126,6 +126,7 @@ impl Query {
         let mut aggregate = Aggregate::Sum;
         let mut with_scores = false;
         let mut inputs = args[keys].iter().map(|key| tx.on(key, Input::read)).collect::<Result<Vec<_>, _>>()?;
+
         let combines_scores = operation != Operation::Difference;
         while let Some(name) = rest.split_off_first() {
             if combines_scores && is(name, "weights") {
@@ -149,6 +150,7 @@ impl Query {
                 return Err(SYNTAX.into());
             }
         }
+
         // A difference reads no more of an input than the first has.
         let each_max = if combines_scores { usize::MAX } else { inputs[0].len() };
         check_inputs(inputs.iter().map(|input| input.len().min(each_max)), operation == Operation::Intersection)?;

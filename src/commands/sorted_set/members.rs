@@ -39,6 +39,7 @@ impl AddOptions {
             }
             *args = rest;
         }
+
         if args.is_empty() || args.len() % 2 == 1 {
             Err(SYNTAX.into())
         } else if options.nx && options.xx {
@@ -76,6 +77,7 @@ pub(in crate::commands) fn add(
     for [score, member] in pairs.as_chunks().0 {
         members.push((double::parse(score).ok_or("ERR value is not a valid float")?, *member));
     }
+
     tx.update(SortedSet, |set| {
         let mut count = 0;
         let mut new = None;
@@ -89,6 +91,7 @@ pub(in crate::commands) fn add(
                 entry.put(set, score);
             }
         }
+
         if set.changed {
             set.notify(Classes::SORTED_SET, if options.incr { "zincr" } else { "zadd" });
         }
@@ -142,6 +145,7 @@ pub(crate) fn rank(
         [_] => return Err(SYNTAX.into()),
         _ => return Err(wrong_arity(end.select(["zrank", "zrevrank"]))),
     };
+
     let set = tx.read(SortedSet, Access::Read)?;
     let ranking = Ranking::of(set);
     let rank = |score| end.window(0..ranking.len(), ranking.rank((score, args[2])), 1).start;
@@ -173,10 +177,12 @@ pub(super) fn zrandmember(
     if scores != Scores::Omitted && count.abs() > i64::MAX / 2 {
         return Err("ERR value is out of range".into());
     }
+
     let rng = tx.rng();
     let ranking = Ranking::of(tx.read(SortedSet, Access::Read)?);
     let members = sample(rng, count, ranking.len(), 0, |rank| ranking.range(rank..rank + 1).next())?;
     check_reply_size(members.iter().map(|(_, member)| member.len()))?;
+
     if args.len() > 2 {
         scores.write_header(out, members.len());
     } else if members.is_empty() {

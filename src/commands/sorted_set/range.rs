@@ -112,6 +112,7 @@ impl<'a> Query<'a> {
                 _ => return Err(SYNTAX.into()),
             }
         }
+
         let from = from.unwrap_or(End::Front);
         let (min, max) = from.select([(args[0], args[1]), (args[1], args[0])]);
         let interval = match by.unwrap_or(By::Rank) {
@@ -127,6 +128,7 @@ impl<'a> Query<'a> {
             By::Score => Interval::Between(Bound::score(min, false)?, Bound::score(max, true)?),
             By::Lex => Interval::Between(Bound::member(min, false)?, Bound::member(max, true)?),
         };
+
         let [skip, count] = limit.map(|number| usize::try_from(number).unwrap_or(usize::MAX));
         Ok(Self { interval, from, skip, count, with_scores })
     }

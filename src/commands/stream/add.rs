@@ -75,6 +75,7 @@ impl<'a> Options<'a> {
     fn parse(mut rest: &'a [&'a [u8]], is_add: bool) -> Result<Self, ErrorText> {
         let mut options = Self::default();
         let fail = |reason| Err(format!("{SYNTAX}, {reason}").into());
+
         while let Some(name) = rest.split_off_first() {
             if (is(name, "maxlen") || is(name, "minid")) && !rest.is_empty() {
                 if options.threshold.is_some() {
@@ -122,6 +123,7 @@ impl<'a> Options<'a> {
                 break;
             }
         }
+
         match (options.threshold, options.limit) {
             (None, Some(1..)) => fail("LIMIT cannot be used without specifying a trimming strategy"),
             (None, _) if !is_add => fail("XTRIM must be called with a trimming strategy"),
@@ -138,6 +140,7 @@ impl<'a> Options<'a> {
             Some(Threshold::MaxLen(len)) => entries.len().saturating_sub(len),
             Some(Threshold::MinId(id)) => entries.search(&entry_key(id)).0,
         };
+
         if self.is_approximate && self.limit != Some(0) {
             count = count.min(self.limit.unwrap_or(DEFAULT_LIMIT));
         }
@@ -149,12 +152,14 @@ impl<'a> Options<'a> {
         if count == 0 {
             return 0;
         }
+
         let header = Header::load(stream.view());
         if references == References::Keep {
             stream.remove(ENTRIES, 0..count);
         } else {
             count = self.remove_released(stream, references, count);
         }
+
         if count > 0 {
             header.save(stream);
             stream.notify(Classes::STREAM, "xtrim");
@@ -215,6 +220,7 @@ pub(super) fn xadd(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrit
     if options.id == NewId::Exact(Id::ZERO) {
         return Err("ERR The ID specified in XADD must be greater than 0-0".into());
     }
+
     let message = options
         .producer
         .map(|(producer, id)| (producer, id.map_or_else(|| content_id(options.fields), <[u8]>::to_vec)));
@@ -225,6 +231,7 @@ pub(super) fn xadd(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrit
             id.write(out);
             return Ok(());
         }
+
         let header = Header::load(stream.view());
         let id = options.id.resolve(header.last_id, now)?;
         if stream.view().is_empty() {
@@ -234,12 +241,14 @@ pub(super) fn xadd(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrit
             }
             header.save(stream);
         }
+
         append(stream, id, options.fields);
         if let Some((producer, message)) = &message {
             producers::remember(stream, producer, message, id, now);
         }
         stream.notify(Classes::STREAM, "xadd");
         options.trim(stream);
+
         id.write(out);
         Ok(())
     })
@@ -255,10 +264,12 @@ pub(super) fn xtrim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
 /// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`. A change forgets all message IDs.
 pub(super) fn xcfgset(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     const OPTIONS: [(&str, i64, &str); 2] = [("IDMP-DURATION", 86_400, "seconds"), ("IDMP-MAXSIZE", 10_000, "entries")];
+
     tx.update(Stream, |stream| {
         if stream.view().is_empty() {
             return Err(super::entries::NO_KEY.into());
         }
+
         let mut values = [None; 2];
         for option in args[2..].chunks(2) {
             let at = OPTIONS.iter().position(|(name, ..)| is(option[0], name) && option.len() == 2).ok_or(SYNTAX)?;
@@ -270,6 +281,7 @@ pub(super) fn xcfgset(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyW
             values[at] = Some(value.ok_or_else(|| format!("ERR {name} must be between 1 and {max} {unit}"))? as u64);
         }
         values[0].or(values[1]).ok_or("ERR At least one parameter must be specified")?;
+
         let old = Settings::load(stream.view());
         let new = Settings {
             duration_s: values[0].unwrap_or(old.duration_s),

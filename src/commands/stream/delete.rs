@@ -125,6 +125,7 @@ fn delete_each(
     tx.update(Stream, |stream| {
         let (references, ids) = parse_options(options)?;
         let group = group_name.and_then(|name| Group::find(stream.view(), name));
+
         out.array(ids.len());
         if stream.view().is_empty() || group_name.is_some() && group.is_none() {
             for _ in ids {
@@ -132,6 +133,7 @@ fn delete_each(
             }
             return Ok(());
         }
+
         let header = Header::load(stream.view());
         let mut deleted = Vec::new();
         for id in Id::parse_all(ids)? {
@@ -146,6 +148,7 @@ fn delete_each(
                 group.map_or(NOT_FOUND, |_| DELETED)
             });
         }
+
         record_deleted(stream, header, &deleted);
         Ok(())
     })

@@ -79,6 +79,7 @@ pub(super) fn xsetid(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
     let at_least = |id: Id, name: &str| {
         if last_id < id { Err(format!("ERR The ID specified in XSETID is smaller than {name}")) } else { Ok(id) }
     };
+
     for option in args[3..].chunks(2) {
         match option {
             [name, value] if is(name, "entriesadded") => {
@@ -90,10 +91,12 @@ pub(super) fn xsetid(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
             _ => return Err(SYNTAX.into()),
         }
     }
+
     tx.update(Stream, |stream| {
         if stream.view().is_empty() {
             return Err(NO_KEY.into());
         }
+
         let header = Header::load(stream.view());
         let entries = stream.section(ENTRIES);
         at_least(header.max_deleted_id, "current max_deleted_entry_id")?;
@@ -102,6 +105,7 @@ pub(super) fn xsetid(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
         if entries_added < entries.len() as u64 {
             return Err("ERR The entries_added specified in XSETID is smaller than the target stream length".into());
         }
+
         let max_deleted_id = if deleted == Id::ZERO { header.max_deleted_id } else { deleted };
         Header { last_id, max_deleted_id, entries_added, ..header }.save(stream);
         stream.notify(Classes::STREAM, "xsetid");

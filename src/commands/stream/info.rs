@@ -40,9 +40,11 @@ pub(crate) fn stream(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
         }),
         _ => return Err(subcommand_syntax(args)),
     };
+
     let entries = stream.section(ENTRIES);
     let groups = stream.section(GROUPS);
     let progress = Progress::of(stream);
+
     // Clients of Redis 7.4 refuse unknown fields, so only a stream with idempotent producers has theirs.
     let has_producers = !stream.section(PRODUCERS).is_empty();
     out.map(if full_count.is_some() { 9 } else { 10 } + if has_producers { 6 } else { 0 });
@@ -55,6 +57,7 @@ pub(crate) fn stream(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
     progress.header.max_deleted_id.write(field(out, "max-deleted-entry-id"));
     field(out, "entries-added").int(progress.header.entries_added);
     progress.first_id.write(field(out, "recorded-first-entry-id"));
+
     if has_producers {
         let settings = producers::Settings::load(stream);
         let (names, ids) = producers::tracked(stream, wall.to_wall(now));
@@ -65,6 +68,7 @@ pub(crate) fn stream(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
         field(out, "iids-added").int(settings.added);
         field(out, "iids-duplicates").int(settings.duplicates);
     }
+
     if let Some(count) = full_count {
         write_entries(field(out, "entries"), stream, entries.iter().take(count));
         field(out, "groups").array(groups.len());
@@ -73,6 +77,7 @@ pub(crate) fn stream(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
         }
         return Ok(());
     }
+
     field(out, "groups").int(groups.len());
     for (name, entry) in [("first-entry", entries.get(0)), ("last-entry", entries.last())] {
         match entry {
@@ -104,6 +109,7 @@ fn write_full_group(
     // As with the fields of producers, only a group that has released entries reports their number.
     let unowned = group.consumer(stream, b"").map(|owner| group.pending(stream, Some(owner.number), Id::ZERO));
     let released = unowned.map(|all| all.filter(|entry| entry.is_released(stream)).count()).filter(|count| *count > 0);
+
     let write_pending = |out: &mut ReplyWriter<'_>, consumer: Option<u64>| {
         let pending = group.pending(stream, consumer, Id::ZERO);
         field(out, "pel-count").int(pending.len());
@@ -121,10 +127,12 @@ fn write_full_group(
             out.int(entry.deliveries);
         }
     };
+
     out.map(7 + usize::from(released.is_some()));
     field(out, "name").bulk(group.name);
     write_progress(out, group, progress);
     write_pending(out, None);
+
     let consumers = group.visible_consumers(stream);
     field(out, "consumers").array(consumers.len());
     for consumer in consumers {

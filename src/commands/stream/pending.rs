@@ -42,6 +42,7 @@ pub(super) fn xnack(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
             b"fatal" => (Some(i64::MAX as u64), 0),
             _ => return Err("ERR mode must be SILENT, FAIL, or FATAL".into()),
         };
+
         let mut rest = &args[4..];
         let mut ids = None;
         let mut force = false;
@@ -62,6 +63,7 @@ pub(super) fn xnack(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
                 return Err(format!("ERR Unrecognized XNACK option {}", quoted(name)).into());
             }
         }
+
         let mut released = 0;
         for id in Id::parse_all(ids.ok_or("ERR syntax error, expected IDS keyword")?)? {
             let old = group.find_pending(stream.view(), id);
@@ -74,6 +76,7 @@ pub(super) fn xnack(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
                 released += 1;
             }
         }
+
         out.int(released);
         Ok(())
     })
@@ -91,17 +94,20 @@ pub(super) fn xpending(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut Reply
         6..=9 => (0, &args[3..]),
         _ => return Err(SYNTAX.into()),
     };
+
     let [start, end, count, rest @ ..] = rest else { return Err(SYNTAX.into()) };
     let count = count_arg(count)?;
     let start = Id::parse_start(start)?;
     let end = Id::parse_end(end)?;
     let now = tx.now();
+
     let stream = tx.read(Stream, Access::Read)?;
     let group = require_group(stream, args)?;
     // Numbers start at 1, so an unknown consumer matches nothing.
     let consumer = rest.first().map(|name| group.consumer(stream, name).map_or(0, |consumer| consumer.number));
     let in_range = group.pending(stream, consumer, start).take_while(|entry| entry.id <= end);
     let found: Vec<_> = in_range.filter(|entry| entry.is_idle_for(stream, min_idle_ms, now)).take(count).collect();
+
     out.array(found.len());
     for entry in found {
         out.array(4);
@@ -254,9 +260,11 @@ pub(super) fn xautoclaim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut Rep
             return Err(SYNTAX.into());
         }
     }
+
     tx.update(Stream, |stream| {
         let group = require_group(stream.view(), args)?;
         let consumer = open_consumer(stream, group, args[3], claim.now);
+
         // The extra ID is the cursor if the scan reaches its limit.
         let limit = count * SCAN_FACTOR;
         let ids: Vec<Id> = group.pending(stream.view(), None, start).take(limit + 1).map(|entry| entry.id).collect();
@@ -265,6 +273,7 @@ pub(super) fn xautoclaim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut Rep
             claim.attempt(stream, group, consumer.number, ids[scanned]);
             scanned += 1;
         }
+
         out.array(3);
         ids.get(scanned).unwrap_or(&Id::ZERO).write(out);
         claim.finish(stream, group, consumer, out);

@@ -47,6 +47,7 @@ impl<'a> ReadArgs<'a> {
                 || format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.");
             has_group.then_some(()).ok_or_else(error)
         };
+
         let mut next = || rest.next().ok_or(SYNTAX);
         loop {
             match next()? {
@@ -76,6 +77,7 @@ impl<'a> ReadArgs<'a> {
                 _ => return Err(SYNTAX.into()),
             }
         }
+
         match rest.len() {
             0 => Err(SYNTAX.into()),
             len if len % 2 == 1 => {
@@ -131,11 +133,13 @@ impl<'a> ReadArgs<'a> {
         let Some((group, consumer)) = self.group else {
             return Ok(!self.write_after(out, tx.read(Stream, Access::Update)?, key, after).is_empty());
         };
+
         let now = tx.now();
         tx.update(Stream, |stream| {
             let group = find_group(stream.view(), key, group)?;
             let mut consumer = open_consumer(stream, group, consumer, now);
             let is_stale = std::mem::replace(&mut consumer.seen_at, now).abs_diff(now) >= SEEN_INTERVAL_MS;
+
             let found = if let Some(start) = after.next() {
                 let pending: Vec<_> =
                     group.pending(stream.view(), Some(consumer.number), start).take(self.count).collect();
@@ -149,6 +153,7 @@ impl<'a> ReadArgs<'a> {
                 self.deliver(stream, group, &mut consumer, range.clone());
                 !range.is_empty()
             };
+
             if found || is_stale {
                 consumer.save(stream, group);
             }
@@ -173,12 +178,14 @@ impl<'a> ReadArgs<'a> {
         idle.sort_unstable_by_key(|entry| (entry.delivered_at, entry.id));
         let idle: Vec<_> =
             idle.into_iter().filter(|entry| find_entry(view, entry.id).is_some()).take(self.count).collect();
+
         let entries = view.section(ENTRIES);
         let start = index_after(entries, &entry_key(group.last_id));
         let new = start..start.saturating_add(self.count - idle.len()).min(entries.len());
         if idle.is_empty() && new.is_empty() {
             return false;
         }
+
         write_key(out, key);
         out.array(idle.len() + new.len());
         let mut write = |id: Id, idle_ms: u64, deliveries: u64| {
@@ -192,12 +199,14 @@ impl<'a> ReadArgs<'a> {
             out.int(idle_ms);
             out.int(deliveries);
         };
+
         for old in &idle {
             write(old.id, if old.is_released(view) { now } else { old.idle_ms(now) }, old.deliveries);
         }
         for entry in entries.range(new.clone()) {
             write(entry_id(entry), 0, 0);
         }
+
         for old in idle {
             let deliveries = old.deliveries.saturating_add(1);
             group.put_pending(stream, Pending { id: old.id, consumer: consumer.number, delivered_at: now, deliveries });

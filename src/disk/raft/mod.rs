@@ -311,9 +311,12 @@ impl ReplicaFiles {
         }
         // Without the marker, an interruption leaves files that are set aside.
         let _ = self.add_marker(Marker::Removing).and_then(|()| self.files.sync_names());
-        ["snapshot", "log", "tmp"].into_iter().chain(Marker::ALL.map(Marker::extension)).try_for_each(|extension| {
+
+        let extensions = ["snapshot", "log", "tmp"].into_iter().chain(Marker::ALL.map(Marker::extension));
+        for extension in extensions {
             self.remove_below(u64::MAX, extension)?;
-            self.files.sync_names()
-        })
+            self.files.sync_names()?;
+        }
+        Ok(())
     }
 }

@@ -38,9 +38,11 @@ impl Chain {
             if let Some((_, reason)) = faults.into_iter().find(|(is_fault, _)| *is_fault) {
                 return Err(BrokenChain { height, reason });
             }
+
             last = entry.position();
             expires_at = entry.expires_at();
         }
+
         if self.entries.is_empty() || last.height < self.head.height {
             Err(BrokenChain { height: last.height.saturating_add(1), reason: "the entry is missing" })
         } else if last != self.head {

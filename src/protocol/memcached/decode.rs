@@ -149,6 +149,7 @@ fn complete(draft: PendingStore, buf: &mut BytesMut) -> Command {
         let quiet = matches!(format, ReplyFormat::Stored { quiet: true });
         return Command::refuse(name, "CLIENT_ERROR bad data chunk", quiet);
     }
+
     let (act, value) = match store {
         Store::Plain(when, expiry, flags) => {
             let act = OpKind::Set { expiry, when, answer: SetReply::Done, flags };

@@ -129,6 +129,7 @@ impl ReplyFormat {
             out.close(ReplyKind::Error);
             return true;
         }
+
         match self {
             Self::Values { keys, cas } => {
                 for (key, n) in keys.iter().zip(range) {
@@ -161,6 +162,7 @@ impl ReplyFormat {
                 put_line(if done { "TOUCHED" } else { "NOT_FOUND" }, out);
             }
         }
+
         out.close(ReplyKind::Value);
         false
     }
@@ -315,6 +317,7 @@ impl Meta {
             (MetaKind::Delete, _) => ItemOutcome::Missing,
             _ => ItemOutcome::NotStored,
         };
+
         let word = match outcome {
             ItemOutcome::Done | ItemOutcome::Created if self.quiet => return,
             ItemOutcome::Done | ItemOutcome::Created => b"HD",
@@ -325,6 +328,7 @@ impl Meta {
         if self.kind == MetaKind::Delete {
             return self.put_refusal(word, out);
         }
+
         out.write(word);
         for shown in &self.shown {
             match (shown, answer) {
@@ -379,6 +383,7 @@ impl Meta {
         } else {
             out.write(b"HD");
         }
+
         for shown in &self.shown {
             let (letter, value) = match shown {
                 // `ma` supports only the first three arms.

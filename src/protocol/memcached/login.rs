@@ -28,17 +28,20 @@ pub fn take(buf: &mut BytesMut) -> LoginInput {
         buf.advance(end + 1);
         return LoginInput::Strange("CLIENT_ERROR unauthenticated");
     };
+
     if length > BYTES_MAX {
         return LoginInput::Much;
     }
     if buf.len() < end + 1 + length + 2 {
         return LoginInput::Little;
     }
+
     buf.advance(end + 1);
     let value = buf.split_to(length + 2);
     let Some(value) = value.strip_suffix(b"\r\n") else {
         return LoginInput::Strange("CLIENT_ERROR bad command line termination");
     };
+
     let mut words = self::words(value);
     match (words.next(), words.next()) {
         (Some(user), Some(password)) => LoginInput::Login(user.to_vec(), password.to_vec()),

@@ -66,6 +66,7 @@ pub(super) fn parse(line: &Bytes, words: &[&[u8]], which: u8, context: Context) 
         b'e' => return Parsed::Whole(debug(line, words)),
         _ => return Parsed::Whole(Command::reply("memcached_mn", "MN")),
     };
+
     let first_flag = if kind == MetaKind::Set { 3 } else { 2 };
     if words.len() < first_flag || !are_flags(&words[first_flag..]) {
         return Parsed::Whole(malformed(name));
@@ -75,6 +76,7 @@ pub(super) fn parse(line: &Bytes, words: &[&[u8]], which: u8, context: Context) 
         let Some(announced) = i32_of(words[2]).and_then(data_bytes) else { return Parsed::Whole(malformed(name)) };
         bytes = announced;
     }
+
     // From here on the data of a refused `ms` is thrown away.
     let refuse = |text| {
         let command = Command::refuse(name, text, false);
@@ -85,6 +87,7 @@ pub(super) fn parse(line: &Bytes, words: &[&[u8]], which: u8, context: Context) 
         Err(_) if kind == MetaKind::Count => return refuse(BAD_FLAG),
         Err(text) => return refuse(text),
     };
+
     match kind {
         MetaKind::Set => set(key, flags, bytes, context).unwrap_or_else(refuse),
         MetaKind::Get | MetaKind::Delete if flags.long_opaque => refuse(LONG_OPAQUE),
@@ -107,6 +110,7 @@ fn flags(line: &Bytes, words: &[&[u8]], first: usize, context: Context) -> Resul
     if words.len() > WORDS_MAX {
         return Err(TOO_MANY);
     }
+
     let mut flags = Flags::default();
     let mut key = line.slice_ref(words[1]);
     let mut seen = [false; 127];
@@ -118,6 +122,7 @@ fn flags(line: &Bytes, words: &[&[u8]], first: usize, context: Context) -> Resul
             Some(seen) if !*seen => *seen = true,
             _ => return Err("CLIENT_ERROR duplicate flag"),
         }
+
         let done = match letter {
             b'b' => {
                 flags.binary = true;
@@ -141,6 +146,7 @@ fn flags(line: &Bytes, words: &[&[u8]], first: usize, context: Context) -> Resul
             refusal = Some(text);
         }
     }
+
     refusal.map_or(Ok((key, flags)), Err)
 }
 
@@ -237,6 +243,7 @@ fn get(key: Bytes, flags: Flags) -> Command {
         Expiry::Until(deadline) if deadline != ExpiryTime::At(0) => Some(deadline),
         _ => None,
     });
+
     let options = ItemOptions {
         expiry: flags.expiry(),
         cas: flags.own_cas(),
@@ -247,6 +254,7 @@ fn get(key: Bytes, flags: Flags) -> Command {
         bare: !flags.value,
         ..ItemOptions::default()
     };
+
     let value = if options == ItemOptions::default() {
         Bytes::new()
     } else if options == (ItemOptions { bare: true, ..ItemOptions::default() }) {
@@ -254,6 +262,7 @@ fn get(key: Bytes, flags: Flags) -> Command {
     } else {
         options.alone()
     };
+
     let format = flags.format(MetaKind::Get, &key, 0);
     one("memcached_mg", Op { key, act: OpKind::Item(ItemOpKind::Fetch), value }, format)
 }
@@ -268,12 +277,14 @@ fn set(key: Bytes, flags: Flags, bytes: usize, context: Context) -> Result<Parse
         Some(b'R') => Mode::Replace,
         Some(_) => return Err("CLIENT_ERROR invalid mode for ms M token"),
     };
+
     if !fits(context.item_bytes_max, key.len(), bytes, flags.client_flags) {
         return Ok(Parsed::Swallow(too_large(name, key, true, false), bytes + 2));
     }
     if flags.long_opaque {
         return Err(LONG_OPAQUE);
     }
+
     let expiry_of = |seconds: Option<i32>| seconds.map_or(Expiry::Clear, expiry);
     let is_plain = flags.only.is_none() && flags.cas.is_none() && !flags.wants_cas;
     let joins = matches!(mode, Mode::Append | Mode::Prepend);
@@ -289,6 +300,7 @@ fn set(key: Bytes, flags: Flags, bytes: usize, context: Context) -> Result<Parse
         bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
         ..ItemOptions::default()
     };
+
     let store = match mode {
         Mode::Set if is_plain => Store::Plain(When::Always, expiry_of(flags.ttl), flags.client_flags),
         Mode::Add if is_plain => Store::Plain(When::Absent, expiry_of(flags.ttl), flags.client_flags),
@@ -296,6 +308,7 @@ fn set(key: Bytes, flags: Flags, bytes: usize, context: Context) -> Result<Parse
         Mode::Set if flags.only.is_none() => Store::Item(ItemOpKind::Put, Box::new(options())),
         _ => Store::Item(ItemOpKind::Store, Box::new(options())),
     };
+
     let format = flags.format(MetaKind::Set, &key, bytes);
     Ok(Parsed::Data(Box::new(PendingStore { name, key, bytes, store, format })))
 }

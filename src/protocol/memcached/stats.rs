@@ -88,6 +88,7 @@ impl Stats {
     pub(super) fn parse(words: &[&[u8]]) -> Command {
         let name = "memcached_stats";
         let refuse = |line| Command::refuse(name, line, false);
+
         // As in memcached, these names may be abbreviated, and the first match wins.
         const NAMES: [&[u8]; 6] = [b"reset", b"detail", b"settings", b"cachedump", b"conns", b"extstore"];
         let Some(word) = words.first() else { return Command { name, asked: Action::Stats(Self::General) } };

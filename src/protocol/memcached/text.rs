@@ -41,6 +41,7 @@ pub(super) fn parse(line: &Bytes, context: Context) -> Parsed {
         b"gats" => return touch_and_get(line, all().skip(1), "memcached_gats", true),
         _ => {}
     }
+
     let words: Words<'_> = all().take(WORDS_MAX).collect();
     let whole = match name {
         b"set" => return store(line, &words, "memcached_set", Mode::Set, context),
@@ -110,6 +111,7 @@ fn store(line: &Bytes, words: &[&[u8]], name: &'static str, mode: Mode, context:
     let Some(bytes) = words.get(4).and_then(|word| i32_of(word)).and_then(data_bytes) else {
         return Parsed::Whole(malformed(name));
     };
+
     // After this point, a rejected command's data must be discarded.
     let quiet = is_noreply(words);
     let refuse = || Parsed::Swallow(Command::refuse(name, BAD_FORMAT, quiet), bytes + 2);
@@ -124,10 +126,12 @@ fn store(line: &Bytes, words: &[&[u8]], name: &'static str, mode: Mode, context:
     } else {
         None
     };
+
     let key = line.slice_ref(key);
     if !fits(context.item_bytes_max, key.len(), bytes, flags) {
         return Parsed::Swallow(too_large(name, key, mode == Mode::Set && only.is_none(), quiet), bytes + 2);
     }
+
     let expiry = expiry(seconds);
     let by_item = |options| Store::Item(ItemOpKind::Store, Box::new(options));
     let options = ItemOptions { mode, expiry, flags, only, ..ItemOptions::default() };
@@ -219,6 +223,7 @@ fn touch(line: &Bytes, words: &[&[u8]]) -> Command {
 fn server_command(words: &[&[u8]], context: Context) -> Command {
     let quiet = is_noreply(words);
     let argument = words.get(1).copied().unwrap_or_default();
+
     match words.first().copied().unwrap_or_default() {
         b"flush_all" => flush_all(words, context),
         b"verbosity" => match u32_of(argument) {

@@ -472,12 +472,14 @@ fn the_document_shows_these_bytes_and_no_others() {
         reply_kinds,
         kinds,
     ];
+
     let pinned: BTreeSet<(usize, String, String)> = families
         .iter()
         .flat_map(|family| family())
         .map(|pin| (pin.number, pin.name.to_owned(), pin.expected.to_owned()))
         .collect();
     assert_eq!(documented(), pinned);
+
     let preface = format!("`{}`", hex(&PREFACE));
     assert!(include_str!("../../../docs/internals/PROTOCOL.md").contains(&preface), "{preface}");
 }

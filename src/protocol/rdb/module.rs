@@ -176,13 +176,16 @@ pub(super) fn fits_in_rdb(collection: CollectionRef<'_>) -> bool {
 pub(super) fn write<W: Write>(out: &mut Output<W>, collection: CollectionRef<'_>) -> io::Result<()> {
     let letter = |letter: u8| LETTERS.iter().position(|known| *known == letter).unwrap_or(0) as u64;
     let id = collection.kind.name().bytes().fold(0, |id, next| id << 6 | letter(next)) << VERSION_BITS;
+
     if let Some(chain) = (collection.kind == CollectionType::Bloom).then(|| Chain::of(collection)).flatten() {
         let unsigned = |out: &mut Output<W>, number| out.number(UNSIGNED).and_then(|()| out.number(number));
         let double = |out: &mut Output<W>, it: f64| out.number(DOUBLE).and_then(|()| out.bytes(&it.to_le_bytes()));
+
         out.number(id | BLOOM_WITH_EXPANSION)?;
         for count in [chain.items(), chain.filters.len() as u64, chain.options.into(), chain.expansion.into()] {
             unsigned(out, count)?;
         }
+
         let mut offset = 0;
         for filter in &chain.filters {
             unsigned(out, filter.capacity).and_then(|()| double(out, filter.error_rate))?;
@@ -203,5 +206,6 @@ pub(super) fn write<W: Write>(out: &mut Output<W>, collection: CollectionRef<'_>
         out.number(id | JSON_AS_TEXT).and_then(|()| out.number(STRING))?;
         out.string(&Document(collection).text(Document(collection).root()))?;
     }
+
     out.number(END)
 }

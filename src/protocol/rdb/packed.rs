@@ -78,6 +78,7 @@ pub(super) fn listpack(blob: &Bytes) -> Result<Elements> {
 fn listpack_entry(blob: &Bytes, input: &mut &[u8]) -> Option<Bytes> {
     let before = input.len();
     let string = |input: &mut &[u8], len: usize| Some(blob.slice_ref(input.split_off(..len)?));
+
     let [first] = take(input)?;
     let element = match first {
         ..0x80 => text(first),
@@ -95,6 +96,7 @@ fn listpack_entry(blob: &Bytes, input: &mut &[u8]) -> Option<Bytes> {
         0xf4 => integer(input, 8)?,
         0xf5.. => return None,
     };
+
     // The entry's length follows in groups of seven bits. A length that exactly fills two or more groups takes one
     // more in some releases, which then starts with zero.
     let len = before - input.len();

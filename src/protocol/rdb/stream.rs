@@ -57,11 +57,13 @@ fn read_node<R: Read>(input: &mut Input<R>, stream: &mut Builder) -> Result<u64>
     let deleted = elements.integer()?;
     let shared_names = (0..elements.integer()?).map(|_| elements.string()).collect::<Result<Vec<_>>>()?;
     let _terminator = elements.string()?;
+
     let mut found = 0;
     for _ in 0..live.saturating_add(deleted) {
         let flags = elements.integer()?;
         let ms = elements.integer()?;
         let sequence = elements.integer()?;
+
         let mut fields = Vec::new();
         if flags & SAME_FIELDS != 0 {
             for name in &shared_names {
@@ -73,12 +75,14 @@ fn read_node<R: Read>(input: &mut Input<R>, stream: &mut Builder) -> Result<u64>
             }
         }
         let _element_count = elements.string()?;
+
         if flags & DELETED == 0 {
             let id = Id::new(base.ms().wrapping_add_signed(ms), base.sequence().wrapping_add_signed(sequence));
             stream.edit(|stream| stream::append(stream, id, &fields.iter().map(|it| &it[..]).collect::<Vec<_>>()));
             found += 1;
         }
     }
+
     if elements.next().is_some() { Err(INVALID) } else { Ok(found) }
 }
 
@@ -89,6 +93,7 @@ fn read_group<R: Read>(input: &mut Input<R>, revision: u8, stream: &mut Builder)
     let number = stream.edit(stream::assign_number).unwrap_or_default();
     let group = Group { name: &name, number, last_id: Id::new(ms, sequence), entries_read };
     stream.edit(|stream| group.save(stream));
+
     let mut unowned = BTreeMap::new();
     for _ in 0..input.number()? {
         let id = id_of(input.array()?);
@@ -96,6 +101,7 @@ fn read_group<R: Read>(input: &mut Input<R>, revision: u8, stream: &mut Builder)
         let deliveries = input.number()?;
         unowned.insert(id, Pending { id, consumer: 0, delivered_at, deliveries });
     }
+
     for _ in 0..input.number()? {
         let name = input.string()?;
         let seen_at = time(input)?;
@@ -105,11 +111,13 @@ fn read_group<R: Read>(input: &mut Input<R>, revision: u8, stream: &mut Builder)
             consumer.save(stream, group);
             consumer.number
         });
+
         for _ in 0..input.number()? {
             let pending = unowned.remove(&id_of(input.array()?)).ok_or(INVALID)?;
             stream.edit(|stream| group.put_pending(stream, Pending { consumer: consumer.unwrap_or(0), ..pending }));
         }
     }
+
     for _ in 0..if revision >= 5 { input.number()? } else { 0 } {
         // `XNACK` has released this entry. Redis shows its consumer as the empty name, and any consumer can claim it.
         let pending = unowned.remove(&id_of(input.array()?)).ok_or(INVALID)?;
@@ -118,6 +126,7 @@ fn read_group<R: Read>(input: &mut Input<R>, revision: u8, stream: &mut Builder)
             group.put_pending(stream, Pending { consumer, ..pending });
         });
     }
+
     if unowned.is_empty() { Ok(()) } else { Err(INVALID) }
 }
 

@@ -223,11 +223,13 @@ impl<R: Read> Decoder<R> {
     /// element.
     fn array(&mut self) -> Result<Builder> {
         const INVALID: Error = Error::Damaged("an array is invalid");
+
         let (count, cursor) = match self.input.numbers()? {
             [count, 0] => (count, 0),
             [count, 1] => (count, self.input.number()?.wrapping_add(1)),
             _ => return Err(INVALID),
         };
+
         let mut builder = Builder::new(CollectionType::Array);
         for _ in 0..count {
             let [index, tag] = self.input.numbers()?;
@@ -243,6 +245,7 @@ impl<R: Read> Decoder<R> {
             };
             builder.edit(|editor| array::set(editor, index, &value));
         }
+
         builder.edit(|editor| array::set_cursor(editor, cursor));
         Ok(builder)
     }

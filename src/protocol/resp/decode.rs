@@ -140,9 +140,13 @@ impl Decoder {
 
     /// Enables or disables the limits for unauthenticated clients. Call only between commands.
     pub fn set_unauthenticated(&mut self, unauthenticated: bool) {
-        let restricted = (UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_ARG_BYTES_MAX.min(self.value_bytes_max));
-        (self.args_max, self.arg_bytes_max) =
-            if unauthenticated { restricted } else { (ARGS_MAX, self.value_bytes_max) };
+        if unauthenticated {
+            self.args_max = UNAUTHENTICATED_ARGS_MAX;
+            self.arg_bytes_max = UNAUTHENTICATED_ARG_BYTES_MAX.min(self.value_bytes_max);
+        } else {
+            self.args_max = ARGS_MAX;
+            self.arg_bytes_max = self.value_bytes_max;
+        }
     }
 
     /// Appends to `out` the complete commands at the front of `buf`, at most `ops_max`, and takes their bytes out of
@@ -214,6 +218,7 @@ impl Decoder {
     #[inline]
     fn short_command(&mut self, buf: &[u8]) -> bool {
         let Some([b'*', count @ b'1'..=b'9', b'\r', _, ..]) = buf.get(self.at..) else { return false };
+
         let mut at = self.at + 4;
         let parts = self.parts.len();
         let is_complete = (b'0'..*count).all(|_| {
@@ -228,6 +233,7 @@ impl Decoder {
             at = start + len + LINE_END;
             at <= buf.len() && len <= self.arg_bytes_max
         });
+
         if is_complete {
             self.ends.push(self.parts.len());
             self.start = self.at;
@@ -279,16 +285,19 @@ impl Decoder {
             self.searched = buf.len();
             return Ok(false);
         };
+
         let line = &buf[self.at..end];
         let args =
             inline::split(line.strip_suffix(b"\r").unwrap_or(line)).map_err(|_| ProtocolError::UnbalancedQuotes)?;
         self.at = end + 1;
+
         if args
             .first()
             .is_some_and(|first| [&b"post"[..], b"host:"].iter().any(|http| first.eq_ignore_ascii_case(http)))
         {
             return Err(ProtocolError::Http);
         }
+
         if !args.is_empty() {
             self.parts.extend(args.into_iter().map(Part::Own));
             self.ends.push(self.parts.len());
@@ -302,6 +311,7 @@ impl Decoder {
         if buf[self.at] != b'$' {
             return Err(ProtocolError::ExpectedBulk(buf[self.at]));
         }
+
         let len = len.and_then(|len| usize::try_from(len).ok());
         let Some(len) = len.filter(|len| *len <= self.arg_bytes_max) else {
             if let Some(len @ ..=COMMAND_BYTES_MAX) = len
@@ -318,10 +328,12 @@ impl Decoder {
             let is_wrong = len.is_none_or(|len| len > self.value_bytes_max);
             return Err(if is_wrong { ProtocolError::BulkLength } else { ProtocolError::StrangersBulkLength });
         };
+
         self.at = end;
         if self.at - self.start + self.outside + len > COMMAND_BYTES_MAX {
             return Err(ProtocolError::CommandTooBig);
         }
+
         if len >= LARGE_VALUE_BYTES && buf.len() - self.at < len + LINE_END {
             self.state = State::Large { left, len, bytes: BytesMut::new() };
             return Ok(self.large(buf));
@@ -376,8 +388,8 @@ impl Decoder {
     fn large(&mut self, buf: &mut BytesMut) -> bool {
         let State::Large { left, len, bytes } = &mut self.state else { return false };
         let left = *left;
-        let whole = *len + LINE_END;
         let len = *len;
+        let whole = len + LINE_END;
         let taken = (whole - bytes.len()).min(buf.len() - self.at);
         make_room(bytes, taken, whole);
         bytes.extend_from_slice(&buf[self.at..self.at + taken]);
@@ -452,6 +464,7 @@ impl Decoder {
             if cut > BUFFER_BYTES_KEPT && buf.len() < cut {
                 *buf = BytesMut::from(&buf[..]);
             }
+
             let commands = RawCommands { batch: &batch, parts: &self.parts, ends: &self.ends };
             let taken = take(commands);
             if taken < commands.len() {
@@ -460,6 +473,7 @@ impl Decoder {
             self.parts.drain(..self.ends.last().copied().unwrap_or(0));
             self.ends.clear();
         }
+
         if cut > 0 {
             for part in &mut self.parts {
                 if let Part::Span { start, end } = part {
@@ -468,9 +482,11 @@ impl Decoder {
                 }
             }
         }
+
         if self.parts.is_empty() {
             self.parts.shrink_to(PARTS_KEPT);
         }
+
         self.start = self.start.saturating_sub(cut);
         self.at -= cut;
         self.searched = self.searched.saturating_sub(cut);

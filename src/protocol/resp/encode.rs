@@ -85,6 +85,7 @@ impl ReplyBuf {
         let mut out = Self { wire, marks: Vec::with_capacity(marks.len()), ..Self::default() };
         let mut copied = 0;
         let mut start = 0;
+
         for &(end, kind) in marks {
             let reply = bytes.get(start..end as usize)?;
             if reply.len() >= LARGE_VALUE_BYTES {
@@ -98,6 +99,7 @@ impl ReplyBuf {
                 kind,
             });
         }
+
         out.write(&bytes[copied..start]);
         Some(out)
     }

@@ -82,6 +82,7 @@ impl ReplyReader {
             if let Some((kind, len)) = self.bulk {
                 return self.bulk(buf, kind, len);
             }
+
             let Some(line) = self.line(buf)? else { return Ok(None) };
             let Some((kind, text)) = line.split_first() else { return Err(ReplyError::LineEnd) };
             match kind {

@@ -64,6 +64,7 @@ impl Editor<'_> {
         let mut list = Vec::new();
         let mut previous = 0;
         let is_listed = log.is_some() && self.allows_format_7 && numbers.len() >= LISTED_BITS_MIN;
+
         for numbers in numbers.chunk_by(|a, b| (a >> shift) / BLOCK_BITS == (b >> shift) / BLOCK_BITS) {
             let first = numbers[0] >> shift;
             let mut block = [0; BLOCK_BYTES];
@@ -83,6 +84,7 @@ impl Editor<'_> {
                 }
                 block.copy_from_slice(stored);
             };
+
             let (key, ..) = address(first);
             let Some(index) = self.collection.change_block(section, first, &mut set) else {
                 let mut copy = to_block(self.section(section).value_of(&key));
@@ -92,16 +94,20 @@ impl Editor<'_> {
                 log = log.or(self.log.take());
                 continue;
             };
+
             self.changed |= !changed.is_empty();
             if let (Some(log), false) = (&mut log, is_listed || changed.is_empty()) {
                 // The patch that `replace` would log.
                 let kept = [key.len(), 0, 0, changed.start, BLOCK_BYTES - changed.end];
-                for it in [SECTIONS_MAX + section, index].into_iter().chain(kept) {
-                    put_varint(log, it);
+                put_varint(log, SECTIONS_MAX + section);
+                put_varint(log, index);
+                for len in kept {
+                    put_varint(log, len);
                 }
                 put_bytes(log, &block[changed]);
             }
         }
+
         if let (Some(log), false) = (&mut log, list.is_empty()) {
             put_varint(log, BITS_TAG + section);
             put_bytes(log, &list);

@@ -113,13 +113,15 @@ fn child_at(children: &[Tree], len: usize, index: usize) -> (usize, usize) {
     let mut start = 0;
     if index < len / 2 {
         while start + children[at].len <= index {
-            (at, start) = (at + 1, start + children[at].len);
+            start += children[at].len;
+            at += 1;
         }
     } else {
         at = children.len() - 1;
-        start = len - children[children.len() - 1].len;
+        start = len - children[at].len;
         while start > index {
-            (at, start) = (at - 1, start - children[at - 1].len);
+            at -= 1;
+            start -= children[at].len;
         }
     }
     (at, index - start)
@@ -241,12 +243,14 @@ impl Tree {
             let new = Self::leaf(splice.insert, splice.inserted);
             return Some(if index == 0 { vec![new, self.clone()] } else { vec![self.clone(), new] });
         }
+
         let removed = splice.remove.min(self.len - index);
         let range = pair::byte_range(leaf.pairs(), self.len, index, splice.offset, removed);
         (splice.on_removed)(&leaf.pairs()[range.clone()]);
         leaf.replace(range, splice.insert);
         splice.remove -= removed;
         self.len = self.len - removed + splice.inserted;
+
         let pairs = leaf.pairs();
         if self.len > 1 && pairs.len() > LEAF_BYTES && splice.inserted > 0 && !splice.is_push {
             let bytes_max = leaf_bytes_max(pairs.len(), self.len);
@@ -254,6 +258,7 @@ impl Tree {
                 return Some(leaves(pairs, bytes_max.min(pairs.len() * 5 / 8)));
             }
         }
+
         if index == 0 {
             self.prefix = pair::prefix(first_key(pairs));
         }

@@ -117,6 +117,7 @@ impl Area {
         if is_too_fine && middle.depth > 1 {
             middle = Cell::containing(self.center, middle.depth - 1);
         }
+
         let (start, end) = middle.corners();
         let mut cells = Vec::with_capacity(NEIGHBORHOOD.len());
         for (east, north) in NEIGHBORHOOD {

@@ -213,11 +213,13 @@ impl<'a> Document<'a> {
         let is_canonical = |text: &[u8], depth: usize| {
             parse::parse(text, None).is_ok_and(|parsed| parsed.text == text && depth + parsed.depth <= DEPTH_MAX)
         };
+
         let is_too_large = value.len() > ROOT_BYTES_MAX && matches!(value, [b'[' | b'{', ..]);
         let Some(id) = id_of(value) else { return (!is_too_large && is_canonical(value, depth)).then_some(()) };
         let range = range_of(self.pairs(), id);
         let is_object = Kind::of(value) == Kind::Object;
         (depth < DEPTH_MAX && !range.is_empty() && ids.insert(id)).then_some(())?;
+
         let mut next_sequence = 0;
         for (position, pair) in self.pairs().range(range).enumerate() {
             let (sequence, member) = decode_member(pair.key, is_object);
@@ -230,6 +232,7 @@ impl<'a> Document<'a> {
                 key.extend_from_slice(&[member.name, b":"].concat());
                 next_sequence = sequence.checked_add(1).filter(|next| *next < NUMBER_END)?;
             }
+
             (pair.key.strip_suffix(member.value)? == &key[..]).then_some(())?;
             *counts = [counts[0] + 1, counts[1] + usize::from(is_object)];
             self.check(member.value, depth + 1, ids, counts)?;

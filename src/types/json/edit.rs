@@ -34,24 +34,28 @@ fn split(editor: &mut Editor<'_>, text: &mut &[u8], next_id: &mut u64) -> Key {
     let mut stored = Key::from_slice(&[if is_object { SPLIT_OBJECT } else { SPLIT_ARRAY }]);
     put_number(&mut stored, *next_id);
     *next_id += 1;
+
     // The containers inside get higher IDs, so their pairs follow.
     let first = editor.section(MEMBERS).len();
     let first_name = editor.section(NAMES).len();
     let id = &stored[1..];
     let mut position = 0;
     let mut names = Vec::new();
+
     while text::take_separator(text) {
         let name = if is_object { text::take_name(text) } else { &[] };
         let is_large =
             matches!(text, [b'[' | b'{', ..]) && text::value_len(&text[..text.len().min(TEXT_BYTES_MAX)]).is_none();
         let inner = is_large.then(|| split(editor, text, next_id));
         let value = if let Some(inner) = &inner { inner } else { text::take_value(text) };
+
         editor.insert(MEMBERS, first + position, &member_key(id, position as u64, Member { name, value }), b"");
         if is_object {
             names.push(index_key(id, position as u64, name));
         }
         position += 1;
     }
+
     names.sort_unstable();
     for (n, key) in names.iter().enumerate() {
         editor.insert(NAMES, first_name + n, key, b"");
@@ -141,6 +145,7 @@ pub(crate) fn splice(editor: &mut Editor<'_>, location: &[usize], range: Range<u
     if range.is_empty() && new.is_empty() {
         return;
     }
+
     let document = Document(editor.view());
     let container = value_at(document, location);
     let is_object = Kind::of(container) == Kind::Object;
@@ -149,11 +154,13 @@ pub(crate) fn splice(editor: &mut Editor<'_>, location: &[usize], range: Range<u
         let text = text::join(&[&old[..range.start], new, &old[range.end..]].concat(), is_object);
         return replace(editor, location, &text);
     };
+
     let pairs = editor.section(MEMBERS);
     let all = range_of(editor.section(MEMBERS), &id);
     if range.len() == all.len() {
         return replace(editor, location, &text::join(new, is_object));
     }
+
     let last = pairs.get(all.end - 1).map_or(0, |pair| decode_member(pair.key, is_object).0);
     let removed = all.start + range.start..all.start + range.end;
     let mut names = Vec::new();
@@ -164,10 +171,12 @@ pub(crate) fn splice(editor: &mut Editor<'_>, location: &[usize], range: Range<u
         }
         inner.extend(id_of(member.value).map(|_| Key::from_slice(member.value)));
     }
+
     editor.remove(MEMBERS, removed.clone());
     for key in &names {
         editor.delete(NAMES, key);
     }
+
     for (n, member) in new.iter().enumerate() {
         let split = store(editor, member.value, TEXT_BYTES_MAX);
         let sequence = last + 1 + n as u64;
@@ -177,6 +186,7 @@ pub(crate) fn splice(editor: &mut Editor<'_>, location: &[usize], range: Range<u
             editor.put(NAMES, &index_key(&id, sequence, member.name), b"");
         }
     }
+
     for value in &inner {
         free(editor, value);
     }
@@ -196,6 +206,7 @@ pub(crate) fn merge<'a>(editor: &mut Editor<'_>, location: &mut Vec<usize>, patc
     } else if Kind::of(value_at(Document(editor.view()), location)) != Kind::Object {
         replace(editor, location, b"{}");
     }
+
     for Member { name, value } in patch.members(value) {
         let document = Document(editor.view());
         let object = value_at(document, location);
@@ -212,6 +223,7 @@ pub(crate) fn merge<'a>(editor: &mut Editor<'_>, location: &mut Vec<usize>, patc
                 len
             }
         };
+
         location.push(position);
         merge(editor, location, patch, value);
         location.pop();

@@ -84,16 +84,19 @@ impl<'a> Selector<'a> {
         let document = self.document;
         let kind = Kind::of(a);
         self.charge(a.len().min(b.len()))?;
+
         if let Some((a, b)) = Number::of(a).zip(Number::of(b)) {
             let is_alike = matches!(a, Number::Integer(_)) == matches!(b, Number::Integer(_));
             return Ok(a.compare(b) == Some(Ordering::Equal) && (is_alike || !is_strict));
         } else if kind != Kind::of(b) || !matches!(kind, Kind::Array | Kind::Object) {
             return Ok(a == b);
         }
+
         self.charge(a.len() + b.len())?;
         if document.len(a) != other.len(b) {
             return Ok(false);
         }
+
         for (ours, theirs) in document.members(a).zip(other.members(b)) {
             let value = if ours.name == theirs.name {
                 theirs.value

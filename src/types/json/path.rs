@@ -149,6 +149,7 @@ impl<'a> Parser<'a> {
             }
             return Some(Step::Names(names));
         }
+
         let first = self.index();
         if self.accept(":") {
             let start = first.unwrap_or(0);
@@ -156,6 +157,7 @@ impl<'a> Parser<'a> {
             let stride = if self.accept(":") { self.index().unwrap_or(1) } else { 1 };
             return Some(Step::Slice { start, end, stride: usize::try_from(stride).ok().filter(|it| *it > 0)? });
         }
+
         let mut indices = vec![first?];
         while self.accept(",") {
             indices.push(self.index()?);

@@ -89,6 +89,7 @@ impl Selector<'_> {
             if content.len() > PATTERN_BYTES_MAX {
                 return Err(format!("ERR a regular expression may have at most {PATTERN_BYTES_MAX} bytes").into());
             }
+
             // An operator folds the case of both its operands.
             let folds = [("[", 1), (r"\p", 1), (r"\P", 1), ("&&", 2), ("--", 2), ("~~", 2)];
             let classes: usize = folds.iter().map(|(text, folds)| folds * content.matches(text).count()).sum();
@@ -97,6 +98,7 @@ impl Selector<'_> {
                 .skip(1)
                 .any(|group| group.trim_start_matches(['m', 's', 'x', 'u', 'U', 'R']).starts_with('i'));
             self.charge(COMPILE_WORK * content.len() + if may_fold { FOLD_WORK * classes } else { 0 })?;
+
             if let Ok(hir) = regex_syntax::parse(&content).map(|hir| group_repetitions(&hir)) {
                 let expanded = hir.to_string();
                 [pattern.states, pattern.ranges] = [false, true].map(|ranges| expanded_size(&hir, ranges));
@@ -113,6 +115,7 @@ impl Selector<'_> {
                     Some(Regex::new(&expanded).map_err(|error| format!("ERR regular expression: {error}"))?);
             }
         }
+
         if self.patterns.0.iter().map(|known| known.bytes).sum::<usize>() + pattern.bytes > COMPILED_BYTES_MAX {
             self.patterns.0.clear();
         }

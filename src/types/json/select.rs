@@ -111,6 +111,7 @@ impl<'a> Selector<'a> {
         let value = container.value;
         let is_array = Kind::of(value) == Kind::Array;
         self.charge(value.len())?;
+
         match step {
             Step::Descendants => {
                 found.matches.push(container);

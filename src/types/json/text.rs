@@ -139,6 +139,7 @@ impl Spacing<'_> {
         if self.indent.is_empty() && self.newline.is_empty() && self.space.is_empty() {
             return Some(text.into());
         }
+
         let mut out = Vec::new();
         let mut depth = 0;
         while !text.is_empty() {
@@ -148,10 +149,12 @@ impl Spacing<'_> {
                 _ => 1,
             };
             let token = text.split_off(..len)?;
+
             let opens = matches!(token, b"[" | b"{");
             let closes = matches!(token, b"]" | b"}");
             depth = depth + usize::from(opens) - usize::from(closes);
             (out.len() + depth * self.indent.len() <= bytes_max).then_some(())?;
+
             out.extend_from_slice(if closes { b"" } else { token });
             if opens || closes || token == b"," {
                 out.extend_from_slice(self.newline);

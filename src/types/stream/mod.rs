@@ -293,7 +293,8 @@ pub(super) fn shift_times(stream: &mut Editor<'_>, by_ms: i64) {
         let pairs = Vec::from_iter(stream.section(section).iter().map(|it| (it.key.to_vec(), unpack::<3>(it.value))));
         for (key, mut numbers) in pairs {
             // 0 means never, and an order of release is not a time.
-            for at in numbers[times.clone()].iter_mut().filter(|at| **at >= RELEASE_ORDER_END) {
+            let timestamps = numbers[times.clone()].iter_mut().filter(|at| **at >= RELEASE_ORDER_END);
+            for at in timestamps {
                 *at = at.saturating_add_signed(by_ms);
             }
             stream.put(section, &key, &pack(numbers));

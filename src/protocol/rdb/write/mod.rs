@@ -233,16 +233,19 @@ impl<W: Write> Writer<W> {
         if fields.len() == 0 {
             return Ok(Written::Nothing);
         }
+
         let earliest = fields.iter().filter_map(|pair| fields.expires_at(pair.key)).min();
         let kind = match (earliest, self.target) {
             (None, _) => HASH,
             (Some(_), Target::Redis7 | Target::Redis8) => REDIS_EXPIRING_HASH,
             (Some(_), Target::Valkey) => VALKEY_EXPIRING_HASH,
         };
+
         self.key(head, kind)?;
         if kind == REDIS_EXPIRING_HASH {
             self.out.time(earliest)?;
         }
+
         self.out.count(fields.len())?;
         for pair in fields.iter() {
             let at = fields.expires_at(pair.key);
@@ -255,6 +258,7 @@ impl<W: Write> Writer<W> {
                 self.out.time(at)?;
             }
         }
+
         Ok(if kind == HASH { Written::Portable } else { Written::FieldExpiry })
     }
 }

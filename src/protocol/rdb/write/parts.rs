@@ -32,11 +32,13 @@ impl<W: Write> Writer<W> {
         let Some((rdb_type, section)) = plain_layout(kind, &from.lens) else {
             return self.assemble_part(head, kind, &part, now);
         };
+
         if part.is_first {
             self.omitted_producers = false;
             self.key(Some(head), rdb_type)?;
             self.out.count(from.lens[section])?;
         }
+
         let mut edits = part.edits;
         for edit in std::iter::from_fn(|| Edit::take(&mut edits)).filter(|edit| edit.section == section) {
             for pair in edit.pairs() {
@@ -51,6 +53,7 @@ impl<W: Write> Writer<W> {
                 }?;
             }
         }
+
         if edits.is_empty() { Ok(from.is_last.then_some(Written::Portable)) } else { Err(Error::other(DAMAGED)) }
     }
 

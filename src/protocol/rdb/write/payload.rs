@@ -33,11 +33,13 @@ pub(crate) fn collection(
     if !module::fits_in_rdb(collection) {
         return Err(TOO_LARGE);
     }
+
     let mut shifted = (!wall.is_zero() && has_times(collection)).then(|| collection.to_collection());
     if let Some(copy) = &mut shifted {
         shift_times(&mut copy.edit(None), wall.0);
     }
     let collection = shifted.as_ref().map_or(collection, |copy| copy.view());
+
     let mut writer = Writer {
         out: Output::new(Vec::new()),
         target: Target::Redis7,
@@ -52,6 +54,7 @@ pub(crate) fn collection(
         Written::Portable => REDIS_5,
         Written::FieldExpiry | Written::AmbiguousLength => REDIS_7_4,
     };
+
     let payload = finish(writer.out, version);
     if payload.len() > COLLECTION_BYTES_MAX { Err(TOO_LARGE) } else { Ok(Some(payload)) }
 }

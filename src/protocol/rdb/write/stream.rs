@@ -21,6 +21,7 @@ pub(super) fn write<W: Write>(out: &mut Output<W>, stream: CollectionRef<'_>, ta
     let lengths = node_lengths(stream);
     let mut rest = entries.iter();
     let mut has_ambiguous_length = false;
+
     out.count(lengths.len())?;
     for len in lengths {
         let decoded = rest.by_ref().take(len).map(|entry| (entry_id(entry), fields(stream, entry.value).collect()));
@@ -30,12 +31,14 @@ pub(super) fn write<W: Write>(out: &mut Output<W>, stream: CollectionRef<'_>, ta
         out.string(&raw_id(decoded[0].0))?;
         out.string(&node.finish())?;
     }
+
     let header = Header::load(stream);
     out.count(entries.len())?;
     for id in [header.last_id, entries.get(0).map_or(Id::ZERO, entry_id), header.max_deleted_id] {
         write_id(out, id)?;
     }
     out.number(header.entries_added)?;
+
     out.count(stream.section(GROUPS).len())?;
     for group in stream.section(GROUPS).iter() {
         write_group(out, stream, Group::decode(group))?;
@@ -74,6 +77,7 @@ fn node(entries: &[(Id, Vec<&[u8]>)], target: Target) -> Listpack {
     let (base, first) = &entries[0];
     let mut node = Listpack::new(target);
     let names = first.iter().step_by(2);
+
     // The numbers of live entries, deleted entries and shared names.
     for count in [entries.len(), 0, names.len()] {
         node.count(count);
@@ -82,14 +86,17 @@ fn node(entries: &[(Id, Vec<&[u8]>)], target: Target) -> Listpack {
         node.string(name);
     }
     node.integer(0);
+
     for (id, fields) in entries {
         let is_shared = fields.iter().step_by(2).eq(names.clone());
         node.integer(if is_shared { SAME_FIELDS } else { 0 });
         node.integer(id.ms().wrapping_sub(base.ms()).cast_signed());
         node.integer(id.sequence().wrapping_sub(base.sequence()).cast_signed());
+
         // An entry ends with the number of its other elements.
         if is_shared {
-            for value in fields.iter().skip(1).step_by(2) {
+            let values = fields.iter().skip(1).step_by(2);
+            for value in values {
                 node.string(value);
             }
             node.count(3 + names.len());
@@ -108,6 +115,7 @@ fn write_group<W: Write>(out: &mut Output<W>, stream: CollectionRef<'_>, group: 
     out.string(group.name)?;
     write_id(out, group.last_id)?;
     out.number(group.entries_read.unwrap_or(u64::MAX))?;
+
     let pending = group.pending(stream, None, Id::ZERO);
     let consumers = group.consumers(stream);
     out.count(pending.len())?;
@@ -116,11 +124,13 @@ fn write_group<W: Write>(out: &mut Output<W>, stream: CollectionRef<'_>, group: 
         out.time(Some(entry.delivered_at))?;
         out.number(entry.deliveries)?;
     }
+
     out.count(consumers.len())?;
     for consumer in consumers {
         out.string(consumer.name)?;
         out.time(Some(consumer.seen_at))?;
         out.time(consumer.active_at)?;
+
         let owned = group.pending(stream, Some(consumer.number), Id::ZERO);
         out.count(owned.len())?;
         for entry in owned {
