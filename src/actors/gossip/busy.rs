@@ -1,4 +1,7 @@
 //! Sends and receives busy notices. The rules are in `cluster::busy`.
+//!
+//! A data thread that runs a long command answers no pings. A *busy notice* tells the other members to wait for this
+//! node instead of failing over.
 
 use super::GossipActor;
 use crate::actors::runtime::view::SharedView;

@@ -103,7 +103,7 @@ pub struct GossipActor {
     to_send: Option<mpsc::UnboundedReceiver<(SocketAddr, Vec<u8>)>>,
     ring: Addr<RingActor>,
     seeds: Vec<String>,
-    watch: SeedWatch,
+    seed_watch: SeedWatch,
     /// The address of another process with this node's ID, and when it was last seen.
     duplicate: Option<(SocketAddr, Instant)>,
     /// The core's next deadline, and the timer that is set for it.
@@ -144,7 +144,7 @@ impl GossipActor {
             to_send: Some(to_send),
             ring,
             seeds,
-            watch: SeedWatch::default(),
+            seed_watch: SeedWatch::default(),
             duplicate: None,
             timer: None,
             counters: Counters::default(),
@@ -242,16 +242,16 @@ impl GossipActor {
 
         // Each copy has its own seal, or the second would count as a replay.
         if by_tunnel {
-            let sealed = self.sealed(bytes.clone());
+            let sealed = self.seal(bytes.clone());
             self.dialer.tunnel(to, sealed);
         }
         if by_udp {
-            let sealed = self.sealed(bytes);
+            let sealed = self.seal(bytes);
             let _ = self.outgoing.send((to, sealed));
         }
     }
 
-    fn sealed(&mut self, bytes: Vec<u8>) -> Vec<u8> {
+    fn seal(&mut self, bytes: Vec<u8>) -> Vec<u8> {
         match (&mut self.seals, &self.identity.guard) {
             (Some(seals), Some(guard)) => seals.seal(&guard.keys(), self.clock.unix_ms(), &bytes),
             _ => bytes,
@@ -270,7 +270,7 @@ impl GossipActor {
     }
 
     /// Authenticates and unseals a datagram. Returns `None` if it is rejected.
-    fn opened(&mut self, from: SocketAddr, bytes: Vec<u8>) -> Option<Vec<u8>> {
+    fn unseal(&mut self, from: SocketAddr, bytes: Vec<u8>) -> Option<Vec<u8>> {
         let (Some(seals), Some(guard)) = (&mut self.seals, &self.identity.guard) else { return Some(bytes) };
         let refused = match seals.open(&guard.keys(), self.clock.unix_ms(), &bytes) {
             Ok(bytes) => return Some(bytes),
@@ -287,13 +287,13 @@ impl GossipActor {
     }
 
     /// Returns the reason why this node is unexpectedly isolated, if it is.
-    fn alone(&self) -> Option<String> {
+    fn isolation_reason(&self) -> Option<String> {
         let now = self.clock.monotonic();
         let duplicate =
             self.duplicate.filter(|(_, heard)| now.saturating_duration_since(*heard) < DUPLICATE_ID_TIMEOUT);
         match duplicate {
             Some((address, _)) => Some(format!("another process uses this node's id: {address}")),
-            None => self.watch.alone(),
+            None => self.seed_watch.alone(),
         }
     }
 
@@ -319,7 +319,7 @@ impl GossipActor {
     /// Finds out over TCP why seeds do not answer.
     fn probe_seeds(&mut self, ctx: &Context<Self>) {
         let dialer = self.dialer.clone();
-        let to_ask = self.watch.to_ask();
+        let to_ask = self.seed_watch.to_ask();
         let me = ctx.address();
         spawn(async move {
             let probes = to_ask.iter().map(async |address| (*address, probe::diagnose(&dialer, *address).await));
@@ -408,7 +408,7 @@ handlers!(
         self.core.tick(self.now_ms());
 
         for (from, bytes) in batch {
-            if let Some(bytes) = self.opened(from, bytes) {
+            if let Some(bytes) = self.unseal(from, bytes) {
                 self.dialer.table.with(from, |state| state.udp.received += 1);
                 self.receive(from, &bytes);
             }
@@ -426,7 +426,7 @@ handlers!(
         self.core.seeds(now_ms, addresses().collect());
         self.run_effects(ctx);
 
-        let should_probe = self.watch.look(now_ms, &seeds, self.core.address(), self.core.answered());
+        let should_probe = self.seed_watch.look(now_ms, &seeds, self.core.address(), self.core.answered());
         if should_probe {
             self.probe_seeds(ctx);
         }
@@ -439,9 +439,9 @@ handlers!(
 
     fn handle(self: &mut GossipActor, SeedsProbed(findings): SeedsProbed) {
         for (address, finding) in findings {
-            self.watch.learned(address, &finding);
+            self.seed_watch.learned(address, &finding);
         }
-        if let Some(line) = self.watch.line() {
+        if let Some(line) = self.seed_watch.line() {
             tracing::warn!("{line}");
         }
     }
@@ -468,7 +468,7 @@ handlers!(
     fn handle(self: &mut GossipActor, _: AskStats) -> MessageResult<AskStats> {
         let mut counters = self.counters.clone();
         counters.add(Counter::DatagramsUnsent, self.unsent.get());
-        MessageResult(GossipStats { counters, alone: self.alone() })
+        MessageResult(GossipStats { counters, alone: self.isolation_reason() })
     }
 
     fn handle(self: &mut GossipActor, _: Hang) {

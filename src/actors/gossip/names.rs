@@ -21,13 +21,13 @@ pub(super) struct Names {
     pub(super) family: SocketAddr,
     pub(super) seeds: Vec<SocketAddr>,
     /// Where the names of members that are not alive point.
-    lost: Vec<SocketAddr>,
+    unreachable: Vec<SocketAddr>,
     round: usize,
 }
 
 impl Names {
     pub(super) fn new(family: SocketAddr) -> Self {
-        Self { family, seeds: Vec::new(), lost: Vec::new(), round: 0 }
+        Self { family, seeds: Vec::new(), unreachable: Vec::new(), round: 0 }
     }
 }
 
@@ -40,7 +40,7 @@ struct Lookup {
 
 impl GossipActor {
     pub(super) fn share_addresses(&self) {
-        let seeds = self.names.seeds.iter().chain(&self.names.lost).copied().collect();
+        let seeds = self.names.seeds.iter().chain(&self.names.unreachable).copied().collect();
         self.dialer.set_addresses(self.core.address(), seeds);
     }
 
@@ -51,17 +51,17 @@ impl GossipActor {
     fn resolve_members(&mut self, ctx: &mut Context<Self>) {
         let Some(view) = self.view.as_ref().map(|view| view.load_full()) else { return };
         let named = || view.current_members().filter(|(_, peer)| peer.member.address.parse::<SocketAddr>().is_err());
-        let lost = Vec::from_iter(named().filter(|(_, peer)| peer.liveness != Liveness::Alive));
+        let unreachable = Vec::from_iter(named().filter(|(_, peer)| peer.liveness != Liveness::Alive));
 
         // Each round takes the next members, so that all get their turn.
         self.names.round += 1;
-        let first = self.names.round * LOOKUPS_MAX % lost.len().max(1);
-        let lost = lost.iter().cycle().skip(first).take(LOOKUPS_MAX.min(lost.len())).copied();
+        let first = self.names.round * LOOKUPS_MAX % unreachable.len().max(1);
+        let unreachable = unreachable.iter().cycle().skip(first).take(LOOKUPS_MAX.min(unreachable.len())).copied();
 
         let net = self.identity.net;
         let family = self.names.family;
         let this_node = named().filter(|(index, _)| *index == view.me);
-        let lookups = Vec::from_iter(this_node.chain(lost).map(|(index, peer)| {
+        let lookups = Vec::from_iter(this_node.chain(unreachable).map(|(index, peer)| {
             let is_this_node = index == view.me;
             let name = peer.member.address.clone();
             async move {
@@ -80,11 +80,11 @@ impl GossipActor {
     /// Adopts this node's new address, if it has one, and announces the node where the other names point.
     fn follow(&mut self, lookups: Vec<Lookup>) {
         let old_address = self.core.address();
-        let old_lost = std::mem::take(&mut self.names.lost);
+        let old_unreachable = std::mem::take(&mut self.names.unreachable);
 
         for Lookup { is_this_node, addresses } in lookups {
             if !is_this_node {
-                self.names.lost.extend(addresses.into_iter().take(ADDRESSES_MAX));
+                self.names.unreachable.extend(addresses.into_iter().take(ADDRESSES_MAX));
             } else if !addresses.contains(&old_address)
                 && let Some(address) = addresses.first()
             {
@@ -93,9 +93,9 @@ impl GossipActor {
             }
         }
 
-        if self.core.address() != old_address || self.names.lost != old_lost {
+        if self.core.address() != old_address || self.names.unreachable != old_unreachable {
             self.share_addresses();
         }
-        self.core.announce_at(self.names.lost.clone());
+        self.core.announce_at(self.names.unreachable.clone());
     }
 }

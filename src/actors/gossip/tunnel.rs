@@ -34,7 +34,7 @@ handlers!(
         self.counters.inc(Counter::Datagrams);
         self.core.tick(self.now_ms());
         // The seal shows that the member still has a valid key.
-        if let Some(bytes) = self.opened(from, bytes.into()) {
+        if let Some(bytes) = self.unseal(from, bytes.into()) {
             self.receive(from, &bytes);
         }
         self.run_effects(ctx);

@@ -1,5 +1,8 @@
 //! The send state of one peer: its outbox and pending calls. `link` performs the I/O, and `cluster::link` decides on
 //! timeouts.
+//!
+//! Each dial starts a new *generation* of the link, so that events of an earlier connection can be ignored. Records
+//! collect in the *open frame* until a flush sends it.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -40,6 +43,9 @@ const BURST_FRAMES: u32 = 16;
 /// the link is closed.
 const PREVIOUS_RECORDS_MAX: Duration = Duration::from_secs(15);
 const PREVIOUS_CALLS_MAX: Duration = SCRIPT_TIME_MAX.saturating_add(BLOCKED_MAX);
+/// The ID and start deadline of a call whose answer has no waiter. Other IDs start at 1.
+const NO_CALL_ID: u64 = 0;
+const NO_START_BY: u64 = 0;
 
 /// When buffered records should be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -476,7 +482,8 @@ impl PeerChannel {
 
         self.note_start(now);
         // Records go first, so that a request for a new lease does not overtake the writes of the previous one.
-        if self.due_if(true, now).is_some() {
+        let shares_write = true;
+        if self.due_if(shares_write, now).is_some() {
             self.flush_paced(now);
         }
 
@@ -494,10 +501,10 @@ impl PeerChannel {
         Ok(receiver)
     }
 
-    /// Sends a call with ID 0, or drops it if the link is congested.
+    /// Sends a call without waiting for an answer, or drops it if the link is congested.
     pub(super) fn send_unanswered(&mut self, call: &Call) {
         if self.unwritten_bytes() <= LINK_BYTES_MAX {
-            for part in call.frame_parts(0, 0) {
+            for part in call.frame_parts(NO_CALL_ID, NO_START_BY) {
                 self.send(part);
             }
         }
@@ -549,8 +556,8 @@ impl PeerChannel {
 
         let health = self.link.check(self.is_waiting(), now);
         match health {
-            // ID 0 has no waiter. The reply only shows that the peer is alive.
-            LinkHealth::Quiet => self.send(Call::ask(&Ask::Ping).frame(0, 0)),
+            // The reply only shows that the peer is alive.
+            LinkHealth::Quiet => self.send(Call::ask(&Ask::Ping).frame(NO_CALL_ID, NO_START_BY)),
             LinkHealth::Silent | LinkHealth::Stalled => self.fail_expired_calls(now),
             LinkHealth::Fine | LinkHealth::Lost => {}
         }

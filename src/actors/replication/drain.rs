@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use super::missed::LacksWrites;
+use super::missed::{CheckDelivery, Delivery};
 use super::{AwaitReplicas, Diverged, Drain, Replication, WATCH_EVERY};
 use crate::actors::runtime::task::join_all;
 use crate::base::slot::Partition;
@@ -37,12 +37,12 @@ impl Replication {
 
             // Writes that the peer refused or lost count only once repair has delivered them.
             loop {
-                let answer = replication.send(LacksWrites { peer, partitions }).await.ok()?;
-                let lacks_writes = answer?;
-                if !lacks_writes {
-                    return Some(peer);
+                let delivery = replication.send(CheckDelivery { peer, partitions }).await.ok()?;
+                match delivery {
+                    Delivery::Complete => return Some(peer),
+                    Delivery::PeerDown => return None,
+                    Delivery::AwaitsRepair => tokio::time::sleep(WATCH_EVERY).await,
                 }
-                tokio::time::sleep(WATCH_EVERY).await;
             }
         }
     }

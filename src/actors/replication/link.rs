@@ -33,7 +33,7 @@ use crate::protocol::native::frame::FrameError;
 
 /// Frames handed to the actor at once, and joined into one write.
 const FRAMES_PER_WRITE: usize = 256;
-/// How long after a freeze the frames from before it may still be queued.
+/// How long after a freeze of this process, as by `SIGSTOP`, the frames from before it may still be queued.
 const QUEUED_MAX: Duration = Duration::from_millis(300);
 
 /// The target and credentials of a link.

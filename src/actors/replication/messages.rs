@@ -68,7 +68,8 @@ pub struct Committed {
     pub short: Vec<u32>,
     /// Operations superseded by a replica's entry or lease, with the version to exceed.
     pub newer: Vec<(u32, Version)>,
-    /// Operations whose route fingerprint did not match on enough replicas, or whose base those are fetching.
+    /// Operations that missed the level, but may meet it on a retry. Either the nodes disagreed on the partition's
+    /// replicas, or a replica could not apply the write yet, because it must first fetch the key's value.
     pub astray: Vec<u32>,
 }
 

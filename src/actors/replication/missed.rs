@@ -46,22 +46,33 @@ handlers!(
     }
 );
 
-/// Asks whether a peer lacks writes in any of these partitions that it replicates. `None` if the peer is down.
+/// Whether a peer has the writes that this shard has sent it.
+pub(super) enum Delivery {
+    Complete,
+    AwaitsRepair,
+    PeerDown,
+}
+
+/// Asks whether a peer lacks writes in any of these partitions that it replicates.
 #[derive(Message)]
-#[rtype(result = "Option<bool>")]
-pub(super) struct LacksWrites {
+#[rtype(result = "Delivery")]
+pub(super) struct CheckDelivery {
     pub(super) peer: PeerIx,
     pub(super) partitions: PartitionSet,
 }
 
 handlers!(
-    fn handle(self: &mut Replication, LacksWrites { peer, partitions }: LacksWrites) -> Option<bool> {
-        let channel = self.channels.get(&peer)?;
+    fn handle(
+        self: &mut Replication,
+        CheckDelivery { peer, partitions }: CheckDelivery,
+    ) -> MessageResult<CheckDelivery> {
+        let Some(channel) = self.channels.get(&peer) else { return MessageResult(Delivery::PeerDown) };
         if !self.view.may_answer(peer) {
-            return None;
+            return MessageResult(Delivery::PeerDown);
         }
 
         let unrepaired = channel.missed.unrepaired.intersection(&partitions);
-        Some(unrepaired.iter().any(|partition| is_replica(&self.view, peer, partition)))
+        let lacks_writes = unrepaired.iter().any(|partition| is_replica(&self.view, peer, partition));
+        MessageResult(if lacks_writes { Delivery::AwaitsRepair } else { Delivery::Complete })
     }
 );

@@ -3,6 +3,10 @@
 //! `cluster::tally`.
 //!
 //! Each peer is limited to `OUTBOX_BYTES_MAX` plus one batch, and `CALLS_MAX` calls. `max-hints` limits the hints.
+//!
+//! A *link* is the connection to a peer, and its *outbox* has the records that are not yet acknowledged. A record that
+//! a request waits for has a *ticket*, which identifies its batch and its index there. A *hint* is a key that a peer
+//! has missed. A *call* is any other request on the link.
 
 mod call;
 mod channel;

@@ -1,4 +1,7 @@
 //! Counts the acknowledgements of a batch that a request waits for.
+//!
+//! A *tally* records which replicas have answered, and records with the same answers share one. An operation that
+//! misses its level goes to [`Committed::astray`] if a retry may help, and otherwise to [`Committed::short`].
 
 use smallvec::SmallVec;
 use tokio::sync::oneshot;

@@ -1,5 +1,7 @@
 //! Moves a link to its member's new path. A link that still works loses no request, because failing one would make its
 //! router choose a second coordinator.
+//!
+//! A *path* is the way by which connections reach a member, such as directly or through a relay. See ADR 0040.
 
 use std::time::Duration;
 

@@ -20,6 +20,8 @@ use crate::protocol::native::{Answer, Ask, decode_extended, decode_prefix, encod
 const REFUSALS_EVERY: Duration = Duration::from_secs(60);
 /// Timeout for the whole exchange.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Round trips by which `EXCHANGE_TIMEOUT` grows between distant sites.
+const EXCHANGE_ROUND_TRIPS: u64 = 10;
 /// The addresses that [`RingActor::take_refusals`] returns at most.
 const REFUSING_MAX: usize = 8;
 
@@ -142,5 +144,5 @@ pub(super) async fn exchange(
         Ok(RemoteState { membership, features: features.unwrap_or_default(), rules })
     };
 
-    tokio::time::timeout(dialer.round_trip.allow(EXCHANGE_TIMEOUT, 10), exchange).await?
+    tokio::time::timeout(dialer.round_trip.allow(EXCHANGE_TIMEOUT, EXCHANGE_ROUND_TRIPS), exchange).await?
 }

@@ -64,7 +64,8 @@ impl RingActor {
             return Vec::new();
         }
 
-        // These members never set their bit.
+        // Do not wait for a member that can never set its bit: it is down and has no data directory, or a later process
+        // has taken its address.
         let is_gone = |member: &Member| {
             let replaces = |other: &Member| other.address == member.address && other.incarnation > member.incarnation;
             let is_down = self.liveness_reports.get(&member.id).is_some_and(|report| report.liveness == Liveness::Down);

@@ -68,7 +68,7 @@ impl RingActor {
             return;
         }
 
-        let is_first_warning = self.held_back.insert((id.clone(), incarnation));
+        let is_first_warning = self.warned_not_forgotten.insert((id.clone(), incarnation));
         if is_first_warning {
             tracing::warn!(node = %id, "not forgotten: a Raft group has no majority, or no node to replace this voter");
         }
@@ -81,7 +81,7 @@ impl RingActor {
         }
 
         self.absences.forget(id);
-        self.held_back.retain(|(known, _)| known != id);
+        self.warned_not_forgotten.retain(|(known, _)| known != id);
         self.rebuild_ring();
         self.publish();
     }

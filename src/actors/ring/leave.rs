@@ -21,6 +21,8 @@ use crate::protocol::native::encode_payload;
 
 /// Timeout for announcing the departure. Members that miss it learn of it from the others.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Round trips by which `ANNOUNCE_TIMEOUT` grows between distant sites.
+const ANNOUNCE_ROUND_TRIPS: u64 = 8;
 /// Retry delay if the announcement reached no member. The cluster would otherwise wait for this node.
 const ANNOUNCE_RETRY: Duration = Duration::from_millis(500);
 
@@ -93,7 +95,7 @@ impl RingActor {
 
         let was_forgotten = own_record.is_some_and(Member::is_tombstone);
         if was_forgotten {
-            self.lapses += 1;
+            self.times_forgotten += 1;
         }
 
         match self.membership.join(self.config.me.clone()) {
@@ -113,7 +115,7 @@ impl RingActor {
     /// Tells every other member that this node is gone.
     fn announce_departure(&mut self, ctx: &mut Context<Self>) {
         let others: Vec<_> = self.view.load().others().filter_map(|(_, peer)| peer.address).collect();
-        let timeout = self.config.clock.allow(ANNOUNCE_TIMEOUT, 8);
+        let timeout = self.config.clock.allow(ANNOUNCE_TIMEOUT, ANNOUNCE_ROUND_TRIPS);
         let dialer = self.dialer.clone();
         let ours = encode_payload(&self.membership);
         let ring = ctx.address();

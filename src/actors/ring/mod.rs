@@ -1,6 +1,10 @@
 //! The ring actor, one per node: the only writer of the membership and the cluster view. It merges peers' memberships,
 //! rebuilds the ring and notifies subscribers. The rules are in `cluster::membership`, `cluster::ring` and
 //! `cluster::view`.
+//!
+//! A member *claims* the partitions of which it has complete copies. To *forget* a member is to remove it from the ring
+//! while it is down, which voids its claims. An *incarnation* is one run of a node. A *pull* is an exchange of
+//! memberships that this node starts.
 
 mod exchange;
 mod features;
@@ -57,6 +61,8 @@ use crate::protocol::native::encode_payload;
 const PULLS_MAX: usize = 8;
 /// Time that a member gets, after it was down, to notice that itself before requests are forwarded to it.
 const RETURN_GRACE: Duration = Duration::from_millis(500);
+/// Round trips by which `RETURN_GRACE` grows between distant sites.
+const RETURN_ROUND_TRIPS: u64 = 2;
 /// Interval between checks for members to forget.
 const FORGET_EVERY: Duration = Duration::from_secs(1);
 
@@ -177,12 +183,12 @@ pub struct RingActor {
     seeds_met: bool,
     forming: Forming,
     /// How often others have forgotten this node.
-    lapses: u32,
+    times_forgotten: u32,
     leave_state: LeaveState,
     groups: Option<Arc<dyn GroupChecks>>,
     blobs: Option<Arc<BlobState>>,
     /// Incarnations that are past `forget_after` but cannot be forgotten safely.
-    held_back: BTreeSet<(NodeId, u64)>,
+    warned_not_forgotten: BTreeSet<(NodeId, u64)>,
     /// Persists the membership, if there is a data directory.
     disk: Option<Disk>,
     counters: Counters,
@@ -248,11 +254,11 @@ impl RingActor {
             refusals: Refusals::default(),
             seeds_met: false,
             forming: Forming::default(),
-            lapses: 0,
+            times_forgotten: 0,
             leave_state: LeaveState::Stay,
             groups: None,
             blobs: None,
-            held_back: BTreeSet::new(),
+            warned_not_forgotten: BTreeSet::new(),
             disk: None,
             counters: Counters::default(),
         }
@@ -281,8 +287,8 @@ impl RingActor {
         let features_changed = self.merge_features(&theirs.features);
 
         if features_changed || rules_changed || !changes.is_empty() {
-            // The epoch may be unchanged: an incarnation that is unaware of its predecessor starts at the same
-            // revision.
+            // Comparing epochs would miss a change: a node that restarts without knowing its previous record starts at
+            // the same revision.
             let ring_changed = !changes.records.is_empty() || changes.floor;
             if ring_changed {
                 self.rebuild_ring();
@@ -306,7 +312,7 @@ impl RingActor {
         let mut view = self.view_builder.build(&self.membership, self.ring.clone(), &reports);
         view.missing_seeds = self.missing_seeds();
         view.seeds_met = self.seeds_met && view.missing_seeds.is_empty();
-        view.lapses = self.lapses;
+        view.lapses = self.times_forgotten;
         view.set_features(self.features.clone());
         view.set_rules(self.rules.clone());
         for id in &self.returned {
@@ -393,7 +399,7 @@ impl RingActor {
         let long_down = view.others().filter(|(_, peer)| self.absences.is_long(&peer.member.id, uptime, forget_after));
         let (forgettable, needed): (Vec<_>, Vec<_>) = long_down.partition(|(index, _)| may_forget(&view, *index));
         for (_, peer) in needed {
-            let is_first_warning = self.held_back.insert((peer.member.id.clone(), peer.member.incarnation));
+            let is_first_warning = self.warned_not_forgotten.insert((peer.member.id.clone(), peer.member.incarnation));
             if is_first_warning {
                 tracing::warn!(
                     node = %peer.member.id,
@@ -422,10 +428,13 @@ impl RingActor {
     fn reconnected(&mut self, id: NodeId, previous: Liveness, ctx: &mut Context<Self>) {
         let view = self.view.load();
         if view.is_in_minority() {
+            // This node was cut off, so it leaves coordination to the others until it has caught up.
             view.standby.begin();
         } else if previous == Liveness::Down && view.standby.current().is_none() && !injected_bug!(StaleCoordinator) {
+            // The member was cut off, and would answer from stale data until it notices. Make it the last choice as
+            // coordinator for that long.
             self.returned.insert(id.clone());
-            ctx.run_later(self.config.clock.allow(RETURN_GRACE, 2), move |ring, _| {
+            ctx.run_later(self.config.clock.allow(RETURN_GRACE, RETURN_ROUND_TRIPS), move |ring, _| {
                 ring.returned.remove(&id);
                 ring.publish();
             });
@@ -462,7 +471,7 @@ impl RingActor {
         let is_alive = report.is_some_and(|report| report.liveness == Liveness::Alive);
         self.absences.record_liveness(&id, is_alive, self.config.clock.uptime());
         if is_alive {
-            self.held_back.retain(|(known, _)| *known != id);
+            self.warned_not_forgotten.retain(|(known, _)| *known != id);
         }
 
         match report {
@@ -574,7 +583,7 @@ handlers!(
     }
 
     fn handle(self: &mut RingActor, holds: Holds) {
-        if holds.lapses != self.lapses {
+        if holds.lapses != self.times_forgotten {
             // The claim predates the node being forgotten, so it is stale.
             return;
         }

@@ -1,4 +1,7 @@
 //! Applies changes to the keyspace rules, and keeps out the nodes that do not fit the mode of the cluster.
+//!
+//! A *rule* defines a keyspace. The *built-in* rule puts the whole cluster in strong mode, and is *final* once it can
+//! no longer be aborted. See ADR 0044.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +31,8 @@ fn bootstrap_ids(membership: &Membership) -> BTreeSet<u64> {
 }
 
 impl RingActor {
-    /// Call this before a claim. The first claim of a strong cluster comes with its rule, so no node serves without it.
+    /// Adds the built-in rule if this node is about to found a strong cluster. Call this before claiming partitions, so
+    /// that no node can see the claim without the rule and serve keys as leaderless.
     pub(super) fn begin_forming_if_first(&mut self) {
         if self.forming.mode == Mode::Strong && self.knows_no_cluster() && self.rules.is_empty() {
             let mut rules = RuleTable::default();

@@ -26,7 +26,7 @@ impl StoreActor {
         }
 
         if self.core.is_disk_full {
-            if batch.holder().is_none() && batch.ops.iter().any(adds_data) {
+            if batch.lock_holder().is_none() && batch.ops.iter().any(adds_data) {
                 for _ in &batch.ops {
                     replies.reply(ReplyRef::Error(DISK_FULL.into()));
                 }
@@ -44,7 +44,8 @@ impl StoreActor {
             return;
         }
 
-        let mut sequence = Sequence::new(true);
+        let is_transaction = true;
+        let mut sequence = Sequence::new(is_transaction);
         while let Some(index) = sequence.next(&mut self.core, &batch.ops, replies) {
             let location = sequence.locate(&self.core, &batch.ops);
             self.execute_one(index, location, batch, now, replies, out);
@@ -53,13 +54,16 @@ impl StoreActor {
 
     /// Returns false if memory could run out between two of the batch's writes.
     fn has_capacity_for(&self, batch: &Execute) -> bool {
-        let capacity = self.core.capacity(false);
+        // Only memory matters here. After a disk failure, each write gets its own error.
+        let has_failed_disk = false;
+        let capacity = self.core.capacity(has_failed_disk);
         let writes = || batch.ops.iter().filter(|op| op.act.writes());
         let is_unlimited = capacity.bytes == u64::MAX;
         if is_unlimited || writes().nth(1).is_none() {
             return true;
         }
 
+        // These operations may add to the present value. The others count as replacing it, which frees its memory.
         let estimate = |op: &Op| match op.act {
             OpKind::Command { .. } | OpKind::Append => estimate_growth(op),
             _ => (estimate_growth(op) - self.core.memory_of(&op.key) as i64).max(0),
@@ -76,7 +80,7 @@ impl StoreActor {
         request: &RequestId,
         now: UnixMs,
     ) -> Option<&'a Outcome> {
-        match &batch.grounds {
+        match batch.quorum() {
             Some(quorum) => quorum.settled.get(request),
             None => self.recent.recall(*request, now),
         }

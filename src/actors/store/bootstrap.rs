@@ -1,4 +1,7 @@
 //! Demotes the local data when another cluster's bootstrap wins over this node's, before repair can spread it.
+//!
+//! A *bootstrap* is the start of a new cluster. If two clusters that were started separately meet, one wins. The nodes
+//! of the other *demote* their entries: they lower the versions, so that no entry overrides one of the winner.
 
 use actix::{Addr, AsyncContext, Context};
 use tokio::sync::oneshot;

@@ -59,6 +59,7 @@ impl NeedsValues for QuorumRead {
     }
 
     fn refused(&self, _: &'static str) -> QuorumReadReply {
+        // `OtherRoute` makes the coordinator discount this replica.
         let held = self.questions.iter().map(|_| Held::OtherRoute).collect();
         let known = self.questions.iter().map(|_| None).collect();
         QuorumReadReply { ballot: Version::ZERO, held, answered: Vec::new(), known }
@@ -170,8 +171,9 @@ impl StoreActor {
             message.keys().cloned().chain(message.other_keys()).any(|key| self.core.is_cold(&key).is_some());
         if lacks_values {
             // Other required values were offloaded meanwhile. Fetch all of them together to avoid a livelock.
+            let may_stay = false;
             for (key, version) in loaded.drain(..) {
-                self.core.unload_value(&key, version, false);
+                self.core.unload_value(&key, version, may_stay);
             }
         }
 

@@ -1,4 +1,7 @@
 //! The stores' operations for converting a range. The rules are in `storage::keyspaces::conversion`.
+//!
+//! A conversion copies leaderless keys to a strong keyspace in *rounds*: first all keys, then those that have changed
+//! since. `rule` is the ID of the keyspace's rule. See ADR 0038.
 
 use actix::Addr;
 

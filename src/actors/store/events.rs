@@ -34,7 +34,7 @@ pub struct Notify(pub Classes, pub EventSink);
 
 impl StoreActor {
     /// Sends the pending keyspace events.
-    pub(super) fn notify(&mut self) {
+    pub(super) fn send_pending_events(&mut self) {
         if self.event_sink.is_none() {
             return;
         }
@@ -64,7 +64,7 @@ impl StoreActor {
 
 handlers!(
     fn handle(self: &mut StoreActor, Notify(classes, sink): Notify) {
-        self.notify();
+        self.send_pending_events();
         self.core.set_event_classes(classes);
         self.event_sink = (classes != Classes::NONE).then_some(sink);
         self.update_listeners();

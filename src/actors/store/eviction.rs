@@ -1,5 +1,9 @@
 //! The store actor's messages for eviction, horizons and shared reads. The rules are in `storage::state::memory`,
 //! `storage::repair::horizon` and `storage::memory::reads`.
+//!
+//! A partition's *horizon* is one version that stands in for dropped tombstones: if a key is absent here, another
+//! replica's copy below the horizon may be outdated. Replicas *share reads* by telling each other which keys were read,
+//! so that they evict in the same order.
 
 use std::time::Duration;
 
@@ -87,7 +91,7 @@ impl StoreActor {
     }
 
     /// The reply to a quorum read of an absent key: a tombstone at the flush version or the horizon, if there is one.
-    pub(super) fn absent(&self, key: &[u8]) -> Option<Entry> {
+    pub(super) fn absence_tombstone(&self, key: &[u8]) -> Option<Entry> {
         let partition = Partition::of(key);
         let horizon = self.core.horizon_for(key);
         let view = self.view.load();
@@ -157,7 +161,7 @@ handlers!(
         if made_room || has_offloaded {
             ctx.notify_later(MakeRoom, MAKE_ROOM_PAUSE);
         }
-        self.notify();
+        self.send_pending_events();
     }
 
     fn handle(

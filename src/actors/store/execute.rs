@@ -1,4 +1,7 @@
 //! Executes one operation of a batch, and queues its writes, hook events and reply for replication.
+//!
+//! A key is *observed* if a hook or a watch wants its changes. The *base* of a quorum write is the version that it
+//! overwrites. From the bases, a replica can tell whether it has seen every request that changed the key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +13,7 @@ use crate::base::arena::Arena;
 use crate::base::counters::Counter;
 use crate::base::entry::Entry;
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::id::RequestId;
 use crate::base::op::{Op, OpKind};
 use crate::base::reply::{RERUN, ReplyRef, ReplySink};
 use crate::commands::generic;
@@ -19,7 +23,8 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{DISK_FULL, KeyLocation, adds_data};
 
 impl StoreActor {
-    /// Executes operation `index` of `batch`.
+    /// Executes operation `index` of `batch`. The common case encodes each write as it happens. All other cases go to
+    /// [`Self::execute_tracked`].
     #[inline(always)]
     pub(super) fn execute_one(
         &mut self,
@@ -32,6 +37,7 @@ impl StoreActor {
     ) {
         let op = &batch.ops[index];
         if self.core.scripts.is_postponed {
+            // An earlier script of the batch must be sent again, and this operation must not overtake it.
             return replies.reply(ReplyRef::Error(RERUN.into()));
         }
         if is_idle_op(op) {
@@ -44,7 +50,7 @@ impl StoreActor {
 
         let has_id = batch.requests.get(index).is_some_and(Option::is_some);
         let may_refuse = self.read_only || self.core.is_disk_full;
-        if has_id || self.must_queue(op) || batch.grounds.is_some() || may_refuse || self.core.may_be_observed(op) {
+        if has_id || self.must_queue(op) || batch.has_quorum_read() || may_refuse || self.core.may_be_observed(op) {
             return self.execute_tracked(index, location, batch, now, replies, out);
         }
 
@@ -59,7 +65,8 @@ impl StoreActor {
         });
     }
 
-    /// Executes an operation whose writes are sent with its reply, its quorum metadata or its events.
+    /// Executes an operation whose writes are sent with its reply, its quorum metadata or its events. The reply and the
+    /// events are known only afterwards, so the writes are collected first and encoded last.
     #[inline(never)]
     fn execute_tracked(
         &mut self,
@@ -74,25 +81,9 @@ impl StoreActor {
         let number = index as u32;
         let request = batch.requests.get(index).copied().flatten();
 
-        if let Some(earlier) = request.and_then(|request| self.earlier_result(batch, &request, now)) {
-            if self.read_only {
-                return replies.reply(ReplyRef::Error(persistence::IN_DOUBT.into()));
-            }
-            replies.push_encoded(earlier.reply.clone(), earlier.kind);
-            self.counters.inc(Counter::OpsDeduplicated);
+        let is_answered = self.reply_without_executing(op, request, batch, now, replies);
+        if is_answered {
             return;
-        }
-
-        if self.read_only && op.act.writes() {
-            return replies.reply(ReplyRef::Error(persistence::READ_ONLY.into()));
-        }
-        // A transaction was checked as a whole.
-        let is_single = !batch.together && batch.holder().is_none();
-        if is_single && self.core.is_disk_full && adds_data(op) {
-            return replies.reply(ReplyRef::Error(DISK_FULL.into()));
-        }
-        if is_single && self.must_queue(op) {
-            return replies.push_null_array();
         }
 
         let is_observed = self.core.may_be_observed(op);
@@ -103,7 +94,7 @@ impl StoreActor {
         };
 
         let mut quorum_meta =
-            batch.grounds.as_ref().map(|quorum| quorum.write_meta(index, self.core.version_located(location, &op.key)));
+            batch.quorum().map(|quorum| quorum.write_meta(index, self.core.version_located(location, &op.key)));
         let reply_index = replies.replies();
         let mut writes = SmallVec::<[(Bytes, Entry); 1]>::new();
         self.core.execute_at(location, op, now, replies, &mut |key, entry| {
@@ -115,19 +106,21 @@ impl StoreActor {
 
         let is_single_write =
             matches!(&writes[..], [(key, _)] if *key == op.key) && generic::other_stored_keys(op).next().is_none();
-        // The final version of each written key, unless that is obvious or the operation needs no quorum.
+        // A script can write a key several times, and only read others. The coordinator needs the final version of each
+        // written key, and the versions that were read. The common single write skips this work.
         let mut final_versions: BTreeMap<&[u8], Version> = BTreeMap::new();
         if quorum_meta.is_some() && !is_single_write {
             final_versions.extend(writes.iter().map(|(key, entry)| (&key[..], entry.version)));
             self.record_reads(number, op, &final_versions, out);
         }
 
-        // An operation that changed nothing is safe to repeat.
+        // An operation that changed nothing has nothing to replicate. It is safe to repeat, so its reply is not cached.
         let Some((_, last)) = writes.last() else { return };
         if is_observed {
             self.report_writes(number, op, &writes, existed, now, out);
         }
 
+        // Copy the reply, to answer a retry of the request with it.
         let outcome = request.map(|request| {
             let kind = replies.kind(reply_index).expect("every operation has one reply");
             let reply: SmallVec<[&[u8]; 2]> = replies.slices(reply_index..reply_index + 1).collect();
@@ -153,18 +146,59 @@ impl StoreActor {
             let base =
                 if *key == op.key { std::mem::replace(&mut next_meta.base, entry.version) } else { Version::ZERO };
             let meta = QuorumWriteMeta { base, ..*next_meta };
-            out.entry(number, key, entry.as_ref(), cached_reply, Some(meta));
             self.leases.record_write(key, meta.link(), entry.version);
 
+            // The replicas get every write, but the coordinator follows only the last one of each key.
             let is_overwritten = !is_single_write && final_versions[&key[..]] != entry.version;
             if is_overwritten {
-                out.written.pop();
+                out.unlisted_entry(number, key, entry.as_ref(), cached_reply, Some(meta));
+            } else {
+                out.entry(number, key, entry.as_ref(), cached_reply, Some(meta));
             }
         }
 
         if let Some((request, outcome)) = outcome {
             self.recent.remember(request, outcome, now);
         }
+    }
+
+    /// Replies and returns true if `op` is a retry, if the disk refuses it, or if it must wait behind blocked clients.
+    #[inline(always)]
+    fn reply_without_executing(
+        &mut self,
+        op: &Op,
+        request: Option<RequestId>,
+        batch: &Execute,
+        now: UnixMs,
+        replies: &mut ReplyBuf,
+    ) -> bool {
+        if let Some(earlier) = request.and_then(|request| self.earlier_result(batch, &request, now)) {
+            if self.read_only {
+                // The disk has failed, possibly before it had the write of the first attempt.
+                replies.reply(ReplyRef::Error(persistence::IN_DOUBT.into()));
+                return true;
+            }
+            replies.push_encoded(earlier.reply.clone(), earlier.kind);
+            self.counters.inc(Counter::OpsDeduplicated);
+            return true;
+        }
+
+        if self.read_only && op.act.writes() {
+            replies.reply(ReplyRef::Error(persistence::READ_ONLY.into()));
+            return true;
+        }
+        // The disk space for a transaction was checked as a whole, so that it cannot fail halfway.
+        let is_outside_transaction = !batch.is_atomic() && batch.lock_holder().is_none();
+        if is_outside_transaction && self.core.is_disk_full && adds_data(op) {
+            replies.reply(ReplyRef::Error(DISK_FULL.into()));
+            return true;
+        }
+        if is_outside_transaction && self.must_queue(op) {
+            // The blocking pop sees an empty key, so its client queues behind those that came first.
+            replies.push_null_array();
+            return true;
+        }
+        false
     }
 
     /// Adds the versions that `op` has read to [`Outbound::read`], unless it has written all of its keys.

@@ -7,7 +7,8 @@ use tokio::sync::oneshot;
 use super::{DeferredReply, Execute, Executed, StoreActor};
 use crate::base::hlc::Version;
 
-/// Executes a batch, or reports it as late if an immutable key has a value with another version than the decided one.
+/// Executes a batch, unless an immutable key has a value with another version than the decided one. The reply is then
+/// [`Executed::not_started`].
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct ExecuteDecided {
@@ -23,11 +24,8 @@ handlers!(
             .iter()
             .any(|(key, version)| self.core.has_immutable_value(key, now) && self.core.version(key) != *version);
 
-        let executed: DeferredReply<Execute> = if has_changed {
-            DeferredReply::now(Executed { late: true, ..Executed::default() })
-        } else {
-            self.handle(batch, ctx)
-        };
+        let executed: DeferredReply<Execute> =
+            if has_changed { DeferredReply::now(Executed::not_started()) } else { self.handle(batch, ctx) };
         executed.deliver(move |executed| drop(to.send(executed)));
     }
 );

@@ -26,7 +26,7 @@ pub(super) struct Alarm {
     wake: Arc<Notify>,
 }
 
-/// This node's current part in a partition.
+/// This node's current role in a partition.
 pub(crate) fn role(view: &View, partition: Partition) -> Role {
     let route = view.route(partition);
     let has_quorum = || route.required(Level::Quorum).is_met_by(&|peer| view.is_alive(*peer));
@@ -45,7 +45,7 @@ pub(crate) fn role(view: &View, partition: Partition) -> Role {
 impl StoreActor {
     /// Follows up on writes: reports expired keys and new chunk records, makes room, and wakes waiting tasks.
     #[inline]
-    pub(super) fn update_jobs(&mut self, now: UnixMs) {
+    pub(super) fn after_writes(&mut self, now: UnixMs) {
         if self.core.has_expiries(now) {
             self.report_expiries(now);
         }

@@ -1,4 +1,4 @@
-//! Checks that a range is empty, and keeps leaderless writes out of pending and strong keyspaces.
+//! Keeps leaderless writes out of strong keyspaces, and out of those that are about to become strong.
 
 use super::StoreActor;
 use crate::base::op::Op;
@@ -23,7 +23,8 @@ impl StoreActor {
         let writes_group = |op: &Op| {
             op.act.writes() && !is_script(op) && other_stored_keys(op).any(|key| keyspaces.group_of(&key).is_some())
         };
-        // A conversion would lose a late write to any key of its range.
+        // An operation is routed by its first key, but may write others. If a conversion has already copied one of
+        // those to its Raft group, the write would be lost.
         keyspaces.are_leaderless(ops) && !(self.core.is_converting() && ops.iter().any(writes_group))
     }
 }

@@ -39,7 +39,8 @@ handlers!(
     ) {
         let declined = self.take_evicted(&mut ops);
         self.counters.add(Counter::LocalReads, ops.len() as u64);
-        let batch = Execute::at_one(ops, false, wire, deadline);
+        let is_atomic = false;
+        let batch = Execute::at_one(ops, is_atomic, wire, deadline);
 
         self.watchers.invalidations.is_local_read = true;
         let executed = self.fetch_and_execute(batch, ctx);

@@ -1,5 +1,8 @@
 //! Grants transaction locks on one shard, and holds back the batches that they exclude. The rules are in
 //! `storage::concurrency::locks`. Admission control bounds the waiters.
+//!
+//! A *holder* here is the ID of a transaction that has locks, not a replica. Its *driver* is the router task that runs
+//! it and renews the locks. A *claim* is the slots and mode that a transaction or a batch asks for.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -24,7 +27,7 @@ use crate::storage::ValueCopy;
 use crate::storage::concurrency::locks::{Claim, ClaimKind, LockTable, TICK_MS, Waiter};
 
 pub(super) const TICK: Duration = Duration::from_millis(TICK_MS);
-/// Only a driver that has died leaves its entry behind.
+/// Bounds [`Locks::expired`]. A release removes its entry, so only those of dead drivers accumulate.
 const EXPIRED_MAX: usize = 1_024;
 const WAITED_TOO_LONG: &str = "TIMEOUT a transaction held the key for too long, applied: no";
 
@@ -96,7 +99,8 @@ handlers!(
 
         let mut is_admitted = self.locks.table.admits(&claim);
         if !is_admitted {
-            // Waiting for the next tick on each shard in turn would add up.
+            // Expire overdue locks now. A dead driver may have locks on every shard, and this transaction would
+            // otherwise wait for a tick on each in turn.
             self.expire(self.locks.table.overdue(&claim));
             is_admitted = self.locks.table.admits(&claim);
         }
@@ -114,7 +118,8 @@ handlers!(
     }
 
     fn handle(self: &mut StoreActor, CopyUnlocked(key): CopyUnlocked) -> MessageResult<CopyUnlocked> {
-        MessageResult(self.describe(&key, true, self.clock.unix_ms()))
+        let copies_value = true;
+        MessageResult(self.describe(&key, copies_value, self.clock.unix_ms()))
     }
 
     fn handle(self: &mut StoreActor, Release(holder): Release, ctx: &mut Context<Self>) {
@@ -139,7 +144,7 @@ impl StoreActor {
     /// Returns the batch unless another transaction's lock excludes it. It waits as a whole, to keep its order.
     #[inline]
     pub(super) fn pass_locks(&mut self, batch: Execute) -> ControlFlow<DeferredReply<Execute>, Execute> {
-        if self.locks.table.is_free_for(|| batch.holder()) {
+        if self.locks.table.is_free_for(|| batch.lock_holder()) {
             ControlFlow::Continue(batch)
         } else {
             self.wait_if_locked(batch)
@@ -153,7 +158,7 @@ impl StoreActor {
     #[inline(never)]
     fn wait_if_locked(&mut self, batch: Execute) -> ControlFlow<DeferredReply<Execute>, Execute> {
         let mode = if batch.ops.iter().any(|op| op.act.writes()) { LockMode::Write } else { LockMode::Read };
-        let claim = Claim::new(batch.holder(), mode, self.slots_of(&batch.ops), ClaimKind::Batch);
+        let claim = Claim::new(batch.lock_holder(), mode, self.slots_of(&batch.ops), ClaimKind::Batch);
         if self.locks.table.admits(&claim) {
             return ControlFlow::Continue(batch);
         }
@@ -198,6 +203,8 @@ impl StoreActor {
             if !is_first_serving(&view, Partition::of(&key)) {
                 continue;
             }
+            // The value may expire or be evicted before the commit, so the coordinator keeps a copy. An offloaded value
+            // is copied only when it is read.
             let is_kept = self.core.keep_for_commit(&key, now);
             if is_kept {
                 state.must_be_read = self.core.is_cold(&key).is_some();
@@ -211,7 +218,7 @@ impl StoreActor {
         let _ = to.send(Locked { keys, capacity, age: claim.age });
     }
 
-    fn describe(&mut self, key: &[u8], copies: bool, now: u64) -> (KeyState, Option<ValueCopy>) {
+    fn describe(&mut self, key: &[u8], copies_value: bool, now: u64) -> (KeyState, Option<ValueCopy>) {
         let version = self.core.live_version(key, now);
         let state = KeyState {
             latest: version.unwrap_or_else(|| self.core.version(key)),
@@ -220,7 +227,7 @@ impl StoreActor {
             lacks_event_memory: self.core.lacks_event_memory(key),
             must_be_read: false,
         };
-        let copy = if copies && state.is_live { self.core.copy_value(key) } else { None };
+        let copy = if copies_value && state.is_live { self.core.copy_value(key) } else { None };
         (state, copy)
     }
 

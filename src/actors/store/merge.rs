@@ -14,7 +14,7 @@ use crate::storage::{Applied, Incoming, KeyLocation, PREFETCH_BATCH, lease_ms};
 
 impl StoreActor {
     pub(super) fn merge_one(&mut self, record: &Record, now: UnixMs) -> MergeResult {
-        let (key, entry, answered, quorum_meta, is_known) = match record {
+        let (key, entry, answered, quorum_meta, is_from_complete_replica) = match record {
             Record::Entry { key, entry, answered, counted } => (key, entry, answered, *counted, false),
             Record::Known { key, entry, answered } => (key, entry, answered, None, true),
             Record::Floor { partition, version } => {
@@ -24,16 +24,17 @@ impl StoreActor {
 
         let answered =
             answered.as_deref().map(|(request, kind, reply)| CachedReply { request: *request, kind: *kind, reply });
-        self.merge_entry(&self.core.incoming(key, entry), answered, quorum_meta, is_known, now)
+        self.merge_entry(&self.core.incoming(key, entry), answered, quorum_meta, is_from_complete_replica, now)
     }
 
-    /// Merges an entry, and caches the reply that came with it. `is_known` is set for a [`Record::Known`].
+    /// Merges an entry, and caches the reply that came with it. A [`Record::Known`] is from a complete replica, and is
+    /// accepted even below the GC watermark.
     fn merge_entry(
         &mut self,
         incoming: &Incoming<'_>,
         answered: Option<CachedReply<'_>>,
         quorum_meta: Option<QuorumWriteMeta>,
-        is_known: bool,
+        is_from_complete_replica: bool,
         now: UnixMs,
     ) -> MergeResult {
         let Incoming { key, entry, .. } = *incoming;
@@ -46,7 +47,7 @@ impl StoreActor {
         let recent_ms = || lease_ms(self.leases.round_trip) + CLOCK_AHEAD_MAX.as_millis() as u64;
         let is_recent = |ballot: Version| ballot.unix_ms() + recent_ms() > now;
         let has_recent_lease = || quorum_meta.and_then(|meta| meta.lease).is_some_and(is_recent);
-        let check_fence = !is_known && !has_recent_lease();
+        let check_fence = !is_from_complete_replica && !has_recent_lease();
         let Some(applied) = self.core.merge_incoming(incoming, check_fence, now) else {
             return MergeResult::Refused(Refusal::Missing);
         };
@@ -58,7 +59,7 @@ impl StoreActor {
 
         // If the entry is a database flush that left newer keys, the sender flushes again above them.
         if applied == Applied::Newer
-            && !is_known
+            && !is_from_complete_replica
             && let Some(newest) = self.core.newer_than_flush(key)
         {
             return MergeResult::Newer(newest);
@@ -110,8 +111,8 @@ impl StoreActor {
 
     fn after_merge(&mut self, now: UnixMs) {
         self.share_due_reads();
-        self.update_jobs(now);
-        self.notify();
+        self.after_writes(now);
+        self.send_pending_events();
     }
 }
 
@@ -152,6 +153,7 @@ handlers!(
     fn handle(self: &mut StoreActor, frame: MergeFrame, ctx: &mut Context<Self>) -> DeferredReply<Merge> {
         let is_fetching = self.merges.is_fetching || self.transfers.is_fetching();
         self.update_limits();
+        // Only the general handler can keep a record for later, as during a fetch, or refuse it because of the disk.
         if !frame.owned.is_empty() || is_fetching || self.read_only || self.core.is_disk_full {
             return Handler::<Merge>::handle(self, frame.into_owned(), ctx);
         }
@@ -175,7 +177,14 @@ handlers!(
             self.core.prefetch_incoming(&located);
 
             for (record, incoming) in records.iter().zip(&located) {
-                let result = self.merge_entry(incoming, record.answered(payload), record.counted, false, now);
+                let is_from_complete_replica = false;
+                let result = self.merge_entry(
+                    incoming,
+                    record.cached_reply(payload),
+                    record.quorum_meta,
+                    is_from_complete_replica,
+                    now,
+                );
                 self.note_result(record.number, result, &mut merged);
             }
         }

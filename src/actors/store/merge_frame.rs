@@ -31,11 +31,11 @@ pub(crate) struct MergeFrame {
 pub(super) struct PlainRecord {
     pub(super) number: u32,
     pub(super) partition: Partition,
-    pub(super) counted: Option<QuorumWriteMeta>,
+    pub(super) quorum_meta: Option<QuorumWriteMeta>,
     key: Range<usize>,
     version: Version,
     live: Option<(Range<usize>, Option<UnixMs>, ItemMetadata)>,
-    answered: Option<(RequestId, ReplyKind, Range<usize>)>,
+    cached_reply: Option<(RequestId, ReplyKind, Range<usize>)>,
 }
 
 impl MergeFrame {
@@ -57,10 +57,18 @@ impl MergeFrame {
                     BodyRef::Live { value, deadline, marks } => Some((range_of(value), deadline, marks)),
                     BodyRef::Tombstone => None,
                 };
-                let answered = answered.map(|cached| (cached.request, cached.kind, range_of(cached.reply)));
+                let cached_reply = answered.map(|cached| (cached.request, cached.kind, range_of(cached.reply)));
                 let key = range_of(key);
                 let version = entry.version;
-                self.plain.push(PlainRecord { number, partition, counted, key, version, live, answered });
+                self.plain.push(PlainRecord {
+                    number,
+                    partition,
+                    quorum_meta: counted,
+                    key,
+                    version,
+                    live,
+                    cached_reply,
+                });
             }
             _ => self.owned.push((number, to_owned(&self.payload, record))),
         }
@@ -71,8 +79,8 @@ impl MergeFrame {
         let plain = plain.iter().map(|record| {
             let key = record.key(&payload);
             let entry = record.entry(&payload);
-            let answered = record.answered(&payload);
-            (record.number, to_owned(&payload, &RecordRef::Entry { key, entry, answered, counted: record.counted }))
+            let answered = record.cached_reply(&payload);
+            (record.number, to_owned(&payload, &RecordRef::Entry { key, entry, answered, counted: record.quorum_meta }))
         });
         owned.splice(..0, plain);
         Merge(owned)
@@ -92,8 +100,8 @@ impl PlainRecord {
         EntryRef { version: self.version, body }
     }
 
-    pub(super) fn answered<'a>(&self, payload: &'a [u8]) -> Option<CachedReply<'a>> {
-        self.answered.clone().map(|(request, kind, reply)| CachedReply { request, kind, reply: &payload[reply] })
+    pub(super) fn cached_reply<'a>(&self, payload: &'a [u8]) -> Option<CachedReply<'a>> {
+        self.cached_reply.clone().map(|(request, kind, reply)| CachedReply { request, kind, reply: &payload[reply] })
     }
 }
 

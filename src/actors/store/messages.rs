@@ -1,4 +1,8 @@
 //! Messages and replies of the store actor.
+//!
+//! At `quorum` or `all`, a coordinator first sends a [`QuorumRead`] to the replicas. This *prepare phase* can lease
+//! keys to a *ballot*, a version that identifies the attempt. A *route fingerprint* is a hash of a partition's
+//! replicas, by which two nodes check that they count the same ones towards a quorum.
 
 use std::collections::BTreeMap;
 
@@ -54,14 +58,30 @@ impl Execute {
         Self { ops, requests: Vec::new(), together, wire, level: Level::One, deadline, start_by: None, grounds: None }
     }
 
-    /// The IDs of the operations, without that of the [`Self::holder`].
+    /// The routes, leases and ballot of the quorum read that preceded the batch, if there was one.
+    #[inline(always)]
+    pub(super) fn quorum(&self) -> Option<&QuorumContext> {
+        self.grounds.as_deref()
+    }
+
+    #[inline(always)]
+    pub(super) fn has_quorum_read(&self) -> bool {
+        self.grounds.is_some()
+    }
+
+    #[inline(always)]
+    pub(super) fn is_atomic(&self) -> bool {
+        self.together
+    }
+
+    /// The IDs of the operations, without that of the [`Self::lock_holder`].
     pub(super) fn request_ids(&self) -> impl Iterator<Item = &RequestId> {
         self.requests.iter().take(self.ops.len()).flatten()
     }
 
-    /// The transaction that the batch belongs to. Its ID follows those of the operations, because this released type
-    /// cannot gain a field.
-    pub(crate) fn holder(&self) -> Option<RequestId> {
+    /// The transaction across partitions under whose slot locks the batch runs, if any. Its ID follows those of the
+    /// operations, because this released type cannot gain a field.
+    pub(crate) fn lock_holder(&self) -> Option<RequestId> {
         *self.requests.get(self.ops.len())?
     }
 
@@ -119,6 +139,13 @@ pub struct Executed {
     pub read: Vec<(u32, Version)>,
     /// Nothing was executed, because `start_by` had passed or the prepare phase was no longer valid.
     pub late: bool,
+}
+
+impl Executed {
+    /// Tells the coordinator that nothing was executed, so that it can repeat its quorum read and send the batch again.
+    pub(super) fn not_started() -> Self {
+        Self { late: true, ..Self::default() }
+    }
 }
 
 /// A replicated change.
@@ -233,7 +260,8 @@ pub struct QuorumReadReply {
 pub enum Held {
     /// The entry, which may be a tombstone or expired, and the partition's GC watermark.
     Entry(Option<Entry>, Version),
-    /// Another coordinator has the lease. The next ballot must exceed this version.
+    /// Another coordinator has the lease. The next ballot must exceed this version. [`Version::ZERO`] means that the
+    /// replica abstains from the quorum.
     Leased(Version),
     /// The route fingerprints differ, or the replica's disk prevents a reply.
     OtherRoute,

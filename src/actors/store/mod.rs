@@ -1,5 +1,17 @@
 //! The store actor, one per data arbiter. It owns the data of its partitions, resolves conflicts by last writer wins
 //! and never blocks. The rules are in `storage`; `admission` bounds the requests in flight.
+//!
+//! A batch of operations, [`Execute`], passes these stages. While it waits in one, the actor serves other messages.
+//!
+//! 1. `tokens`: at `one`, a read-modify-write waits until this node is the only coordinator of its partition.
+//! 2. `transfer`: values that this replica lacks are fetched from the others.
+//! 3. `locks`: the batch waits for transactions that have locked its slots.
+//! 4. `cold`: offloaded values are read from disk.
+//! 5. `execute_now`: the batch is refused if it has become outdated. Otherwise `execute` runs each operation.
+//! 6. `outbound`: the writes go to the replication actor.
+//! 7. `persistence`: the reply waits until the changes are on disk.
+//!
+//! The writes of other coordinators arrive as [`Merge`], and are handled in `merge`.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -99,6 +111,7 @@ const TICK_EVERY_MS: u64 = 100;
 /// Executes operations and merges replicated entries for one shard.
 pub struct StoreActor {
     core: Store,
+    /// The replies to recent writes by request ID, so that a retry is not executed again.
     recent: RecentRequests,
     /// Holds copies of values for the duration of a request.
     arena: Arena,
@@ -138,6 +151,7 @@ pub struct StoreActor {
     /// Wakes the scheduler if a job is stored that is due before its next poll.
     scheduler_alarm: Option<jobs::Alarm>,
     watchers: watch::Waiters,
+    /// The clients that wait in commands such as `BLPOP`.
     blocked: WaitQueues<PeerIx>,
     blocked_waker: Option<Recipient<WakeWaits>>,
     transfers: transfer::Transfers,
@@ -234,8 +248,8 @@ impl StoreActor {
         let tick = self.core.tick(self.clock.unix_ms());
         self.recent.tick(self.clock.unix_ms());
         self.core.watch_log().tick(self.clock.unix_ms());
-        self.update_jobs(self.clock.unix_ms());
-        self.notify();
+        self.after_writes(self.clock.unix_ms());
+        self.send_pending_events();
         self.expiry_late_ms = tick.late_ms_max;
 
         let now = self.clock.unix_ms();
@@ -307,39 +321,45 @@ impl StoreActor {
         self.execute_now(&batch)
     }
 
-    /// Returns an error if the batch comes too late to be executed by any replica.
+    /// Returns an error if no replica may execute the batch any more: its deadline has passed, its transaction may have
+    /// lost its locks, or this process was frozen, as by `SIGSTOP`, and the client may have given up meanwhile.
     #[inline]
-    fn refusal(&self, batch: &Execute, now: Instant) -> Option<RequestError<'static>> {
+    fn expiry_error(&self, batch: &Execute, now: Instant) -> Option<RequestError<'static>> {
         let was_frozen = || self.replicated && self.clock.was_frozen_during(batch.deadline, now);
+        // The first comparison is cheap. `is_past` also allows for long requests that this one had to wait for.
         if batch.deadline <= now && self.clock.is_past(batch.deadline) {
             Some(Kind::Timeout.not_applied("the request waited too long"))
-        } else if let Some(holder) = batch.holder() {
+        } else if let Some(holder) = batch.lock_holder() {
             // Without a quorum read, this store cannot know whether the lock has expired on the other replicas.
-            let may_have_expired = self.has_lock_expired(holder) || (batch.grounds.is_none() && was_frozen());
+            let may_have_expired = self.has_lock_expired(holder) || (!batch.has_quorum_read() && was_frozen());
             may_have_expired.then_some(LOCK_EXPIRED)
         } else {
             was_frozen().then_some(FROZEN)
         }
     }
 
-    /// Executes a batch that has its tokens and values, and that no lock blocks.
+    /// Runs stages 5 to 7 of the module documentation, for a batch that has nothing left to wait for.
     fn execute_now(&mut self, batch: &Execute) -> DeferredReply<Execute> {
         let mut replies = ReplyBuf::with_room(batch.wire, batch.ops.len());
         let (monotonic, now) = self.clock.both();
 
-        let too_late = batch.start_by.is_some_and(|start_by| start_by <= monotonic);
-        if too_late || !self.is_still_valid(batch, now) {
+        // The batch may have waited since it was routed. Meanwhile, the sender may have retried it elsewhere, or its
+        // leases or routes may have changed.
+        let missed_start = batch.start_by.is_some_and(|start_by| start_by <= monotonic);
+        if missed_start || !self.is_quorum_read_valid(batch, now) {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
-            let late = Executed { replies, late: true, ..Executed::default() };
-            return self.after_persist(late).on_stall(OnStall::Decline);
+            let not_started = Executed { replies, ..Executed::not_started() };
+            return self.after_persist(not_started).on_stall(OnStall::Decline);
         }
+        // This node has found a cluster whose data replaces its own, so it must not answer from its own.
         if self.lost_bootstrap.is_some() {
             return self.after_persist(batch.refused(bootstrap::JOINING));
         }
         if self.is_misrouted(&batch.ops) {
+            // A key is no longer leaderless. No deadline was missed, but `LATE` is the error that routers retry.
             return self.after_persist(batch.refused(LATE));
         }
-        if let Some(error) = self.refusal(batch, monotonic) {
+        if let Some(error) = self.expiry_error(batch, monotonic) {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
             for _ in &batch.ops {
                 replies.reply(ReplyRef::Error(error.into()));
@@ -347,7 +367,7 @@ impl StoreActor {
             return self.after_persist(Executed { replies, ..Executed::default() });
         }
 
-        if batch.grounds.is_some() {
+        if batch.has_quorum_read() {
             // The quorum read used the published view, whose `ViewChanged` may still be queued.
             self.apply_view(&self.view.load_full());
         }
@@ -359,19 +379,20 @@ impl StoreActor {
 
         let mut out = Outbound::for_ops(batch.ops.len());
         self.prepare_scripts(batch, now);
-        if batch.together {
+        if batch.is_atomic() {
             self.execute_atomic(batch, now, &mut replies, &mut out);
         } else {
             self.execute_each(batch, now, &mut replies, &mut out);
         }
 
-        self.update_jobs(now);
-        self.notify();
+        self.after_writes(now);
+        self.send_pending_events();
         let executed = self.replicate(out, batch.level, replies);
         self.publish_script_messages();
         self.share_due_reads();
 
         let answer = self.after_persist(executed).on_stall(OnStall::UseReplicas(batch.level));
+        // If the disk fails while the reply waits, a write has an unknown outcome. A read keeps its reply.
         let only_reads = self.persistence.is_some() && batch.ops.iter().all(|op| !op.act.writes());
         if only_reads { answer.ignore_disk_failure() } else { answer }
     }
@@ -385,8 +406,9 @@ impl StoreActor {
             self.core.prefetch_for(ops, locations);
 
             for (index, location) in (group * PREFETCH_BATCH..).zip(locations) {
-                if batch.grounds.is_some() && out.is_full() {
-                    // The outbox cannot take this write. The sender retries it.
+                if batch.has_quorum_read() && out.is_full() {
+                    // The earlier writes of the batch fill an outbox, so this one could not reach its quorum. `LATE`
+                    // makes the sender retry it.
                     replies.reply(ReplyRef::Error(LATE.into()));
                 } else {
                     self.execute_one(index, *location, batch, now, replies, out);

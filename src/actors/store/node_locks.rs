@@ -1,4 +1,6 @@
 //! Locks slots on all shards of this node, in an order that rules out deadlocks.
+//!
+//! [`super::locks`] defines *holder* and *driver*.
 
 use std::cell::Cell;
 
@@ -14,36 +16,36 @@ use crate::base::slot::Partition;
 use crate::protocol::locks::{Acquire, Grant, KeyState};
 use crate::storage::ValueCopy;
 
-/// Locks all `parts`, which are in an order that every transaction shares. `lock` gets a part and whether to wait.
-/// Returns `None` if it fails, and the caller must then release all parts.
+/// Locks all `targets`, such as shards, which are in an order that every transaction shares. `lock` gets a target and
+/// whether to wait. Returns `None` if it fails, and the caller must then release all targets.
 ///
-/// All parts are tried at once. To wait for one, the transaction first releases the later ones, so no cycle of waiters
-/// can form. Each wait ends in a part that is never released again, so none starves.
+/// All targets are tried at once. To wait for one, the transaction first releases the later ones, so no cycle of
+/// waiters can form. Each wait ends with a lock that is not given up again, so no transaction starves.
 pub(crate) async fn lock_in_order<P, G>(
-    parts: &[P],
+    targets: &[P],
     waits: bool,
     lock: impl AsyncFn(&P, bool) -> Option<G>,
     release: impl Fn(&P),
 ) -> Option<Vec<G>> {
-    let mut granted = Vec::with_capacity(parts.len());
-    while granted.len() < parts.len() {
-        let rest = &parts[granted.len()..];
+    let mut granted = Vec::with_capacity(targets.len());
+    while granted.len() < targets.len() {
+        let rest = &targets[granted.len()..];
         if rest.len() > 1 || !waits {
-            let tried = join_all(rest.iter().map(|part| lock(part, false))).await;
+            let tried = join_all(rest.iter().map(|target| lock(target, false))).await;
             let first_failed = tried.iter().position(Option::is_none).unwrap_or(rest.len());
-            for (part, grant) in rest.iter().zip(&tried).skip(first_failed) {
+            for (target, grant) in rest.iter().zip(&tried).skip(first_failed) {
                 if grant.is_some() {
-                    release(part);
+                    release(target);
                 }
             }
             granted.extend(tried.into_iter().take(first_failed).flatten());
         }
 
-        if let Some(part) = parts.get(granted.len()) {
+        if let Some(target) = targets.get(granted.len()) {
             if !waits {
                 return None;
             }
-            granted.push(lock(part, true).await?);
+            granted.push(lock(target, true).await?);
         }
     }
     Some(granted)
@@ -68,7 +70,8 @@ impl Local {
             key_shards.iter().enumerate().filter(move |(_, key_shard)| **key_shard == shard).map(|(index, _)| index)
         };
 
-        // A dead driver's request must not start afresh on each shard that it waits for.
+        // A request expires at a certain age unless its driver renews it. The age carries over between shards, or a
+        // dead driver's request would get a full lifetime on each.
         let age = Cell::new(0);
         let lock = async |(shard, slots): &(usize, SlotSet), waits| {
             let keys = indexes_in(*shard).map(|index| request.keys[index].clone()).collect();

@@ -26,7 +26,7 @@ pub(super) struct Outbound {
     pub(super) records: Vec<Outgoing>,
     /// Keys with large values, sent once at the end of the batch, and the last operation that changed each.
     pub(super) deferred: BTreeMap<Bytes, u32>,
-    /// The operation and new version of each write.
+    /// The operation and new version of each write that the coordinator must see reach its level.
     pub(super) written: Vec<(u32, Version)>,
     /// Versions observed by operations, in the order of their keys. Zero for a key that was written.
     pub(super) read: Vec<(u32, Version)>,
@@ -42,14 +42,28 @@ impl Outbound {
         self.bytes.len() >= OUTBOX_BYTES_MAX
     }
 
-    /// Adds a write of operation `op`. It supersedes a deferred write of the same key.
+    /// Adds a write of operation `op`, and lists it in [`Self::written`].
+    #[inline]
     pub(super) fn entry(
         &mut self,
         op: u32,
         key: &[u8],
         entry: EntryRef<'_>,
-        answered: Option<CachedReply<'_>>,
-        counted: Option<QuorumWriteMeta>,
+        cached_reply: Option<CachedReply<'_>>,
+        quorum_meta: Option<QuorumWriteMeta>,
+    ) {
+        self.unlisted_entry(op, key, entry, cached_reply, quorum_meta);
+        self.written.push((op, entry.version));
+    }
+
+    /// Adds a record without listing it in [`Self::written`]. It supersedes a deferred write of the same key.
+    pub(super) fn unlisted_entry(
+        &mut self,
+        op: u32,
+        key: &[u8],
+        entry: EntryRef<'_>,
+        cached_reply: Option<CachedReply<'_>>,
+        quorum_meta: Option<QuorumWriteMeta>,
     ) {
         self.deferred.remove(key);
 
@@ -63,25 +77,26 @@ impl Outbound {
         // Records beyond the outbox size stay empty. They are counted as dropped and left to repair.
         if !self.is_full() {
             self.bytes.reserve(size);
-            frame::encode_record(&RecordRef::Entry { key, entry, answered, counted }, &mut self.bytes);
+            frame::encode_record(
+                &RecordRef::Entry { key, entry, answered: cached_reply, counted: quorum_meta },
+                &mut self.bytes,
+            );
         }
 
-        let route = counted.map(|counted| counted.route);
+        let route = quorum_meta.map(|meta| meta.route);
         self.records.push(Outgoing { end: self.bytes.len(), partition: Partition::of(key), op, route });
-        self.written.push((op, entry.version));
     }
 
     /// Adds an entry that must reach the same level as operation `op`, but is not that operation's own write.
     pub(super) fn side_effect(&mut self, op: u32, key: &[u8], entry: EntryRef<'_>) {
-        self.entry(op, key, entry, None, None);
-        self.written.pop();
+        self.unlisted_entry(op, key, entry, None, None);
     }
 
     /// Defers a large value to the end of the batch, so that only its last version is copied. Returns true if deferred.
     pub(super) fn defer_if_large(&mut self, op: u32, key: &[u8], entry: EntryRef<'_>) -> bool {
         let defers = match entry.encoding() {
             Some(Encoding::String) => entry.value_len() >= LARGE_VALUE_BYTES,
-            // A delta cannot be sent before its base.
+            // A delta edits the previous value. If that is still deferred, the replicas could not apply the delta.
             Some(Encoding::Delta) => self.deferred.contains_key(key),
             _ => false,
         };

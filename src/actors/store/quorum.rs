@@ -1,5 +1,7 @@
 //! The replica side of operations at `quorum` or `all`: serves quorum reads, grants leases and validates writes. The
 //! rules are in `storage::concurrency::lease` and `cluster::view`; the coordinator is in `router::coordinator`.
+//!
+//! [`super::messages`] defines *ballot* and *route fingerprint*. The fingerprint of a route is its field `mark`.
 
 use actix::prelude::*;
 use tokio::sync::oneshot;
@@ -24,6 +26,9 @@ use crate::protocol::native::{QuorumWriteMeta, Refusal};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{KeyLocation, Leased, PREFETCH_BATCH, version_limit_for};
 
+/// The reply of a replica that stays out of a quorum: a refused lease, with no version for the next ballot to exceed.
+const ABSTAINED: Held = Held::Leased(Version::ZERO);
+
 impl QuorumContext {
     /// Returns the quorum metadata for operation `index`, which overwrites version `base`.
     pub(super) fn write_meta(&self, index: usize, base: Version) -> QuorumWriteMeta {
@@ -33,11 +38,12 @@ impl QuorumContext {
 
 impl StoreActor {
     /// Returns true if the batch's leases, routes and retry results are still valid.
-    pub(super) fn is_still_valid(&self, batch: &Execute, now: UnixMs) -> bool {
-        let Some(quorum) = &batch.grounds else { return true };
+    pub(super) fn is_quorum_read_valid(&self, batch: &Execute, now: UnixMs) -> bool {
+        let Some(quorum) = batch.quorum() else { return true };
         let view = self.view.load();
         let stamp = self.core.next_stamp(now);
 
+        // A lease covers only versions up to a limit after its ballot.
         let has_leases = quorum.leased.contains(&true);
         if has_leases && stamp >= version_limit_for(quorum.ballot, view.assumed_round_trip) {
             return false;
@@ -103,7 +109,8 @@ impl StoreActor {
         admitted
     }
 
-    /// Returns the ballot for the leases of `request`, if any, and the version to report for a lease without one.
+    /// Returns the ballot for the leases of `request`, and a version. Without a ballot, each lease is refused with that
+    /// version.
     #[inline]
     fn choose_ballot(&mut self, request: &QuorumRead, now: UnixMs) -> (Option<Version>, Version) {
         let wants_leases = request.questions.iter().any(|question| question.lease);
@@ -149,7 +156,7 @@ impl StoreActor {
         // Report expiry, so that a replica with a slower clock cannot make the key reappear.
         let entry = self.core.peek_located(location, &question.key, &mut self.arena).map(|entry| entry.as_of(now));
         // Report the flush version for every absent key, because another replica may have missed the flush.
-        Held::Entry(entry.or_else(|| self.absent(&question.key)), self.core.gc_watermark(partition))
+        Held::Entry(entry.or_else(|| self.absence_tombstone(&question.key)), self.core.gc_watermark(partition))
     }
 
     /// The version since which this store remembers every request that led to `held`.
@@ -168,8 +175,8 @@ impl StoreActor {
     }
 }
 
-/// Executes a batch under the leases of an earlier one. Reports it as late if anything but a quorum write, such as
-/// eviction or a flush, has changed a key.
+/// Executes a batch under the leases of an earlier one. Replies with [`Executed::not_started`] if anything but a quorum
+/// write, such as eviction or a flush, has changed a key.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct ExecuteLeased {
@@ -181,10 +188,10 @@ handlers!(
     fn handle(self: &mut StoreActor, ExecuteLeased { batch, to }: ExecuteLeased, ctx: &mut Context<Self>) {
         let is_current =
             |quorum: &QuorumContext| batch.ops.iter().all(|op| self.has_last_write(&op.key, quorum.ballot));
-        let executed: DeferredReply<Execute> = if batch.grounds.as_deref().is_some_and(is_current) {
+        let executed: DeferredReply<Execute> = if batch.quorum().is_some_and(is_current) {
             self.handle(batch, ctx)
         } else {
-            DeferredReply::now(Executed { late: true, ..Executed::default() })
+            DeferredReply::now(Executed::not_started())
         };
         executed.deliver(move |executed| drop(to.send(executed)));
     }
@@ -199,6 +206,8 @@ impl StoreActor {
             return true;
         }
 
+        // A nearly full disk still takes some writes if peers are behind too. With a replica down, the quorum may need
+        // this one, so it abstains only if all are alive.
         let refuses_writes = |disk: &Persistence| {
             disk.is_failed() || (disk.room() == Room::Critical && !view.standby.has_peers_behind())
         };
@@ -234,7 +243,7 @@ handlers!(
             for (question, location) in questions.iter().zip(locations) {
                 let abstains = is_remote && (is_fenced || self.should_abstain(&view, question, now));
                 let result = if abstains {
-                    Held::Leased(Version::ZERO)
+                    ABSTAINED
                 } else {
                     self.read_and_lease(&view, question, *location, ballot, above, now)
                 };
@@ -261,9 +270,10 @@ handlers!(
         let now = self.clock.unix_ms();
         let mut out = Outbound::default();
         let view = self.view.load_full();
-        let ballot = restamp.grounds.ballot;
+        let quorum = &restamp.grounds;
+        let ballot = quorum.ballot;
         for (index, (op, key, expected)) in restamp.keys.iter().enumerate() {
-            let meta = restamp.grounds.write_meta(index, *expected);
+            let meta = quorum.write_meta(index, *expected);
             let is_still_valid = self.leases.covers(key, ballot, now)
                 && self.core.next_stamp(now) < version_limit_for(ballot, view.assumed_round_trip)
                 && view.route(Partition::of(key)).mark == meta.route;

@@ -1,4 +1,7 @@
 //! The store actor's handlers for anti-entropy repair and GC watermarks.
+//!
+//! Every replica has all writes up to a partition's *GC watermark*, so older tombstones can be dropped. A *write fence*
+//! is a version below which delayed writes are rejected. See ADR 0015.
 
 use actix::prelude::*;
 
@@ -19,10 +22,10 @@ handlers!(
         let digest = |partition: Partition| {
             let is_quiet = request.recent && !self.core.is_unsettled(partition);
             let digest = if is_quiet { 0 } else { self.core.partition_digest(partition).sum };
-            let floor = self.core.flush_version(partition);
-            let settled = self.core.gc_watermark(partition);
+            let flush_version = self.core.flush_version(partition);
+            let gc_watermark = self.core.gc_watermark(partition);
             let evicted = self.core.evicted(partition);
-            (partition, PartitionDigest { digest, floor, settled, evicted })
+            (partition, PartitionDigest { digest, floor: flush_version, settled: gc_watermark, evicted })
         };
         MessageResult(partitions.into_iter().map(digest).collect())
     }
@@ -87,6 +90,7 @@ handlers!(
         for (key, version) in &keys {
             // Never restamp a tombstone: the peers already lack the key, and it could override a concurrent write.
             let is_live = self.core.peek(key).is_some_and(|entry| entry.as_of(now).body != BodyRef::Tombstone);
+            // The peers lack this entry. If they cannot have seen it, it is sent to them. Otherwise they deleted it.
             if is_live && unshared == UnsharedWrites::Everything {
                 if let Some(entry) = self.core.adopt_demoted(key, *version, now) {
                     out.entry(0, key, entry.as_ref(), None, None);

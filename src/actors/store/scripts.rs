@@ -56,18 +56,18 @@ handlers!(
 pub(crate) struct PublishAll(pub(crate) Vec<PubSubCommand>);
 
 impl StoreActor {
-    /// A script must end while replicas still accept writes under its lease.
+    /// Sets what the scripts of `batch` may do. Under a lease, they must end while replicas still accept its writes.
     pub(super) fn prepare_scripts(&mut self, batch: &Execute, now: UnixMs) {
-        let lease = batch.grounds.as_ref().filter(|quorum| quorum.leased.contains(&true));
+        let lease = batch.quorum().filter(|quorum| quorum.leased.contains(&true));
         // The router may have used a view whose `ViewChanged` is still queued.
         let supports_locks = self.supports_transactions || self.view.load().supports(Feature::Transactions);
         let limit = lease.map(|quorum| version_limit_for(quorum.ballot, self.view.load().assumed_round_trip));
 
         let scripts = &mut self.core.scripts;
         scripts.deadline = Some(limit.map_or(now + BATCH_MS_MAX, |limit| limit.unix_ms()));
-        scripts.needs_quorum = batch.grounds.is_some();
-        scripts.may_renew_lease = lease.is_some() && !batch.together;
-        scripts.may_need_locks = supports_locks && !batch.together;
+        scripts.needs_quorum = batch.has_quorum_read();
+        scripts.may_renew_lease = lease.is_some() && !batch.is_atomic();
+        scripts.may_need_locks = supports_locks && !batch.is_atomic();
         scripts.is_postponed = false;
         scripts.trial_us = None;
     }

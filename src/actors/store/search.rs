@@ -20,7 +20,7 @@ const FETCHES_MAX: u8 = 8;
 /// The value of `index_fetch_due` during a fetch.
 const FETCHING: UnixMs = UnixMs::MAX;
 const FETCH_RETRY_MS: u64 = 1_000;
-const UNSETTLED: &str = "BUSY the documents changed while they were read from disk, applied: no";
+const DOCUMENTS_CHANGED: &str = "BUSY the documents changed while they were read from disk, applied: no";
 
 #[derive(Message)]
 #[rtype(result = "Result<Reply, Unread>")]
@@ -48,18 +48,20 @@ handlers!(
             Ok(search) => search,
             Err(deferred) => return deferred,
         };
+        // Without a query, loading the values was the whole job. `Unread` here only means that there is no reply.
         let Some((request, partitions)) = &search.query else { return DeferredReply::now(Err(Unread)) };
 
         let is_selected: &dyn Fn(_) -> bool = &|partition| partitions.contains(partition);
         let among = (*partitions != PartitionSet::FULL).then_some(is_selected);
-        match self.core.search_index(request, among, self.clock.unix_ms(), UnixMs::MAX) {
+        let never_pause = UnixMs::MAX;
+        match self.core.search_index(request, among, self.clock.unix_ms(), never_pause) {
             Searched::Reply(reply) => self.after_persist(Ok(reply)).ignore_disk_failure(),
             Searched::NeedsValues(keys) if search.fetches < FETCHES_MAX => {
                 search.keys.extend(keys);
                 search.fetches += 1;
                 self.handle(search, ctx)
             }
-            _ => DeferredReply::now(search.refused(UNSETTLED)),
+            _ => DeferredReply::now(search.refused(DOCUMENTS_CHANGED)),
         }
     }
 );
@@ -87,8 +89,9 @@ impl StoreActor {
         due.store(FETCHING, Relaxed);
         let fetch: DeferredReply<Search> = self.handle(Search { query: None, keys, fetches: 0 }, ctx);
         fetch.deliver(move |reply| {
-            // Only a refusal has a reply.
-            let next_fetch = if reply.is_ok() { now + FETCH_RETRY_MS } else { 0 };
+            // Without a query, `Ok` can only be the `Reply::Failed` of a refused fetch.
+            let was_refused = reply.is_ok();
+            let next_fetch = if was_refused { now + FETCH_RETRY_MS } else { 0 };
             due.store(next_fetch, Relaxed);
         });
         true

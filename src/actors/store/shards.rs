@@ -300,7 +300,8 @@ impl Local {
         // The caller repeats a flush that found newer versions, and must not be delayed before that.
         let is_last_attempt = newest == Version::ZERO || flush.above > Version::ZERO;
         if has_quorum && is_last_attempt {
-            // Another coordinator may still write without a quorum read, which would show it the flush.
+            // A coordinator that reuses a lease skips the quorum read, and so may not see the flush. Wait until no
+            // lease from before the flush can be reused.
             tokio::time::sleep(LEASE_REUSE_MAX).await;
         }
         Ok(FlushOutcome { is_met, newest })

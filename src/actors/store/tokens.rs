@@ -2,6 +2,9 @@
 //!
 //! This is Ricart-Agrawala mutual exclusion, except that a store keeps a token until it is asked for it, and does not
 //! wait for unreachable members.
+//!
+//! Each partition has one *token*, the right to run such writes. A store takes it by asking every other member to
+//! release it. They first deliver their own writes, so that an `INCR` here sees the last one there.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,8 +29,12 @@ use crate::protocol::native::{Answer, Ask, encode_payload};
 
 /// How long a store waits for its writes to reach the member that asked for its tokens.
 const DELIVERY_MAX: Duration = Duration::from_secs(1);
+/// Round trips by which `DELIVERY_MAX` grows between distant sites.
+const DELIVERY_ROUND_TRIPS: u64 = 2;
 /// How long to wait for a member that still answers pings. A call to a silent one fails after `LINK_SILENCE_MAX`.
 const RELEASE_MAX: Duration = Duration::from_secs(2);
+/// Round trips by which `RELEASE_MAX` grows between distant sites.
+const RELEASE_ROUND_TRIPS: u64 = 6;
 
 /// Asks a store to give up tokens and deliver its writes to `node`. This is also the payload of `Ask::Release`.
 #[derive(Message, Clone, Serialize, Deserialize)]
@@ -53,7 +60,8 @@ pub(super) struct Tokens {
     held: PartitionSet,
     /// The highest timestamp sent or received.
     time: u64,
-    /// The last standby for which the tokens were dropped.
+    /// The number of the last standby, a period in which this node may have missed messages. Others may have taken its
+    /// tokens without its answer, so each new standby drops them all.
     standby: u64,
     /// This store's request in flight.
     request: Option<ReleaseTokens>,
@@ -68,8 +76,9 @@ pub(super) struct Tokens {
 /// Returns true for a write that may depend on an earlier one, and for any part of a transaction across partitions.
 #[inline]
 pub(super) fn needs_token(batch: &Execute, op: &Op) -> bool {
-    let depends = (op.act.writes() && (batch.together || op.act.reads())) || batch.holder().is_some();
-    depends && batch.grounds.is_none() && !is_keyless(op)
+    let depends = (op.act.writes() && (batch.is_atomic() || op.act.reads())) || batch.lock_holder().is_some();
+    // After a quorum read, leases exclude other coordinators instead.
+    depends && !batch.has_quorum_read() && !is_keyless(op)
 }
 
 fn needed_tokens(batch: &Execute) -> impl Iterator<Item = Partition> {
@@ -97,7 +106,7 @@ impl StoreActor {
     pub(super) fn wait_for_tokens(&mut self, batch: Execute, ctx: &mut Context<Self>) -> DeferredReply<Execute> {
         let view = self.view.load();
         if !needed_tokens(&batch).all(|partition| is_replica(&view, partition)) {
-            // The partition has moved, so this copy no longer receives writes. The router tries again.
+            // The partition has moved, so this copy no longer receives writes. `LATE` makes the router try again.
             return DeferredReply::now(batch.refused(LATE));
         }
 
@@ -149,7 +158,7 @@ impl StoreActor {
         let call = Call::ask(&Ask::Release(&encode_payload(request))).begun_before(Some(Duration::ZERO));
         let answer = if view.may_answer(peer) { Ok(call_peer(&self.replication, peer, call)) } else { Err(peer) };
         let clock = self.clock;
-        let deadline = self.clock.monotonic() + self.clock.allow(RELEASE_MAX, 6);
+        let deadline = self.clock.monotonic() + self.clock.allow(RELEASE_MAX, RELEASE_ROUND_TRIPS);
 
         async move {
             match clock.timeout_at(deadline, answer?).await {
@@ -195,7 +204,7 @@ impl StoreActor {
         // Open a link for asking the tokens back. A stopping node accepts no new one.
         notify_peer(&self.replication, peer, Call::ask(&Ask::Ping));
 
-        let timeout = self.clock.allow(DELIVERY_MAX, 2);
+        let timeout = self.clock.allow(DELIVERY_MAX, DELIVERY_ROUND_TRIPS);
         let delivery = self.replication.send(AwaitDelivery { peers: vec![peer], partitions, timeout });
         spawn(async move {
             let _ = delivery.await;

@@ -17,6 +17,8 @@ use crate::disk::PersistError;
 
 /// How long one check waits for the other replicas. The next tick checks again.
 const DELIVERY_MAX: Duration = Duration::from_millis(100);
+/// Round trips by which `DELIVERY_MAX` grows between distant sites.
+const DELIVERY_ROUND_TRIPS: u64 = 2;
 
 impl Persistence {
     /// Sends the selected replies of all commit batches up to `last`.
@@ -48,7 +50,7 @@ handlers!(
         }
 
         let peers = view.others().filter(|(_, peer)| peer.member.durable).map(|(peer, _)| peer).collect();
-        let timeout = self.clock.allow(DELIVERY_MAX, 2);
+        let timeout = self.clock.allow(DELIVERY_MAX, DELIVERY_ROUND_TRIPS);
         let delivered = self.replication.send(AwaitDelivery { peers, partitions, timeout });
         ctx.spawn(delivered.into_actor(self).map(move |peers, store, _| {
             let (Ok(peers), Some(persistence)) = (peers, &store.persistence) else { return };

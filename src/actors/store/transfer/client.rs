@@ -35,6 +35,8 @@ const CHUNK_ATTEMPTS_MAX: usize = 4;
 /// Attempts to install a value, spread over two lease periods.
 const INSTALL_ATTEMPTS_MAX: u32 = 40;
 const INSTALL_WAIT_MAX: Duration = LEASE_MAX.saturating_mul(2);
+/// Round trips by which `INSTALL_WAIT_MAX` grows between distant sites.
+const INSTALL_ROUND_TRIPS: u64 = 6;
 
 pub(super) struct Permits {
     lookups: Semaphore,
@@ -52,7 +54,8 @@ pub(super) struct Wanted {
     pub(super) id: u64,
     /// `None` asks for the newest version of all replicas.
     pub(super) at_least: Option<Version>,
-    /// Entries up to the GC watermark count only from holders. Another member may have missed their deletion.
+    /// Entries up to this GC watermark count only from replicas with the complete partition. Another member may have
+    /// missed their deletion.
     pub(super) watermark: Version,
 }
 
@@ -165,7 +168,10 @@ impl Client {
                 return Ending::Installed;
             }
 
-            tokio::time::sleep(self.view.granted_round_trip.allow(INSTALL_WAIT_MAX, 6) / INSTALL_ATTEMPTS_MAX).await;
+            tokio::time::sleep(
+                self.view.granted_round_trip.allow(INSTALL_WAIT_MAX, INSTALL_ROUND_TRIPS) / INSTALL_ATTEMPTS_MAX,
+            )
+            .await;
         }
         Ending::Failed
     }

@@ -1,5 +1,8 @@
 //! Fetches values that this replica lacks: the base of a delta, the value of a reference, or a key that it may have
 //! evicted. Records that arrive meanwhile are kept in a backlog and applied afterwards. See ADR 0028.
+//!
+//! A *delta* is a record with only an edit, which applies to one version of the value, its *base*. A *reference* stands
+//! for a value that is too large for a record, and must be copied in chunks.
 
 mod client;
 mod source;
@@ -35,6 +38,8 @@ const REPLAYED_MAX: usize = 128;
 const REPLAYED_PER_MERGE: usize = 2;
 /// Acknowledgements wait for a fetch until it has this age. After that, its records are refused at once.
 const SLOW_AFTER_MS: u64 = 100;
+/// Round trips by which `SLOW_AFTER_MS` grows between distant sites.
+const SLOW_ROUND_TRIPS: u64 = 1;
 /// A failed fetch is repeated until it has this age, which exceeds the request timeout.
 const RETRY_FOR_MS: u64 = 30_000;
 
@@ -90,7 +95,7 @@ impl Transfers {
     }
 
     pub(super) fn is_slow(&self, key: &[u8], now: UnixMs, round_trip: RoundTrip) -> bool {
-        let slow_ms = round_trip.allow_ms(SLOW_AFTER_MS, 1);
+        let slow_ms = round_trip.allow_ms(SLOW_AFTER_MS, SLOW_ROUND_TRIPS);
         self.fetches.get(key).is_some_and(|fetch| !fetch.backlog.is_empty() && fetch.begun + slow_ms <= now)
     }
 }
@@ -138,7 +143,8 @@ impl StoreActor {
         let result = self.merge_one(record, now);
         match result {
             MergeResult::Refused(Refusal::Missing) => self.add_to_backlog(record, now),
-            // Without this delta, the next one would need the whole value.
+            // The sender is refused, but it has applied the delta, and its next one builds on it. Keeping this one can
+            // save fetching the whole value then.
             MergeResult::Refused(Refusal::Lease | Refusal::Route) if record.is_delta() => {
                 self.add_to_backlog(record, now)
             }
@@ -356,8 +362,8 @@ handlers!(
             }
         };
 
-        self.update_jobs(now);
-        self.notify();
+        self.after_writes(now);
+        self.send_pending_events();
         // There is no reply to defer, but the changes must join a commit batch.
         self.after_persist::<super::Merge>(super::Merged::default());
         self.resume_waiters(ctx);

@@ -1,4 +1,7 @@
 //! Serves chunks of values to replicas that fetch them.
+//!
+//! The first request opens a *snapshot* of the one value, so that all chunks have the same version while writes
+//! continue.
 
 use actix::prelude::*;
 use bytes::Bytes;
@@ -15,6 +18,8 @@ use crate::storage::Snapshot;
 const SNAPSHOTS_MAX: usize = 64;
 /// A snapshot is closed after this long without a request.
 const IDLE_MS_MAX: u64 = 3_000;
+/// The snapshot number in the cursor of a transfer's first request.
+const NEW_SNAPSHOT: u64 = 0;
 
 #[derive(Default)]
 pub(super) struct Snapshots {
@@ -44,7 +49,7 @@ pub(crate) struct ReadChunk {
 
 impl NeedsValues for ReadChunk {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        (self.cursor.snapshot == 0).then_some(&self.key).into_iter()
+        (self.cursor.snapshot == NEW_SNAPSHOT).then_some(&self.key).into_iter()
     }
 
     fn refused(&self, _: &'static str) -> Self::Result {
@@ -64,8 +69,7 @@ handlers!(
 impl StoreActor {
     fn read_chunk(&mut self, ReadChunk { key, mut cursor }: ReadChunk) -> Option<Vec<u8>> {
         let Snapshots { open, last_number } = &mut self.transfers.snapshots;
-        // Number 0 asks for a new snapshot.
-        let snapshot = if cursor.snapshot == 0 {
+        let snapshot = if cursor.snapshot == NEW_SNAPSHOT {
             *last_number += 1;
             cursor.snapshot = *last_number;
             self.core.snapshot_value(&key)?

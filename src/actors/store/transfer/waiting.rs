@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::SLOW_AFTER_MS;
+use super::{SLOW_AFTER_MS, SLOW_ROUND_TRIPS};
 use crate::actors::store::deferred::ReplyState;
 use crate::actors::store::tokens::needs_token;
 use crate::actors::store::{DeferredReply, Execute, Executed, Merge, MergeResult, Merged, Record, StoreActor};
@@ -66,7 +66,7 @@ impl StoreActor {
         ctx: &mut Context<Self>,
     ) -> DeferredReply<Execute> {
         if self.may_need_peers(&batch) {
-            // A batch that returns from the disk has been here before.
+            // A batch that resumes after reading offloaded values has already asked the other replicas.
             let lookups = (!self.has_fetched_values).then(Lookups::new);
             return self.execute_or_wait(batch, lookups, ctx);
         }
@@ -91,7 +91,7 @@ impl StoreActor {
         }
 
         // A quorum read has already asked the other replicas.
-        if batch.grounds.is_none()
+        if !batch.has_quorum_read()
             && let Some(lookups) = lookups
         {
             let keys = self.fetch_unknown(&batch, &lookups);
@@ -112,17 +112,17 @@ impl StoreActor {
         executed
     }
 
-    /// Keeps the values that `batch` edits from being evicted. Makes the batch late if one may have been evicted since
-    /// its quorum read.
+    /// Keeps the values that `batch` edits from being evicted. If one may have been evicted since the quorum read, the
+    /// edit would start from an empty value, so the batch must not run.
     fn pin_edited_keys(&mut self, batch: &mut Execute) {
         let edits = batch.ops.iter().filter(|op| is_partial(op) && op.act.writes());
         for key in edits.flat_map(stored_keys) {
             self.core.pin(&key);
 
-            let may_be_evicted =
-                batch.grounds.as_ref().is_some_and(|quorum| self.core.was_evicted_since(&key, quorum.ballot));
+            let may_be_evicted = batch.quorum().is_some_and(|quorum| self.core.was_evicted_since(&key, quorum.ballot));
             if may_be_evicted && self.core.is_unknown(&key) {
-                // The coordinator repeats the quorum read of a late batch.
+                // `execute_now` refuses a batch that has missed its start time, and the coordinator repeats the quorum
+                // read.
                 batch.start_by = Some(self.clock.monotonic());
             }
         }
@@ -144,6 +144,7 @@ impl StoreActor {
                 self.transfers.fetch(&key, self.clock.unix_ms()).for_command = true;
                 keys.push(key);
             } else if self.transfers.fetches.get(&key).is_some_and(|fetch| !fetch.backlog.is_empty()) {
+                // Newer records of the key wait for a fetch, so the local value is outdated.
                 keys.push(key);
             }
         }
@@ -178,7 +179,7 @@ impl StoreActor {
         let keys = keys.filter(|key| !self.transfers.is_slow(key, now, self.clock.round_trip)).cloned().collect();
 
         let (reply, result) = oneshot::channel();
-        let until = self.clock.monotonic() + self.clock.allow(Duration::from_millis(SLOW_AFTER_MS), 1);
+        let until = self.clock.monotonic() + self.clock.allow(Duration::from_millis(SLOW_AFTER_MS), SLOW_ROUND_TRIPS);
         self.transfers.waiting.push_back(Waiter { keys, until, work: Work::Merge(records, merged, reply) });
         // The new waiter may have no fetch to wait for.
         self.resume_waiters(ctx);
