@@ -40,6 +40,7 @@ impl BodyBudget {
         if announced.is_some_and(|bytes| bytes > bytes_max as u64) {
             return Err(ApiError::LargeValue(bytes_max));
         }
+
         let mut value = Vec::new();
         let share = Share::of(self.0.clone());
         loop {
@@ -47,12 +48,14 @@ impl BodyBudget {
             let next = timeout_at(since + CLIENT_REQUEST_TIMEOUT + allowed, body.next()).await;
             let Some(chunk) = next.map_err(|_| ApiError::Slow)? else { return Ok((value, share)) };
             let chunk = chunk.map_err(|error| ApiError::Malformed(format!("incomplete request body: {error}")))?;
+
             if value.len() + chunk.len() > bytes_max {
                 return Err(ApiError::LargeValue(bytes_max));
             }
             if share.is_counted() && self.0.is_used_up() {
                 return Err(ApiError::Busy);
             }
+
             value.extend_from_slice(&chunk);
             share.hold(value.capacity());
         }

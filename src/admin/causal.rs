@@ -47,9 +47,11 @@ async fn serve(
     } else if [IF_MATCH, IF_NONE_MATCH].iter().any(|name| http.headers().contains_key(name)) {
         return Err(ApiError::malformed("a causal key takes `trellis-context`, not `if-match` or `if-none-match`"));
     }
+
     let names = ["ttl", "consistency"];
     let query = Query::parse(http.query_string(), if is_put { &names[..] } else { &names[1..] })?;
     let level = keys::level(&query)?;
+
     let (name, request, _share) = if is_put {
         let ttl_ms = keys::ttl(&query, &handles)?.map(i64::unsigned_abs);
         let announced = keys::content_length(http.headers())?;
@@ -63,8 +65,10 @@ async fn serve(
         budget.check()?;
         ("http_get", Request::Get { context }, None)
     };
+
     let reply = KeyRequest { name, op: request.op(0, &key), level }.send_for_bulk(&handles).await?;
     let reply = Reply::decode(&reply).ok_or_else(unexpected)?;
+
     let mut response = match (request, reply.count + reply.replaced) {
         (Request::Put { .. }, 1) => HttpResponse::Created().finish(),
         (Request::Get { .. } | Request::Delete { .. }, 0) => ApiError::NoKey.error_response(),

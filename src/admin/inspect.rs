@@ -138,6 +138,7 @@ impl KeyReader<'_> {
         let count = PAGE_ELEMENTS.to_string();
         let bad_cursor = || ApiError::malformed("`cursor` is invalid");
         let is_cursor = |number: &str| number.parse::<u64>().is_ok();
+
         let range = match kind {
             "stream" if cursor.splitn(2, '-').all(is_cursor) => Some(("XRANGE", "+".to_owned(), "COUNT")),
             "array" if parse_index(cursor.as_bytes()).is_some() => Some(("ARSCAN", INDEX_MAX.to_string(), "LIMIT")),
@@ -149,9 +150,11 @@ impl KeyReader<'_> {
             let next = rows.drain(rows.len().min(PAGE_ELEMENTS as usize)..).next();
             return Ok((rows, next.and_then(|row| Some(row[0].as_str()?.to_owned()))));
         }
+
         if kind == "MBbloom--" {
             return Ok((rows(&self.array("BF.INFO", &[]).await?, 2), None));
         }
+
         let start = u64::from(cursor.parse::<u32>().map_err(|_| bad_cursor())?);
         let last = |len: u64| (start + len - 1).to_string();
         let (rows, len) = match kind {
@@ -178,6 +181,7 @@ impl KeyReader<'_> {
                 (vec![json!([bytes_json(bytes)])], bytes.len().max(1) as u64)
             }
         };
+
         Ok((rows, if start + len < length { Some((start + len).to_string()) } else { None }))
     }
 }
@@ -194,9 +198,11 @@ pub(super) async fn inspect(
         return Err(ApiError::LongKey);
     }
     budget.check()?;
+
     let keyspace = handles.view.load().keyspaces.of(&stored_key(database, &key)).cloned();
     let level = level(&query)?.or_else(|| keyspace.as_ref()?.consistency);
     let reader = KeyReader { handles: &handles, database, key, level: level.unwrap_or(handles.settings.consistency) };
+
     let Value::Simple(kind) = reader.call("TYPE", &[]).await? else { return Err(unexpected()) };
     let kind = String::from_utf8_lossy(&kind);
     let length_command = match &*kind {
@@ -214,9 +220,11 @@ pub(super) async fn inspect(
         JSON => reader.bulk("JSON.GET", &[]).await?.len() as u64,
         _ => reader.integer(length_command).await?.unsigned_abs(),
     };
+
     let ttl_ms = Some(reader.integer("PTTL").await?).filter(|ttl| *ttl >= 0);
     let (rows, cursor) =
         reader.page(&kind, length, &String::from_utf8_lossy(query.value("cursor").unwrap_or(b"0"))).await?;
+
     let is_causal = keyspace.as_ref().is_some_and(|rule| rule.mode == Mode::Causal);
     let body = json!({
         "type": kind,

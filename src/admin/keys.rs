@@ -141,9 +141,11 @@ pub(super) async fn read(
     let level = level(&query)?;
     let preconditions = ReadPreconditions::from_headers(request.headers())?;
     budget.check()?;
+
     let op = Op::new(key, OpKind::Item(ItemOpKind::Read));
     let reply = KeyRequest { name: "http_get", op, level }.send(&handles).await?;
     let Some(found) = item(&reply)? else { return Err(ApiError::NoKey) };
+
     let mut response = match preconditions.evaluate(found.version) {
         Verdict::Send => HttpResponse::Ok(),
         Verdict::NotModified => HttpResponse::NotModified(),
@@ -156,6 +158,7 @@ pub(super) async fn read(
     if preconditions.evaluate(found.version) == Verdict::NotModified {
         return Ok(response.finish());
     }
+
     let value = found.value.map(|value| value.into_bytes()).unwrap_or_default();
     // A value may contain HTML with scripts, which a browser must not run under this origin.
     response.insert_header((X_CONTENT_TYPE_OPTIONS, "nosniff")).content_type("application/octet-stream");
@@ -176,12 +179,14 @@ pub(super) async fn store(
     let ttl = ttl(&query, &handles)?;
     let precondition = write_precondition(request.headers())?;
     let announced = content_length(request.headers())?;
+
     let (data, share) = budget.read(body, announced, handles.settings.value_bytes_max, since).await?;
     let expiry = ttl.map_or(Expiry::Clear, |ms| Expiry::Until(ExpiryTime::In(ms)));
     let options = ItemOptions { expiry, ..ItemOptions::default() };
     let change = Change { name: "http_put", act: ItemOpKind::Store, key, data, options, level };
     let (outcome, version) = change.send(precondition, &handles).await?;
     drop(share);
+
     match outcome {
         ItemOutcome::Created => Ok(HttpResponse::Created().insert_header((ETAG, etag(version))).finish()),
         ItemOutcome::Done => Ok(HttpResponse::NoContent().insert_header((ETAG, etag(version))).finish()),
@@ -254,6 +259,7 @@ impl Change {
         self.options.only = versions.pop().map(Precondition::Version);
         let length = self.data.len();
         let mut value = std::mem::take(&mut self.data);
+
         loop {
             self.options.append_to(&mut value);
             // Avoid storing the spare capacity left over from reading the body.
@@ -262,6 +268,7 @@ impl Change {
             let op = Op { key: self.key.clone(), act: OpKind::Item(self.act), value: value_sent.clone() };
             let reply = KeyRequest { name: self.name, op, level: self.level }.send(handles).await?;
             let Some(found) = item(&reply)? else { return Err(ApiError::NoKey) };
+
             let named = versions.iter().position(|version| *version == found.version);
             match (found.outcome, named) {
                 (ItemOutcome::Differs, Some(at)) => {

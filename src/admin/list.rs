@@ -67,6 +67,7 @@ impl ListParams {
         if prefix.or(pattern).is_some_and(|text| text.len() > KEY_BYTES_MAX) {
             return Err(ApiError::LongKey);
         }
+
         let wanted = format!("a number from 1 to {LIMIT_MAX}");
         let limit = query.read("limit", &wanted, |text| match text {
             "" => Some(LIMIT_DEFAULT),
@@ -76,6 +77,7 @@ impl ListParams {
             "" => Some(0),
             text => number(text, 16),
         })?;
+
         Ok(Self {
             database,
             pattern: pattern.map(Bytes::copy_from_slice).or(prefix.or((database != 0).then_some(&[][..])).map(glob)),
@@ -146,6 +148,7 @@ pub(super) async fn list(
 ) -> Result<HttpResponse, ApiError> {
     let params = ListParams::read(&request, &handles)?;
     budget.check()?;
+
     let mut keys = Vec::new();
     let mut cursor = params.cursor;
     let began = handles.clock.monotonic();
@@ -159,6 +162,7 @@ pub(super) async fn list(
             break;
         }
     }
+
     // A scan's replies omit the database prefix, but its order depends on it.
     let at = |key: &[u8]| cursor_at(&stored_key(params.database, key));
     let mut next = cut(&mut keys, params.limit, PAGE_BYTES_MAX, at).unwrap_or(cursor);
@@ -168,6 +172,7 @@ pub(super) async fn list(
         next = cut(&mut keys, details.len(), usize::MAX, at).unwrap_or(next);
     }
     let cursor = if next == 0 { None } else { Some(format!("{next:x}")) };
+
     let describe = |key: &Bytes| match params.database {
         0 => key_json(key),
         database => {
@@ -180,6 +185,7 @@ pub(super) async fn list(
         name: describe(key),
         details: if params.has_details { Some(details.next().unwrap_or_default()) } else { None },
     };
+
     let page = ListPage { cursor, keys: keys.iter().map(listed).collect() };
     let body = serde_json::to_vec(&page).expect("a page has only string keys");
     Ok(HttpResponse::Ok().content_type(ContentType::json()).body(ResponseBody::new(&handles, body.into())))

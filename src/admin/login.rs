@@ -77,6 +77,7 @@ pub(super) async fn authenticate(
 ) -> Result<Arc<User>, Error> {
     let from = peer.map_or_else(String::new, |address| address.to_string());
     let note = |user: &[u8], reason: &str| authenticator.audit_refusal(&handles.clock, &from, user, reason);
+
     let Some((name, password)) = header.and_then(credentials) else {
         handles.note(Counter::Unauthenticated);
         note(b"", "HTTP request without credentials");
@@ -86,6 +87,7 @@ pub(super) async fn authenticate(
             "authentication required: send a user name and password, or a token",
         ));
     };
+
     let found = handles.log_in(authenticator, peer.map(|peer| peer.ip()), (&name, &password)).await;
     found.map_err(|refused| {
         handles.note(refused.counter());
@@ -152,12 +154,14 @@ fn authorize(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
         // The handler also rejects an invalid name.
         return endpoint.map_or(Ok(()), |endpoint| endpoint.authorize(user, request.method().as_str()));
     }
+
     // Compare the decoded path, so that percent-encoding cannot bypass a check.
     let is_path = |other: &str| query::decoded(path).is_ok_and(|path| path == other.as_bytes());
     let parameter = |parameters, name| {
         let query = Query::parse(request.query_string(), parameters);
         query.ok().and_then(|query| query.value(name).map(<[u8]>::to_vec)).unwrap_or_default()
     };
+
     if !reads || is_path(slow_log::PATH) {
         user.needs(Right::Admin)
     } else if is_path(overview::CLIENTS_PATH) {

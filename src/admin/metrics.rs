@@ -50,6 +50,7 @@ pub(super) fn render(
     }
     page.gauge("memory_max_bytes", "Memory limit, or 0 if there is none", live.memory_bytes_max());
     page.gauge("offloading_enabled", "1 if values move to disk at the memory limit", live.eviction() == Eviction::Disk);
+
     page.add_node(report);
     page.add_cluster(report);
     page.add_paths(&report.view);
@@ -156,6 +157,7 @@ impl Page {
                 round_trips.get_or_create(&[member]).set(rtt.as_secs_f64());
             }
         }
+
         self.0.register("member_path", "1 for the path to each member: direct, reversed, relayed or none", paths);
         self.0.register("member_round_trip_seconds", "Round trip to each member", round_trips);
         let bound = view.round_trip_of(view.me).unwrap_or_default().bound();
@@ -180,6 +182,7 @@ impl Page {
             }
             self.0.register(name, help, family);
         };
+
         add("group_has_leader", "1 if the Raft group has a leader that can commit", &|survey| {
             Some(survey.can_commit().into())
         });

@@ -68,6 +68,7 @@ pub fn serve(listener: PlainListener, handles: Handles) -> io::Result<ServerHand
     end_stalled(&listener, CLIENT_STALL_TIMEOUT)?;
     limit_unsent(&listener)?;
     set_keepalive(&listener)?;
+
     let admit = admission::admit(&handles);
     let data = web::Data::new(handles);
     let tls = data.identity.tls.clone();
@@ -81,6 +82,7 @@ pub fn serve(listener: PlainListener, handles: Handles) -> io::Result<ServerHand
             .wrap(from_fn(admission::refuse_over_limit))
             .configure(routes)
     };
+
     let server = HttpServer::new(app)
         .workers(WORKERS)
         .max_connections(admission::CONNECTIONS_MAX)
@@ -93,6 +95,7 @@ pub fn serve(listener: PlainListener, handles: Handles) -> io::Result<ServerHand
         Some(tls) => server.listen_rustls_0_23(listener, tls.for_http())?,
         None => server.listen(listener)?,
     };
+
     let server = server.run();
     let handle = server.handle();
     actix_web::rt::spawn(server);
@@ -129,12 +132,14 @@ fn pages() -> Vec<Page> {
         })
     };
     let openapi = async || json(200, OPENAPI.to_owned());
+
     let key = vec![
         (Method::GET, keys::counted(web::to(keys::read))),
         (Method::HEAD, keys::counted(web::to(keys::read))),
         (Method::PUT, keys::counted(web::to(keys::store))),
         (Method::DELETE, keys::counted(web::to(keys::delete))),
     ];
+
     vec![
         get("/openapi.json", web::to(openapi)),
         health("/health/live", "health/live"),

@@ -88,12 +88,14 @@ impl Store {
         let mut scanned = 0;
         let mut next = UnixMs::MAX;
         let tables = self.data.tables.len();
+
         for step in 0..tables {
             let index = (self.background.expiry_cursor + step) % tables;
             if self.data.tables[index].is_empty() {
                 // Avoid a cache miss on the segments: a thousand tables are checked ten times a second.
                 continue;
             }
+
             for segment in 0..self.data.tables[index].segments().len() {
                 if let Some(at) = self.data.tables[index].segment(segment).and_then(sweep_due) {
                     if at > now {
@@ -105,12 +107,14 @@ impl Store {
                         tick.next = Some(now + TICK_PAUSE_MS);
                         return tick;
                     }
+
                     scanned += self.data.tables[index].segments()[segment].len();
                     self.sweep_segment(index, segment, now, &mut tick);
                     next = next.min(self.data.tables[index].segment(segment).and_then(sweep_due).unwrap_or(next));
                 }
             }
         }
+
         tick.next = (next < UnixMs::MAX).then_some(next);
         tick
     }

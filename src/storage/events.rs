@@ -150,6 +150,7 @@ impl Store {
         };
         let collection = self.stored(key).and_then(PackedRef::collection_type);
         let event = KeyEvent { kind, key, version, time_ms: now, value, collection, expires_ms };
+
         if !existed {
             // The expiry of the previous value precedes this write.
             self.watch_expiries(|expired| expired == key);
@@ -176,7 +177,8 @@ impl Store {
     /// Adds the new expiries of the selected keys to the watch log.
     pub(crate) fn watch_expiries(&mut self, selects: impl Fn(&[u8]) -> bool) {
         let Hooks { new_expiries, watch_log, .. } = &mut self.data.hooks;
-        for expiry in new_expiries.iter_mut().filter(|expiry| !expiry.is_in_watch_log && selects(&expiry.key)) {
+        let unlogged = new_expiries.iter_mut().filter(|expiry| !expiry.is_in_watch_log && selects(&expiry.key));
+        for expiry in unlogged {
             expiry.is_in_watch_log = true;
             watch_log.push(&expiry.event());
         }
@@ -215,6 +217,7 @@ impl Store {
         let due = waiting.iter().take(EXPIRIES_PER_TICK).take_while(|(at, ..)| *at <= now).count();
         let waited = waiting.drain(..due).map(|(_, role, expiry)| (Some(role), expiry));
         let expiries: Vec<_> = waited.chain(new_expiries.drain(..).map(|expiry| (None, expiry))).collect();
+
         for (previous_role, expiry) in expiries {
             let Expiry { ref key, version, .. } = expiry;
             let is_overwritten = self.version(key) > version;
@@ -225,6 +228,7 @@ impl Store {
                 self.log_reported(&expiry);
                 continue;
             }
+
             match (previous_role, role(partition)) {
                 (_, Role::None) => {}
                 // Even a write after the deadline proves nothing: it may hide an earlier one that this node missed.

@@ -54,12 +54,14 @@ impl Store {
         let index = self.index(partition);
         let has_immutable = self.has_immutable_entries(partition);
         self.data.begin_flush(index, partition, floor);
+
         let table = &self.data.tables[index];
         if table.gc.newest <= floor && !has_immutable {
             // No write is newer than the flush, so no scan is needed.
             self.data.clear(index, &mut self.memory);
             return Applied::Newer;
         }
+
         let dead: Vec<Vec<u8>> = table
             .segments()
             .iter()
@@ -72,6 +74,7 @@ impl Store {
             self.data.clear(index, &mut self.memory);
             return Applied::Newer;
         }
+
         let newest = table.gc.newest;
         for key in dead {
             self.data.remove(self.write_of(Cause::Flush, &key));

@@ -69,6 +69,7 @@ impl Store {
             // A hint or a repair from a node that still has its copy of a converted key.
             return Some(Applied::Same);
         }
+
         let table = location.table as usize;
         let key = Key { bytes: key, hash: location.hash };
         let flushed = self.data.tables[table].flush_version_for(key.bytes, self.policy.keyspaces());
@@ -79,6 +80,7 @@ impl Store {
         if let Some(applied) = self.join_siblings(key.bytes, entry) {
             return Some(applied);
         }
+
         let effective = entry.as_of(now);
         if self.cold.any
             && self.data.tables[table].peek(key).is_some_and(|live| live.is_cold() && live.version() == entry.version)
@@ -86,6 +88,7 @@ impl Store {
             // Equal versions have equal values, so the offloaded value need not be compared.
             return Some(Applied::Same);
         }
+
         if let Some(present) = self.data.tables[table].entry(key) {
             match effective.merge_order_at(&present, now) {
                 // One version can arrive in several encodings.
@@ -109,6 +112,7 @@ impl Store {
             self.counters.inc(Counter::EntriesOutlived);
             return Some(Applied::Stale(self.data.tables[table].gc.write_fence));
         }
+
         let write = Write::new(Cause::Replica, table, key);
         match (effective.encoding(), effective.body) {
             (Some(Encoding::Reference), _) => return None,
@@ -131,6 +135,7 @@ impl Store {
                 }
             }
         }
+
         self.counters.inc(Counter::EntriesApplied);
         Some(Applied::Newer)
     }

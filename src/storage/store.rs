@@ -109,6 +109,7 @@ impl Store {
         let hash = KeyHash::new(config.hash_seed);
         let origin = hlc.origin();
         let held = (config.shard..PARTITIONS).step_by(usize::from(config.shards)).count();
+
         Self {
             shard: config.shard,
             shards: config.shards,

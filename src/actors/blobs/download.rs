@@ -45,6 +45,7 @@ impl Blobs {
         let permits = &self.state.downloads;
         let clock = self.handles.clock;
         let mut prefetch = PREFETCH_CHUNKS;
+
         'permits: while !range.is_empty() && to.reserve().await.is_ok() {
             let mut parts = self.read_chunks(chunks.clone(), range.clone(), prefetch).await?;
             let ends_at = clock.monotonic() + TIME_SLICE;
@@ -58,6 +59,7 @@ impl Blobs {
                     room.send(Ok(Bytes::copy_from_slice(piece)));
                     range.start += piece.len() as u64;
                 }
+
                 if prefetch < PREFETCH_CHUNKS || permits.is_contended() && clock.monotonic() >= ends_at {
                     prefetch = PREFETCH_CHUNKS;
                     continue 'permits;

@@ -153,7 +153,9 @@ impl Blobs {
                 blobs.push(blob);
             }
         }
-        for blob in blobs.iter().filter(|blob| !matches!(&before, Search::Absent(known) if known.contains(blob))) {
+        let newly_affected =
+            blobs.iter().filter(|blob| !matches!(&before, Search::Absent(known) if known.contains(blob)));
+        for blob in newly_affected {
             tracing::error!(%blob, chunk = %hash, "a blob has lost a chunk; upload it again or delete it");
         }
         Ok(Some(Search::Absent(blobs)))

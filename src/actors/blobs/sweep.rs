@@ -125,6 +125,7 @@ impl Blobs {
         let idle_ms = if self.state.is_simulated { SIMULATED_IDLE_MS } else { IDLE_MS };
         names.retain(|name| !matches!(name, Name::Upload(_)));
         let view = self.handles.view.load_full();
+
         match self.upload(id).await? {
             Some(Upload { state: State::Open { .. }, .. }) if injected_bug!(CollectedUpload) => {}
             Some(Upload { state: State::Open { active_ms }, .. })
@@ -145,6 +146,7 @@ impl Blobs {
             None if names.is_empty() || !self.is_absence_final(&view) => return Ok(false),
             None => {}
         }
+
         run_all(names.into_iter().map(|name| self.set_reference(name, id, false))).await.1.map(|()| true)
     }
 
@@ -181,6 +183,7 @@ impl Blobs {
     async fn release(&self, hash: Hash, has_local_record: bool) -> Result<()> {
         let before = self.handles.view.load_full();
         let is_needed = !self.references(Name::Chunk(hash)).await?.is_empty();
+
         if is_needed {
             let view = self.handles.view.load_full();
             let owners = &view.route(Name::Chunk(hash).partition()).owners;
@@ -199,6 +202,7 @@ impl Blobs {
             // The owners may not have received the record yet. This node drops it once they have.
             return Err(BlobError::Busy);
         }
+
         if !self.state.run(move |state| state.chunks.remove_marked(hash)).await?? {
             return Err(BlobError::Busy);
         }
@@ -206,6 +210,7 @@ impl Blobs {
             // The node may own the partition again before it has dropped the record.
             self.state.chunks.expect(hash, 0);
         }
+
         self.state.count(Counter::BlobChunksCollected);
         Ok(())
     }

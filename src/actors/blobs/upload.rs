@@ -85,6 +85,7 @@ impl<S: Stream<Item = Result<Bytes>> + Unpin> Splitter<'_, S> {
         if self.is_over {
             return Ok(Vec::new());
         }
+
         let average = if blobs.state.is_simulated { SIMULATED_CHUNK_BYTES } else { CHUNK_BYTES };
         let limit = BATCH_CHUNKS * blobs.handles.clock.round_trip.batch_factor() * average;
         let hashed = self.tail.len();
@@ -93,6 +94,7 @@ impl<S: Stream<Item = Result<Bytes>> + Unpin> Splitter<'_, S> {
         if self.size > BLOB_BYTES_MAX {
             return Err(BlobError::TooLarge);
         }
+
         let mut hasher = self.hasher.take();
         let split = blobs.state.run(move |_| {
             if let Some(hasher) = &mut hasher {
@@ -103,6 +105,7 @@ impl<S: Stream<Item = Result<Bytes>> + Unpin> Splitter<'_, S> {
             (hasher, chunks)
         });
         let (hasher, mut chunks) = split.await?;
+
         self.hasher = hasher;
         if !self.is_over {
             self.tail = chunks.pop().unwrap_or_default();
@@ -222,6 +225,7 @@ impl Blobs {
         if saved.size() != offset {
             return Err(BlobError::WrongOffset(saved.size()));
         }
+
         // An earlier request's last chunk is split again, so that boundaries depend only on the content. Doing so for
         // every permit would store the same bytes many times.
         let mut upload = saved.clone();
@@ -231,6 +235,7 @@ impl Blobs {
         };
         let mut splitter =
             Splitter { body, tail, start, hasher: self.take_hasher(id, offset), size: offset, is_over: false };
+
         let mut batch = self.next_chunks(id, &mut splitter).await?;
         let mut saved_ms = self.handles.clock.unix_ms();
         while !batch.is_empty() {
@@ -238,6 +243,7 @@ impl Blobs {
             let (_, next) = try_join(copies, self.next_chunks(id, &mut splitter)).await?;
             upload.chunks.extend(batch.iter().map(|(hash, data)| (*hash, data.len() as u64)));
             batch = next;
+
             let active_ms = self.handles.clock.unix_ms();
             let is_due = active_ms >= saved_ms + self.handles.clock.round_trip.allow_ms(CHECKPOINT_MS, 40);
             if (batch.is_empty() || is_due) && upload.size() >= offset {
@@ -247,6 +253,7 @@ impl Blobs {
                 saved_ms = active_ms;
             }
         }
+
         if let Some(hasher) = splitter.hasher {
             let mut hashers = lock(&self.state.hashers);
             hashers.push_front((id, splitter.size, hasher));

@@ -48,6 +48,7 @@ async fn read(handles: &Handles) -> Result<Json, OwnedError> {
 async fn write(handles: &Handles, saved: Bytes, replace: bool) -> Result<Json, OwnedError> {
     let saved = Catalog::decode(saved).map_err(|error| ErrorText::from(format!("ERR {error}")))?;
     let body = Cell::new(Json::Null);
+
     let edit = |current: &Catalog| {
         let mut changes = Vec::new();
         let mut counts = json!({});
@@ -63,6 +64,7 @@ async fn write(handles: &Handles, saved: Bytes, replace: bool) -> Result<Json, O
             }
             counts[section_name] = (changes.len() - before).into();
         }
+
         check_function_names(current, &changes)?;
         counts["skipped"] = skipped.into();
         let users = changes.iter().filter(|change| change.section == Section::Users);
@@ -70,6 +72,7 @@ async fn write(handles: &Handles, saved: Bytes, replace: bool) -> Result<Json, O
         body.set(counts);
         Ok(changes)
     };
+
     handles.change_catalog(NoChange::Fails, &edit).await?;
     Ok(body.take())
 }

@@ -76,6 +76,7 @@ async fn decide(
                 return refuse(handles, no_change, edit, kind.not_applied(&message)).map(|()| false);
             }
         };
+
         let latest = record.newer.clone().unwrap_or_else(|| handles.catalog().load());
         let edited = apply(handles, &latest, edit, bootstrap);
         // An edit that changes nothing, or fails, still depends on the version that it has seen.
@@ -84,6 +85,7 @@ async fn decide(
             Some(next) => record.replace(handles, next).await?,
             None => true,
         };
+
         // An edit may succeed once the catalog's listeners have seen the newer version, which is now installed.
         if is_decided && (edited.is_ok() || record.newer.is_none()) {
             return edited.map(|next| next.is_some());

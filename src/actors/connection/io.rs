@@ -170,6 +170,7 @@ pub(super) async fn wait_for_io<D: StreamDecoder>(
 ) -> io::Result<bool> {
     let is_unauthenticated = entry.session.borrow().login().needs_auth();
     state.unread_max = if is_unauthenticated { UNAUTHENTICATED_OUTPUT_BYTES_MAX } else { OUTPUT_BYTES_MAX };
+
     loop {
         note_wait(context, entry, state);
         if state.buf.capacity() - state.buf.len() < state.chunk / 4 {
@@ -177,18 +178,21 @@ pub(super) async fn wait_for_io<D: StreamDecoder>(
         }
         // Allocate the buffer for a large value now, so that it counts towards the budget before it fills.
         let _ = state.decoder.read_target(&mut state.buf);
+
         let can_read = state.has_room() && !state.has_deferred;
         if state.exceeds_input_budget(context) {
             context.count(Counter::Busy);
             D::put_error(&mut state.out, INPUT_BUDGET_EXCEEDED);
             return Ok(false);
         }
+
         let is_closing = context.handles.services().drain.is_closing() || entry.is_dismissed.get();
         let closes = is_closing && state.is_between_requests(entry);
         let accepts_pushes = state.out.remaining() < PUSH_BYTES_AHEAD;
         let target = state.decoder.read_target(&mut state.buf);
         let space = target.capacity() - target.len();
         let mut pushed = pin!(entry.subscriber.next());
+
         // Poll manually, because a split stream takes a lock on every call.
         let first = poll_fn(|cx| {
             if state.out.remaining() < PUSH_BYTES_AHEAD {
@@ -207,6 +211,7 @@ pub(super) async fn wait_for_io<D: StreamDecoder>(
             }
             if closes || entry.is_woken.take() { Poll::Ready(Ok(IoEvent::Woken)) } else { Poll::Pending }
         });
+
         match first.await? {
             IoEvent::Written(0) => return Err(io::ErrorKind::WriteZero.into()),
             IoEvent::Written(written) => {

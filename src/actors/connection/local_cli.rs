@@ -39,6 +39,7 @@ impl LocalCli {
         };
         let socket = private(&std::env::temp_dir()).or_else(|error| spare_dir.map_or(Err(error), private));
         let ((listener, file), path, folder) = socket.map_err(|error| context("cannot create a socket", &error))?;
+
         let mut command = Command::new(cli_program());
         command.arg(path).args(["--json", "--cluster-name", handles.identity.cluster.as_str()]).args(args).env_clear();
         // A backup to S3 finds its endpoint, credentials and CA certificates through these.
@@ -48,6 +49,7 @@ impl LocalCli {
             }
         }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+
         let child = command.spawn().map_err(|error| context("cannot run trellis-cli", &error))?;
         if let Some(pid) = child.id() {
             // If memory runs out, Linux then kills the program and not the node.

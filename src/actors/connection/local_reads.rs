@@ -77,12 +77,14 @@ pub(super) fn answer(
     let Some(own) = entry.local_reads.0.borrow().clone().filter(|_| entry.is_stock_client()) else {
         return Either::Left(router.answer_client(batch, client));
     };
+
     Either::Right(Box::pin(async move {
         // An invalidation can arrive before its write, so a tracking client would cache the old value for ever.
         // Local reads also overtake the rest of their batch, and ignore locks on other nodes.
         if entry.tracking.borrow().is_some() || client.is_strict || client.holder.is_some() {
             entry.local_reads.suspend();
         }
+
         let readable = router.begin_batch(&batch, &mut own.borrow_mut());
         let replies = match &readable {
             Some(readable) => router.read_locally(batch, client.names_level, readable).await,

@@ -46,8 +46,7 @@ pub(super) async fn accept_tls(
     let Some(tls) = &context.handles.identity.tls else { return Some(stream) };
     match tls.accept_unless(stream, marker).await {
         Ok(stream) => {
-            let user = context.handles.user_of_certificate(&stream).await;
-            if let Some(user) = user {
+            if let Some(user) = context.handles.user_of_certificate(&stream).await {
                 entry.session.borrow_mut().log_in(Login::User(user));
             }
             Some(stream)
@@ -156,6 +155,7 @@ pub(super) fn permitted(context: &ConnectionContext, entry: &ConnectionState, pa
     if !entry.session.borrow().is_restricted() {
         return parsed;
     }
+
     let (command, request) = match &parsed {
         Ok((command, request)) => (*command, Some(request)),
         Err(error) => match error.command {
@@ -163,6 +163,7 @@ pub(super) fn permitted(context: &ConnectionContext, entry: &ConnectionState, pa
             _ => return parsed,
         },
     };
+
     let denial = entry.session.borrow().login().check_access(command, request);
     if let Some((denial, refusal)) = denial {
         count(context, denial);
@@ -173,6 +174,7 @@ pub(super) fn permitted(context: &ConnectionContext, entry: &ConnectionState, pa
         }
         return Err(refusal);
     }
+
     if command.is_audited()
         && let Some(authenticator) = &context.handles.identity.guard
         && let Some(user) = entry.session.borrow().login().user()

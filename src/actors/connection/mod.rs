@@ -345,6 +345,7 @@ impl Connections {
             self.context.handles.settings.unix.as_ref().map_or_else(String::new, |path| format!("{}:0", path.display()))
         };
         let address = |address: Option<std::net::SocketAddr>| address.map_or_else(unix, |address| address.to_string());
+
         let mut session = Session::new(
             id,
             address(stream.peer_address()),
@@ -354,6 +355,7 @@ impl Connections {
         );
         session.is_replica = service == Service::Replica;
         session.is_read_only = session.is_replica && self.context.handles.live.services.is_replica_read_only;
+
         let entry = Rc::new(ConnectionState {
             session: RefCell::new(session),
             transaction: RefCell::default(),
@@ -380,6 +382,7 @@ impl Connections {
             is_changing_users: Cell::new(false),
             task: RefCell::new(None),
         });
+
         self.context.clients.borrow_mut().insert(id, entry.clone());
         (entry, Registration { context: self.context.clone(), id })
     }
@@ -390,12 +393,14 @@ fn enforce_timeouts(context: &ConnectionContext) {
     let now = context.handles.clock.monotonic();
     let under_pressure = context.budget.is_used_up();
     let idle_max = context.handles.live.client_timeout_ms();
+
     for entry in context.clients.borrow().values() {
         let under_pressure = under_pressure && entry.is_counted.get();
         let stall_max = if under_pressure { CLIENT_STALL_PRESSED } else { CLIENT_STALL_TIMEOUT };
         let idle_ms = context.now().saturating_sub(entry.session.borrow().last_active());
         let wait_state = entry.stalled.get().filter(|since| now - *since > CLIENT_STALL_TIMEOUT);
         let is_late = entry.session.borrow().auth_expired(context.now(), LOGIN_MAX);
+
         let late = match wait_state.map_or_else(|| entry.wait_state.get(), |since| WaitState::Stalled { since }) {
             _ if is_late => Some(Counter::LoginsLate),
             WaitState::Processing => None,
@@ -412,6 +417,7 @@ fn enforce_timeouts(context: &ConnectionContext) {
             }
             WaitState::Stalled { since } => (now - since > stall_max).then_some(Counter::ConnectionsSlow),
         };
+
         if let Some(reason) = late {
             context.count(reason);
             if let Some(task) = &*entry.task.borrow() {
@@ -535,9 +541,11 @@ handlers!(
             spawn(async move { refuse(&context, stream, service).await });
             return;
         };
+
         self.context.count(Counter::ConnectionsAccepted);
         let (entry, registration) = self.register(&stream, service, permit);
         login::require_authentication(&self.context, &entry, service);
+
         let context = self.context.clone();
         let served = entry.clone();
         let task = spawn(async move {

@@ -35,12 +35,14 @@ pub(super) async fn answer(
     let batch_of = |requests| Batch::new(requests, wire, level, context.handles.clock.monotonic());
     let mut out = ReplyBuf::new(wire);
     let mut requests = requests.into_iter().peekable();
+
     loop {
         let short: Vec<Request> =
             std::iter::from_fn(|| requests.next_if(|next| !needs_parts(context, entry, next))).collect();
         if !short.is_empty() {
             out.append_all(local_reads::answer(context, entry, batch_of(short), client).await?);
         }
+
         let Some(Request::Many(_, ops)) = requests.next() else { return Ok(out) };
         let reads = batch_of(ops.into_iter().map(Request::One).collect());
         let read = async |reads, client| in_parts(context, entry, reads, client, out.remaining()).await;
@@ -79,12 +81,14 @@ pub(super) async fn in_parts(
     let backlog = Backlog::new(context.handles.services().replies.clone());
     let mut replies = ReplyBuf::new(batch.wire);
     let mut left = batch.requests.into_iter();
+
     while left.len() > 0 {
         backlog.set(held_bytes + replies.remaining());
         if backlog.exceeds_hard_limit() || replies.copied_bytes() > BATCH_REPLY_BYTES_MAX {
             context.refuse(Counter::Busy, TOO_LARGE, left.len(), &mut replies);
             break;
         }
+
         let requests: Vec<Request> = left.by_ref().take(entry.part_size.borrow().get()).collect();
         let count = requests.len();
         let part = Batch { requests, now: context.handles.clock.monotonic(), ..batch };

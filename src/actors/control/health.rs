@@ -193,6 +193,7 @@ impl Handles {
                 group.survey.errors.get(&self.identity.node).filter(|it| it.reason == Reason::ReplicaDiskFailed);
             Some(group.problem(&error.map(ToString::to_string).or_else(|| group.outage())?))
         };
+
         let forming = self.view.load().rules.is_forming().then(|| "the strong cluster is still forming".to_owned());
         let declared = self.live.keyspaces.lock();
         Health {
@@ -219,16 +220,19 @@ impl Handles {
         // A chunk that goes missing later is served by its other replicas, so the node stays ready.
         let has_caught_up = &blobs.state.has_caught_up;
         has_caught_up.fetch_or(has_joined && !chunks.is_catching_up, Ordering::Relaxed);
+
         let mut members =
             chunks.others.iter().map(|(id, status)| (id, status.as_ref())).chain([(me, Some(&chunks.own))]);
         let not_safe_to_stop = members.find_map(|(id, status)| match status {
             Some(status) => (status.missing > 0).then(|| format!("`{id}` lacks {} blob chunks", status.missing)),
             None => Some(format!("`{id}` does not report its blob chunks")),
         });
+
         let lost = chunks.lost();
         let lost = lost.first().map(|first| format!("{} blobs have lost a chunk, such as {first}", lost.len()));
         let lacks_room = self.disk.as_ref().is_some_and(|disk| disk.space().room() == Room::NoUploads);
         let is_ignored = injected_bug!(ExtraBug::IgnoredChunks);
+
         Health {
             not_ready: (!has_caught_up.load(Ordering::Relaxed) && !is_ignored)
                 .then(|| format!("{} blob chunks are still being copied", chunks.own.missing)),

@@ -34,6 +34,7 @@ impl Handles {
 async fn serve(handles: &Handles, method: &str, target: &str, body: &[u8]) -> Result<Response> {
     let endpoint = Endpoint::parse(target)?.ok_or_else(|| Error::not_found("page"))?;
     let _permit = admit(handles, None, method, &endpoint, body.len()).await?;
+
     let query = target.split_once('?').unwrap_or_default().1;
     let parameters: &[&str] = match (method, &endpoint) {
         (_, Endpoint::Keyspaces(name)) => return keyspaces::serve(handles, method, name.as_deref(), query, body).await,
@@ -42,6 +43,7 @@ async fn serve(handles: &Handles, method: &str, target: &str, body: &[u8]) -> Re
         ("GET", Endpoint::Routes | Endpoint::Hooks) => &["cursor", "limit"],
         _ => &[],
     };
+
     let records = Records(handles);
     let query = decode_query(query, parameters)?;
     Ok(match (method, endpoint) {
@@ -126,11 +128,13 @@ fn decode_job(object: &RawValue, path_id: Option<&str>) -> Result<JobSpec> {
     for name in OUTPUT_FIELDS {
         fields.raw(name);
     }
+
     match path_id {
         Some(_) if is_copy => drop(fields.take("id").id("id")?),
         Some(id) => fields.same_as_path("id", id)?,
         None => {}
     }
+
     let cron = fields.take("cron");
     let trigger_ms = fields.integer("trigger_ms");
     Ok(JobSpec {

@@ -37,6 +37,7 @@ pub(super) async fn change(handles: &Handles, path: &str) -> (u16, Value) {
         }
         _ => {}
     }
+
     let (name, query) = path.split_once('?').unwrap_or((path, ""));
     let parts: Vec<&str> = name.split('/').collect();
     let ["v1", "members", id, action @ ("forget" | "leave" | "stay" | "share")] = parts[..] else {
@@ -45,6 +46,7 @@ pub(super) async fn change(handles: &Handles, path: &str) -> (u16, Value) {
     let Ok(id) = id.parse::<NodeId>() else { return (400, error("bad_request", "not a node id")) };
     let view = handles.view.load_full();
     let Some((ix, peer)) = view.find(&id) else { return (404, error("not_found", "no such member")) };
+
     match action {
         "forget" => ask_ring(handles, || Forget(id.clone()), (200, json!({ "forgotten": true }))).await,
         "share" if ix == view.me => reshare(handles, query).await,

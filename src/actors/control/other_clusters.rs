@@ -132,11 +132,13 @@ async fn meet(handles: &Handles, ours: &Summary, theirs: &Summary, address: Sock
         }
         met.push(OtherCluster { id: theirs.id, met_at: now, problem });
     }
+
     // Clusters in `lww` mode are meant to merge, and only their strong keyspaces keep them apart.
     let is_lww = ours.id.1.or(theirs.id.1).is_none();
     if ours.age_ms >= theirs.age_ms || !(ours.is_part_of(theirs) || is_lww && has_stored_nothing(handles).await) {
         return;
     }
+
     mark(handles, Mark::Stopped).await;
     // Requests that were admitted before the stop have finished by then.
     sleep(CHECK_EVERY).await;
@@ -177,8 +179,10 @@ pub(super) async fn form(handles: &Handles) -> (u16, Value) {
     } else if view.owned().is_empty() {
         return (409, error("conflict", "a gateway cannot form a cluster; ask a node that holds data"));
     }
+
     tracing::warn!(missing = view.missing_seeds.join(", "), "forming a cluster on request");
     handles.sync.do_send(Discover);
+
     let own = handles.clone();
     // The mark must not depend on the client.
     let formed = spawn_with_result(async move {
@@ -188,6 +192,7 @@ pub(super) async fn form(handles: &Handles) -> (u16, Value) {
         }
         wait_until(FORM_POLL_INTERVAL, &|| own.view.load().has_formed()).await;
     });
+
     match timeout(FORM_MAX, formed).await {
         Ok(Ok(())) => (200, json!({ "formed": true })),
         _ => (504, error("timeout", "the cluster is still forming; every member that this node knows must answer")),

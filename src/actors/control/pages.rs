@@ -88,6 +88,7 @@ async fn status(handles: &Handles, report: &Report) -> Value {
     let checked = handles.check_health(report).await;
     let HealthReport { health, groups: local, chunks, .. } = &checked;
     let main_shard = checked.main_shard(&report.view);
+
     // The roles are those that the last leader announced.
     let has_leader = main_shard.is_none_or(|survey| survey.leader().is_some());
     let mut members = members(&report.view);
@@ -98,6 +99,7 @@ async fn status(handles: &Handles, report: &Report) -> Value {
         let replicas = main_shard.and_then(Survey::leader).into_iter().flat_map(|leader| &leader.members);
         member["lag"] = json!(replicas.filter(|it| member["id"] == it.node.as_str()).filter_map(|it| it.lag).min());
     }
+
     let rebalance = report.sync.moving.map(|moving| {
         json!({
             "partitions_left": moving.left,
@@ -106,10 +108,12 @@ async fn status(handles: &Handles, report: &Report) -> Value {
             "left_ms": moving.left_ms,
         })
     });
+
     let warnings = [reach::warnings(&report.view), Box::pin(overview::overridden_limits(handles)).await].concat();
     let problems = [health.problems.clone(), Vec::from_iter(Box::pin(overview::missing_mode(handles)).await)].concat();
     let stored = handles.blobs().state.chunks.len();
     let lost = chunks.lost();
+
     json!({
         "node_id": handles.identity.node.as_str(),
         "cluster": handles.identity.cluster.as_str(),
@@ -185,6 +189,7 @@ fn member(view: &View, ix: PeerIx, peer: &Peer) -> Value {
         waits_for(view, ix).into_iter().map(|(id, partitions)| json!({ "id": id.as_str(), "partitions": partitions }));
     let (path, rtt) = reach::path_and_rtt(view, ix);
     let relay = if let Some(Path::Relayed(relay)) = path { view.member_at(relay) } else { None };
+
     let mut member = json!({
         "id": peer.member.id.as_str(),
         "address": peer.member.address,
@@ -201,6 +206,7 @@ fn member(view: &View, ix: PeerIx, peer: &Peer) -> Value {
         "holds": peer.member.held_now().count(),
         "waits_for": waits_for.collect::<Vec<_>>(),
     });
+
     if let Some(role) = view.role_of(&peer.member) {
         member["role"] = role.into();
     }
@@ -240,6 +246,7 @@ async fn replicas_of(handles: &Handles, user: Option<&User>, key: &[u8]) -> Valu
     let view = handles.view.load_full();
     let slot = Slot::of(key);
     let may_read = !is_system(key) && user.is_none_or(|user| equivalents::resource(user, key, "GET").is_ok());
+
     let replica = async |(ix, holds): (PeerIx, bool)| {
         let peer = view.peer(ix)?;
         let (copy, version) = if may_read { copy_on(handles, &view, ix, key).await } else { ("forbidden", None) };
@@ -252,6 +259,7 @@ async fn replicas_of(handles: &Handles, user: Option<&User>, key: &[u8]) -> Valu
             "version": version.map(|version| version.to_text()),
         }))
     };
+
     let mut page = json!({ "slot": slot.0, "partition": slot.partition().0 });
     let replicas: Vec<_> = if let Some((id, groups)) = view.keyspaces.group_of(key).zip(handles.groups()) {
         let survey = groups.survey(id).await;
@@ -267,6 +275,7 @@ async fn replicas_of(handles: &Handles, user: Option<&User>, key: &[u8]) -> Valu
         let route = view.route(slot.partition());
         route.owners.iter().map(|ix| (*ix, route.holders.contains(ix))).collect()
     };
+
     page["replicas"] = join_all(replicas.into_iter().map(&replica)).await.into_iter().flatten().collect();
     page
 }

@@ -48,6 +48,7 @@ fn page(view: &View, after: &Ring, plan: Plan) -> Value {
     let before = places(&view.ring);
     let then = places(after);
     let ids: BTreeSet<&NodeId> = before.keys().chain(then.keys()).chain(plan.keys()).collect();
+
     let load = |load: Load| json!({ "partitions": load.partitions, "keys": load.keys, "bytes": load.bytes });
     let member = |id: &&NodeId| {
         let Moves { gets, gives } = plan.get(*id).copied().unwrap_or_default();
@@ -60,6 +61,7 @@ fn page(view: &View, after: &Ring, plan: Plan) -> Value {
         })
     };
     let members: Vec<Value> = ids.iter().map(member).collect();
+
     let all = |of: fn(Load) -> u64| plan.values().map(|moves| of(moves.gets)).sum::<u64>();
     json!({
         "copies_before": view.ring.copies(),

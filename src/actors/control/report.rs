@@ -68,6 +68,7 @@ impl Report {
             ask(std::slice::from_ref(&handles.sync), || repair::AskStats),
             ask(std::slice::from_ref(&handles.hub), || pubsub::AskStats),
         );
+
         let complete = [
             ("store", stores.len() == local.stores.len()),
             ("replication", replications.len() == local.replications.len()),
@@ -79,17 +80,20 @@ impl Report {
             ("hub", !broker.is_empty()),
         ];
         let silent = complete.iter().filter(|(_, complete)| !complete).map(|(name, _)| *name).collect();
+
         let mut counters = Counters::default();
         let mut store = add_stores(stores.into_iter().chain(strong), &mut counters);
         store.memory_bytes += handles.live.memory.total().outside_stores;
         let replication = add_replications(replications.into_iter(), &mut counters);
         let connections = add_connections(connection_shards.into_iter(), &mut counters);
+
         let refused = ring.first().and_then(|stats| stats.refused.clone());
         let others = routers.into_iter().map(|stats| stats.0).chain(ring.into_iter().map(|stats| stats.counters));
         let alone = gossip.first().and_then(|stats| stats.alone.clone());
         for own in others.chain(gossip.into_iter().map(|stats| stats.counters)) {
             counters.merge(&own);
         }
+
         let sync = sync.into_iter().next().unwrap_or_default();
         counters.merge(&sync.counters);
         let broker = broker.into_iter().next().unwrap_or_default();
@@ -98,10 +102,12 @@ impl Report {
         counters.add(Counter::AcceptsFailed, handles.census.accepts_failed.load(Ordering::Relaxed));
         counters
             .add(Counter::LogLinesDropped, crate::actors::runtime::process::LOG_LINES_DROPPED.load(Ordering::Relaxed));
+
         let mut disk = handles.disk.as_ref().map(|disk| disk.status(handles.clock.unix_ms()));
         if let Some((status, groups)) = disk.as_mut().zip(handles.groups()) {
             groups.add_to_disk_status(status, replicas);
         }
+
         Self {
             view: handles.view.load_full(),
             counters,
@@ -164,6 +170,7 @@ impl Report {
         let baseline = handles.live.baseline();
         let counters = self.counters.since(&baseline.counters);
         let count = |counter| counters.count(counter);
+
         InfoFacts {
             trellis_node_id: handles.identity.node.to_string(),
             tcp_port: handles.settings.port,

@@ -71,14 +71,17 @@ impl Watcher {
         if prefix == INVALIDATIONS {
             return Err(Error::new(400, "bad_request", "`prefix` is reserved for internal use"));
         }
+
         let is_new = cursor.is_empty();
         let cursor = if is_new { Some(Cursor::default()) } else { Cursor::parse(cursor) };
         let cursor =
             cursor.ok_or_else(|| Error::new(400, "bad_request", "`cursor` must be the ID of a watch event"))?;
+
         let Ok(_permit) = handles.services().permits.watches.clone().try_acquire_owned() else {
             handles.note(Counter::Busy);
             return Err(Error::new(503, "busy", format!("a node serves at most {WATCHES_MAX} watches")));
         };
+
         let prefix = Bytes::copy_from_slice(prefix);
         let (ready, polls, polling) = Default::default();
         let mut watcher = Self { handles, user, prefix, cursor, ready, polls, polling, _permit };
@@ -205,16 +208,19 @@ impl Handles {
                 }
             }
         }
+
         let deadline = self.clock.monotonic() + BATCH_WAIT;
         let mut watcher = match Watcher::open(Arc::new(self.clone()), user, &prefix, &cursor).await {
             Ok(watcher) => watcher,
             Err(refusal) => return refusal.into_response(),
         };
+
         // Long polls would outlive this request and accumulate on idle members.
         while !cursor.is_empty() && watcher.ready.is_empty() && self.clock.monotonic() < deadline {
             sleep(POLL_INTERVAL).await;
             watcher.poll_all(false).await;
         }
+
         let events: Vec<_> = watcher.ready.iter().filter_map(|(event, _)| Some(event.to_json()?.1)).collect();
         (200, json!({ "events": events, "cursor": watcher.cursor.to_text() }).to_string())
     }

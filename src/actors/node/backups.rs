@@ -53,6 +53,7 @@ async fn claim(handles: &Handles, backups: &Backups) -> Option<LastBackup> {
     let now = handles.clock.wall_ms();
     let last = LastBackup::of(&handles.catalog().load());
     let started = handles.clock.started_wall_ms();
+
     // A claim of this node that it finds here is one whose outcome was unknown.
     let is_running = view.others().any(|(ix, peer)| {
         peer.member.id.as_str() == last.attempt_node
@@ -67,6 +68,7 @@ async fn claim(handles: &Handles, backups: &Backups) -> Option<LastBackup> {
         }
         return None;
     }
+
     let delay: UnixMs = match (last.attempt_node == me, &last.error) {
         _ if last.attempt_node.is_empty() || !view.is_replicated() => 0,
         (true, None) => 0,
@@ -79,6 +81,7 @@ async fn claim(handles: &Handles, backups: &Backups) -> Option<LastBackup> {
         return None;
     }
     handles.check_readiness(&handles.report().await).await.0.is_none().then_some(())?;
+
     let claimed = LastBackup {
         due: Some(last.due(&backups.schedule, started, now)),
         attempt_time: now,

@@ -83,6 +83,7 @@ impl DataArbiters<'_> {
             let leases = Leases::new(derive_seed(self.world, 101));
             let chunks = blobs.chunks.clone();
             let search = self.live.search_setup();
+
             stores.push(placement.start(move |ctx| {
                 StoreActor::new(core, leases, clock, view, links)
                     .with_chunks(chunks)
@@ -91,6 +92,7 @@ impl DataArbiters<'_> {
                     .with_disk(disk, ctx.address())
             }));
         }
+
         let weak: Vec<_> = stores.iter().map(Addr::downgrade).collect();
         let make_room = move || {
             for store in weak.iter().filter_map(WeakAddr::upgrade) {

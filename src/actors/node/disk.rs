@@ -79,6 +79,7 @@ impl Recovered {
         let Some(record) = &directory.node else {
             return Ok(Self { directory, id: None, membership: Membership::default() });
         };
+
         let mismatch = |what, there: &str, asked: &str| {
             let place = place.clone();
             let there = there.to_owned();
@@ -91,6 +92,7 @@ impl Recovered {
         if let Some(asked) = config.node_id.as_ref().filter(|id| id.as_str() != record.id) {
             return mismatch("node", &record.id, asked.as_str());
         }
+
         let wrong = |why: String| DiskError::Members { place: place.clone(), why };
         let id = record.id.parse().map_err(|_| wrong(format!("`{}` is not a node id", record.id)))?;
         ring::decode_tables(&directory.node_extension).map_err(wrong)?;
@@ -166,6 +168,7 @@ impl Recovered {
         let cold = Self::cold(config)?;
         let (_, rules) = ring::decode_tables(&directory.node_extension).expect("checked when opened");
         let keyspaces = std::sync::Arc::new(rules.keyspaces());
+
         let read = |store: &mut Store| {
             // A logged flush must spare immutable keys.
             store.start_with_keyspaces(keyspaces.clone());
@@ -180,13 +183,16 @@ impl Recovered {
             }
             replay.finish().map_err(|error| directory.io(error))
         };
+
         std::thread::scope(|scope| {
             let reading: Vec<_> = stores.iter_mut().map(|store| scope.spawn(|| read(store))).collect();
             reading.into_iter().try_for_each(|thread| thread.join().expect("replay of validated data does not panic"))
         })?;
+
         let keys: usize = stores.iter().map(Store::len).sum();
         let took_ms = clock.unix_ms() - now;
         tracing::info!(keys, bytes = directory.bytes(), took_ms, fsync = config.fsync.name(), "data read from disk");
+
         let writer_config =
             WriterConfig { fsync: config.fsync, stores: stores.len(), now: Box::new(move || clock.unix_ms()), cold };
         self.directory.begin(writer_config, node)

@@ -50,15 +50,18 @@ pub(super) async fn check(
         }
         None => StartError::Listen { what: "the cluster".into(), error: io::Error::other(CannotJoin(in_use(address))) },
     };
+
     let refused = files.as_ref().map(SmallFiles::read_copied).transpose().map_err(DiskError::Open)?.flatten();
     if let Some(address) = refused.as_ref().filter(|_| !services.allow_copied_data_dir) {
         return Err(refuse(address));
     }
+
     let stored_address = stored.filter(|me| !me.is_outbound_only()).map(|me| me.address.as_str());
     let bootstrap = recovered.and_then(Recovered::held).map(|held| held.founding);
     let is_original =
         |process: &Process| !process.is_stopping && bootstrap.zip(process.bootstrap).is_none_or(|(a, b)| a == b);
     let earlier = find_earlier(dialer, at, stored_address, members).await.into_iter().find(is_original);
+
     if let Some(files) = files.filter(|_| earlier.is_some() || refused.is_some()) {
         files.write_copied(earlier.as_ref().map(|it| it.address.as_str())).map_err(DiskError::Open)?;
     }

@@ -56,6 +56,7 @@ impl RaftDirectory {
             arbiters: data.placements.iter().filter_map(|placement| placement.arbiter.clone()).collect(),
             running: Running::default(),
         });
+
         let seed = identity::derive_seed(world, 5) ^ dialer.identity.incarnation;
         ring.do_send(SetGroupChecks(groups.clone()));
         let supervisor = Supervisor { groups: groups.clone(), stored: self.stored, seed };

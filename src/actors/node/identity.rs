@@ -37,18 +37,21 @@ pub(super) async fn of(
     let guard = Authenticator::with_previous(&config.guard.secrets, previous, &config.cluster_name)?;
     let tls = |texts| Tls::with_versions(texts, config.guard.insecure, services.accepts_tls_1_2);
     let tls = config.guard.tls.as_ref().map(tls).transpose()?.map(Arc::new);
+
     let known = recovered.and_then(|recovered| recovered.id.clone());
     let node = config.node_id.clone().or(known);
     let node = node.unwrap_or_else(|| random_id(derive_seed(world, 1), derive_seed(world, 2)));
     tls.as_ref().map_or(Ok(()), |tls| tls.fits(&node))?;
     let cluster = config.cluster_name.clone();
     let mut identity = Identity { net: world.net, cluster, node, incarnation: 0, guard, tls };
+
     // Correct the clock before any timestamp is taken, including the incarnation.
     let last_run = recovered.map(Recovered::last_run).unwrap_or_default();
     let dialer = Dialer::direct(identity.clone(), world.clock.round_trip);
     let adopt_time = time::adopt_cluster_time(&dialer, world.clock, &config.seeds, own, last_run);
     let members = join(adopt_time, check_releases(&dialer, &config.seeds, own, services.is_outbound_only)).await.1?;
     Box::pin(duplicate::check(&dialer, config, services, at, recovered, &members)).await?;
+
     // The previous incarnation's clock may have been ahead.
     identity.incarnation = recovered.map_or(0, Recovered::next_incarnation).max(world.clock.unix_ms());
     if world.clock.moved_ms() < 0 && recovered.is_none_or(|disk| disk.id.is_none()) {
@@ -90,6 +93,7 @@ async fn check_releases(
         tokio::time::timeout(time::query_timeout(dialer), ask).await.ok()?
     });
     let tables: Vec<_> = join_all(queries).await.into_iter().flatten().collect();
+
     let has_moved_on = tables.iter().flat_map(|(_, table, ..)| table).any(FeatureTable::excludes_0_1_0);
     let outdated = tables.iter().find_map(|(seed, table, ..)| match table {
         Some(table) => table.member_of_0_1_0().map(|id| format!("the cluster of member `{id}`")),
@@ -98,6 +102,7 @@ async fn check_releases(
     let lacks_paths = tables.iter().find_map(|(seed, table, node, _)| {
         (is_outbound_only && table.as_ref()?.lacks(node, Feature::Paths)).then(|| ((*seed).clone(), NEEDS_PATHS))
     });
+
     match outdated.filter(|_| !has_moved_on).map(|what| (what, UPGRADE_PATH)).or(lacks_paths) {
         Some((what, reason)) => Err(StartError::Listen { what, error: io::Error::other(CannotJoin(reason.into())) }),
         None => {

@@ -73,6 +73,7 @@ pub(super) async fn accept(
     if service == Service::Sentinel {
         sentinel::wait_for_statuses(&handles).await;
     }
+
     let mut next = 0;
     loop {
         match listener.accept().await.and_then(|stream| Ok((stream.peer_address(), stream.hand_over()?))) {

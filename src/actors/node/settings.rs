@@ -145,6 +145,7 @@ pub(super) fn member(
         durable: config.data_dir.is_some(),
         ..Member::new(identity.node.clone(), advertised.to_owned())
     };
+
     me.admin = admin_port.filter(|_| !me.is_outbound_only()).map(|port| format!("{host}:{port}"));
     if me.durable && !has_claim {
         // Override the previous incarnation's claim, whose data is not on this disk. Peers already assume this for

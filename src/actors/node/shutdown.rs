@@ -50,10 +50,12 @@ impl Node {
                 acceptor.abort();
             }
         };
+
         self.blob_task.abort();
         let hand_over = OptionFuture::from(self.handles.groups().map(|groups| groups.hand_over()));
         let drained = drain(&self.handles, sentinel::announce_stop(&self.handles), close_listeners);
         futures_util::future::join3(hand_over, drained, self.scheduler.stop()).await;
+
         // Deliver the writes acknowledged at `one` first: no member waits for those of a node that is down.
         let leaving = self.handles.local.hand_off(self.handles.clock, HAND_OFF_MAX);
         if timeout_ignoring_pauses(HAND_OFF_MAX + PART_STOP_MAX, leaving).await.is_none() {
@@ -62,12 +64,14 @@ impl Node {
         if timeout_ignoring_pauses(PART_STOP_MAX, self.handles.gossip.send(SayGoodbye)).await.is_none() {
             parts.push("gossip".to_owned());
         }
+
         let close = OptionFuture::from(self.handles.groups().map(|groups| groups.close()));
         futures_util::future::join(close, tokio::time::sleep(GRACE)).await;
         parts.extend(join(self.arbiters).await);
         if let Some(disk) = &self.handles.disk {
             disk::close(disk, began.elapsed()).await;
         }
+
         if let Some((data_dir, ending)) =
             self.handles.live.data_dir.as_deref().zip(self.handles.services().ending.get())
             && parts.is_empty()
@@ -96,12 +100,14 @@ pub(super) async fn join(arbiters: Vec<Arbiter>) -> Vec<String> {
     for arbiter in &arbiters {
         arbiter.stop();
     }
+
     let count = arbiters.len();
     let name = |n: usize| match count - n {
         1 => "liveness arbiter".to_owned(),
         2 => "network arbiter".to_owned(),
         _ => format!("data or I/O arbiter {n}"),
     };
+
     let joined = arbiters.into_iter().enumerate().map(async |(n, arbiter)| {
         let handle = arbiter.handle();
         let (ended, wait) = tokio::sync::oneshot::channel();

@@ -215,6 +215,7 @@ fn connect_actors(
     connect_replication(&local, &sync, &gossip);
     spawn(time::track_cluster_time(dialer.clone(), world.clock, view.clone(), local.replications.clone()));
     let hub = data.start_broker(local.clone());
+
     let services = NodeServices::new(live.memory.clone());
     let handles = Handles {
         identity: dialer.identity.clone(),
@@ -234,6 +235,7 @@ fn connect_actors(
         departed,
         disk: disk.cloned(),
     };
+
     handles.services().groups.get_or_init(|| groups);
     handles.follow_users();
     handles
@@ -261,9 +263,11 @@ async fn serve(
         connections.push(router.send(Open(handles.clone())).await.expect("it has just been started"));
     }
     handles.connections.set(connections.clone()).unwrap_or_else(|_| unreachable!("the value is set only once"));
+
     let io = connections.split_off(handles.local.stores.len());
     network::connect_recipients(handles, connections.clone());
     let connections = if io.is_empty() { connections } else { io };
+
     pause_until_connected(handles);
     let (more_listeners, follow_members) = sentinel::start(handles.clone(), sentinel);
     let tasks = [
@@ -274,6 +278,7 @@ async fn serve(
         catalog::start(handles),
         spawn(follow_members),
     ];
+
     let start_acceptor = |(listener, service): (Option<Listener>, Service)| {
         Some(spawn(accept(listener?, service, connections.clone(), handles.clone())))
     };

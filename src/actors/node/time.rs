@@ -136,10 +136,11 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
     let mut wall_at_handshake = wall_was;
     let mut has_stepped = false;
     let measure_offsets = || {
-        for links in &links {
-            links.do_send(ClockDrifted(None));
+        for replication in &links {
+            replication.do_send(ClockDrifted(None));
         }
     };
+
     loop {
         needs_check = needs_check || tokio::time::timeout(CHECK_EVERY, clock.check_requested()).await.is_ok();
         let wall_is = wall_ahead_ms();
@@ -151,11 +152,13 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
                 measure_offsets();
             }
         }
+
         has_stepped |= wall_is.zip(wall_was).is_some_and(|(is, was)| is.abs_diff(was) > SKEW_MS_MAX);
         if !needs_check && !has_stepped {
             continue;
         }
         wall_was = wall_is;
+
         // A node whose seeds did not answer at startup takes the time of the members that have data.
         let is_empty = view.load().claimed().is_empty();
         let is_formed = view.load().bootstrap().is_some();
@@ -168,6 +171,7 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
         };
         let queries = living.into_iter().map(|member| ahead_ms(&dialer, clock, member));
         let mut offsets: Vec<i64> = join_all(queries).await.into_iter().flatten().map(|(_, ms)| ms).collect();
+
         // A node that was disconnected sees all peers as down at first.
         needs_check = offsets.is_empty() && !is_alone;
         if needs_check {
@@ -177,6 +181,7 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
         if std::mem::take(&mut has_stepped) && offsets.iter().any(|ahead_ms| ahead_ms.unsigned_abs() > SKEW_MS_MAX) {
             measure_offsets();
         }
+
         if !is_joining {
             offsets.push(0);
         }
@@ -185,6 +190,7 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
             let peer = offsets[0];
             offsets.extend(wall_is.map(|wall| if wall < -(SKEW_MS_MAX as i64) { peer } else { wall }));
         }
+
         if injected_bug!(StandingClock) {
             continue;
         }
@@ -194,6 +200,7 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
             wall_was = wall_ahead_ms();
             measure_offsets();
         }
+
         // The member that is ahead may yet found the cluster.
         needs_check = !is_formed && offsets.iter().any(|ahead_ms| *ahead_ms > SKEW_MS_MAX as i64);
         tokio::time::sleep(if needs_check { RETRY_AFTER } else { CHECK_EVERY }).await;

@@ -97,7 +97,8 @@ impl StoredData {
     fn save_replicas(&mut self, sink: Sink<'_>) -> io::Result<HookTable> {
         let context = &self.context;
         let mut hooks = self.leaderless.image.store.hooks().clone();
-        for mut replica in std::mem::take(&mut self.replicas).into_iter().filter(|it| it.is_backed_up(context)) {
+        let backed_up = std::mem::take(&mut self.replicas).into_iter().filter(|it| it.is_backed_up(context));
+        for mut replica in backed_up {
             replica.apply_whole_log()?;
             let image = ShardImage::of(replica.machine.store);
             if image.store.hooks().revision > hooks.revision {

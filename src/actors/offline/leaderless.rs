@@ -35,10 +35,12 @@ impl Leaderless {
             // The node record names a log, but only other files were set aside.
             directory.damage.log = None;
         }
+
         let mut store = Store::new(StoreConfig::unlimited(VALUE_BYTES_MAX, rand::random()), Hlc::new(0, u64::MAX));
         store.wall = context.wall;
         store.start_with_keyspaces(context.keyspaces.clone());
         store.begin_replay();
+
         let cold = ColdStore::is_in(&context.path).then(|| ColdCopy::open(&context.path, scratch)).transpose()?;
         let mut offloaded = Vec::new();
         let mut newest = Version::ZERO;
@@ -56,17 +58,19 @@ impl Leaderless {
             newest = newest.max(written_version(change));
             store.replay(change, context.now);
         };
+
         if let Some(damage) = &directory.damage.snapshot {
             let snapshot = DamagedFile::read(&*subdirectory(context.path.clone()), &damage.file)?;
             lost_snapshot_bytes = snapshot.len().saturating_sub(FILE_HEAD_BYTES);
             for mut block in snapshot.intact_blocks() {
                 lost_snapshot_bytes = lost_snapshot_bytes.saturating_sub(block.end() - block.offset);
-                for change in std::iter::from_fn(|| Change::take(&mut block.content)) {
+                while let Some(change) = Change::take(&mut block.content) {
                     apply(&change);
                 }
             }
         }
         directory.replay(&mut apply).map_err(without_place)?;
+
         let lost_keys = store.lost_keys();
         let image = ShardImage::of(store);
         let newest_write_ms = newest.unix_ms();

@@ -105,10 +105,12 @@ impl StoredData {
         std::fs::read_dir(path)?;
         let lock = lock(path, is_exclusive)?;
         let mut directory = Directory::inspect(subdirectory(path.to_owned())).map_err(without_place)?;
+
         let raft_files = subdirectory(path.join(raft::DIRECTORY));
         let mut groups = raft::stored_groups(&*raft_files)?;
         groups.sort();
         groups.dedup();
+
         let is_set_aside = lock.is_none() && path.join(set_aside::REASON).exists();
         let mut context = Context { path: path.to_owned(), is_set_aside, ..Context::default() };
         if let Some(record) = &directory.node {
@@ -121,6 +123,7 @@ impl StoredData {
         } else {
             directory.damage.node.get_or_insert(Damage::new(NODE, 0));
         }
+
         let small_files = SmallFiles::new(path);
         let mut dispensable = Vec::new();
         let mut note_damage = |name: &str, error| match without_place(error) {
@@ -130,6 +133,7 @@ impl StoredData {
             }
             error => Err(error),
         };
+
         let mut catalog = Catalog::default();
         small_files.read_catalog().map(|read| catalog = read).or_else(|error| note_damage(CATALOG, error))?;
         let wall = small_files.read_wall_time().map(|time| context.wall = time.wall.offset);
@@ -137,6 +141,7 @@ impl StoredData {
         small_files.read_joining().map(drop).or_else(|error| note_damage(JOINING, error))?;
         context.now = context.wall.to_cluster(Clock::os().unix_ms());
         dispensable.extend(damaged_chunks(path)?);
+
         let leaderless = Leaderless::read(directory, &context, scratch)?;
         let mut replicas = Vec::new();
         for group in groups {

@@ -41,6 +41,7 @@ impl StoredReplica {
         if self.starts_empty(context) {
             return vec![format!("this node loses its whole replica, and the other voters must supply it; {SALVAGE}")];
         }
+
         let mut lines = Vec::from_iter(self.snapshot_damage.as_ref().map(|_| lost_pages(self.lost_snapshot_bytes)));
         if self.log_damage.is_some() {
             let kept = self.last_index;
@@ -58,6 +59,7 @@ impl StoredReplica {
                 Some(_) | None => {}
             }
         }
+
         if !self.is_sole_voter(context) && !context.is_set_aside {
             lines.push("the replica votes again once it has copied the leader, or after `keyspace recover`".into());
         }
@@ -90,6 +92,7 @@ impl StoredData {
         if self.leaderless_starts_empty() {
             return vec![format!("this node loses its copy, and the other members must supply the data; {SALVAGE}")];
         }
+
         let leaderless = &self.leaderless;
         let directory = &self.leaderless.directory;
         let mut lines =
@@ -105,6 +108,7 @@ impl StoredData {
                 lines.push("the snapshot may have parts of those writes, so some transactions may not be whole".into());
             }
         }
+
         if leaderless.lost_keys > 0 || leaderless.cold_damage.is_some() {
             lines.push(format!("the values of {} keys cannot be read, and are lost", leaderless.lost_keys));
         }
@@ -128,11 +132,13 @@ impl StoredData {
                 "run this as user {owner}, or the node could not read the new files"
             )));
         }
+
         let title = if context.keyspaces.has_leaderless_keys() { "leaderless keys and jobs" } else { "jobs and blobs" };
         let mut lines = Vec::from_iter(self.leaderless_losses().iter().map(|loss| format!("{title}: {loss}")));
         for replica in self.replicas.iter().filter(|replica| replica.damage().next().is_some()) {
             lines.extend(replica.losses(context).iter().map(|loss| format!("{}: {loss}", replica.title(context))));
         }
+
         for damage in &self.dispensable {
             let loss = match Path::new(&damage.file).file_name().and_then(|name| name.to_str()) {
                 Some(CATALOG) => "users, functions, indexes and settings are lost, unless the log or a member has them",
@@ -153,6 +159,7 @@ impl StoredData {
     pub fn repair(mut self) -> io::Result<PathBuf> {
         let path = self.context.path.clone();
         let time = self.context.time(self.context.now);
+
         self.replicas.retain(|replica| replica.damage().next().is_some());
         let mut files = Vec::from_iter(self.dispensable.iter().map(|damage| PathBuf::from(&damage.file)));
         files.extend(self.replicas.iter().flat_map(|it| &it.names).map(|name| Path::new(raft::DIRECTORY).join(name)));
@@ -161,9 +168,11 @@ impl StoredData {
             files.extend(self.leaderless.directory.data_files()?.into_iter().map(PathBuf::from));
         }
         files.retain(|file| path.join(file).exists());
+
         let name = format!("repair-{}-{:04x}", time.replace(['-', ':'], ""), rand::random::<u16>());
         let reason = format!("the damaged files that `trellis-cli disk repair` replaced at {time}");
         let folder = set_aside::keep(&path, &name, &files, &reason)?;
+
         if is_leaderless_damaged {
             self.repair_leaderless(&folder)?;
         }
@@ -186,6 +195,7 @@ impl StoredData {
             true => fs::rename(path.join(COLD), folder.join(COLD)).and_then(|()| File::open(folder)?.sync_all()),
             false => Ok(()),
         };
+
         if let Some(me) = self.context.me().filter(|_| self.leaderless_starts_empty()) {
             let mut membership = self.context.membership.clone();
             let none = PartitionSet::default();
@@ -195,6 +205,7 @@ impl StoredData {
             set_cold_aside()?;
             return directory.clear(&NodeRecord { membership: encode_payload(&membership), ..node.clone() });
         }
+
         if let Some(cold) = leaderless.cold.as_ref().filter(|_| leaderless.cold_damage.is_some()) {
             set_cold_aside()?;
             cold.rebuild(path, &leaderless.offloaded)?;

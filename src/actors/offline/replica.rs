@@ -68,6 +68,7 @@ impl StoredReplica {
         let names = files.current_names()?;
         let was_repaired = files.has_marker(Marker::Repaired)?;
         let Some((snapshot, logs)) = names.split_first() else { return Ok(None) };
+
         let mut replica = Self {
             group,
             files,
@@ -84,6 +85,7 @@ impl StoredReplica {
             last_written_index: 0,
             was_repaired,
         };
+
         replica.read_snapshot(&**fs, snapshot)?;
         if replica.snapshot_damage.is_some() {
             replica.salvage_snapshot(&DamagedFile::read(&**fs, snapshot)?);
@@ -91,6 +93,7 @@ impl StoredReplica {
         if !replica.knows_members {
             replica.infer_position(&DamagedFile::read(&**fs, &logs[0])?, context);
         }
+
         for (number, name) in logs.iter().enumerate() {
             if replica.log_damage.is_none() {
                 replica.read_log(&**fs, name, number + 1 == logs.len())?;
@@ -99,6 +102,7 @@ impl StoredReplica {
                 replica.survey_log(&DamagedFile::read(&**fs, name)?);
             }
         }
+
         replica.last_index = replica.log.unapplied().entries.last().map_or(replica.log.applied.index, |it| it.index);
         replica.machine.store.wall = context.wall;
         replica.complete_state(context);

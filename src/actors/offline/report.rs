@@ -23,17 +23,20 @@ impl StoredData {
         let directory = &self.leaderless.directory;
         let mut newest_ms = self.leaderless.newest_write_ms;
         let mut groups = Vec::new();
+
         for replica in &mut self.replicas {
             let title = replica.title(context);
             let commit = replica.log.applied.index;
             let last = replica.last_index;
             replica.apply_whole_log()?;
+
             let store = &replica.machine.store;
             let members = &replica.log.applied.members;
             if replica.is_backed_up(context) {
                 keys += store.len();
                 newest_ms = newest_ms.max(store.next_stamp(0).unix_ms());
             }
+
             let voters = Vec::from_iter(members.voters.iter().filter_map(|id| Some(members.nodes.get(id)?.as_str())));
             let keys = store.len();
             let term = replica.log.state.term;
@@ -42,6 +45,7 @@ impl StoredData {
                 format!("{title}: {keys} keys, term {term}, last entry {last}, committed {commit}, voters {voters}");
             groups.push(("raft", text));
         }
+
         let mut lines = Vec::new();
         if let Some(node) = &directory.node {
             let mode = if context.keyspaces.mode() == Mode::Strong { "strong" } else { "lww" };
@@ -70,6 +74,7 @@ impl StoredData {
         let context = &self.context;
         let directory = &self.leaderless.directory;
         let mut lines = Vec::new();
+
         let records = match context.keyspaces.has_leaderless_keys() {
             true => "leaderless keys, jobs, routes, hooks and blobs",
             false => "jobs, routes, hooks and blobs",
@@ -83,12 +88,14 @@ impl StoredData {
         } else if held < PARTITIONS && context.others().next().is_some() {
             lines.push(format!("the directory holds only part of the {records}: {held} of {PARTITIONS} partitions"));
         }
+
         for rule in context.keyspaces.active() {
             let held = rule.groups().filter(|group| self.replicas.iter().any(|it| it.group == *group)).count();
             if held < usize::from(rule.shards) {
                 lines.push(format!("the directory holds {held} of {} shards of keyspace `{}`", rule.shards, rule.name));
             }
         }
+
         if let keys @ 1.. = self.leaderless.lost_keys {
             lines.push(format!("the values of {keys} keys are missing from the files"));
         }
@@ -114,12 +121,14 @@ impl StoredData {
         }
         let logs = directory.logs().iter().filter(|log| !log.is_whole && directory.damage.log.is_none());
         let raft_logs = self.replicas.iter().filter_map(|replica| replica.torn.as_ref());
-        for (file, at) in logs.map(|log| (&log.name, log.length)).chain(raft_logs.map(|end| (&end.file, end.at))) {
+        let log_ends = logs.map(|log| (&log.name, log.length)).chain(raft_logs.map(|end| (&end.file, end.at)));
+        for (file, at) in log_ends {
             lines.push(format!(
                 "{file} ends at byte {at} with an incomplete write, as after a crash; a node removes it"
             ));
         }
-        for replica in self.replicas.iter().filter(|it| it.was_repaired && !it.is_sole_voter(&self.context)) {
+        let repaired = self.replicas.iter().filter(|it| it.was_repaired && !it.is_sole_voter(&self.context));
+        for replica in repaired {
             lines.push(format!("{} was repaired, and has not copied its leader since", replica.title(&self.context)));
         }
         lines

@@ -102,10 +102,12 @@ async fn authenticate(
         }
         _ => return Err(refusal("not a member of this cluster")),
     };
+
     let welcome = Welcome { node: identity.node.as_str(), incarnation: identity.incarnation, now_ms: clock.unix_ms() };
     let Some(guard) = &identity.guard else {
         return stream.write_all(&frame::to_bytes(&Native::Welcome(welcome))).await.map(|()| node);
     };
+
     let challenge = rand::random();
     stream.write_all(&frame::to_bytes(&Native::Proving(AuthMessage::Challenge(challenge)))).await?;
     let proven = match frame::decode(&read_frame(stream, buf).await?) {

@@ -233,6 +233,7 @@ impl Paths {
         let Some(member) = self.members.get_mut(&address) else { return };
         member.is_dialling = false;
         member.dial_at = self.clock.uptime() + pause;
+
         match result {
             Ok(control) => {
                 if let Some(node) = self.seeds.get_mut(&address) {
@@ -262,6 +263,7 @@ impl Paths {
         if self.members.len() >= 2 * MEMBERS_MAX && !self.members.contains_key(&address) {
             return;
         }
+
         self.next_id += 1;
         let control_id = ControlId { member: address, id: self.next_id, is_outbound };
         let (frames, queued) = mpsc::channel(QUEUED_MAX);
@@ -278,12 +280,14 @@ impl Paths {
         };
         ctx.spawn(task.into_actor(self).map(move |_, paths, ctx| paths.close(control_id, ctx)));
         self.member(address).connections.push(connection);
+
         let controls = self.controls(address);
         if controls.len() > CONNECTIONS_MAX
             && let Some(oldest) = controls.iter().find(|control_id| !control_id.is_outbound)
         {
             self.close(*oldest, ctx);
         }
+
         self.change(address, if is_outbound { Change::Connected } else { Change::Inbound(true) }, ctx);
         self.notify(address);
         self.ping(control_id);
@@ -330,7 +334,8 @@ impl Paths {
     }
 
     fn notify(&self, address: SocketAddr) {
-        for links in self.recipients.iter().flat_map(|recipients| &recipients.links) {
+        let Some(recipients) = &self.recipients else { return };
+        for links in &recipients.links {
             links.do_send(PathChanged(address));
         }
     }

@@ -68,7 +68,8 @@ impl Paths {
                 usable.iter().cycle().skip(first).take(CANDIDATES.min(usable.len())).copied().collect()
             }
         };
-        for control_id in Vec::from_iter(relays.into_iter().filter_map(|relay| self.best_control(relay))) {
+        let relay_controls = Vec::from_iter(relays.into_iter().filter_map(|relay| self.best_control(relay)));
+        for control_id in relay_controls {
             self.send(control_id, &Message::To(to, self.ping_for(to)));
         }
     }
@@ -85,6 +86,7 @@ impl Paths {
                 if let Some(relay) = relay {
                     self.change(sender, Change::Answered(relay), ctx);
                 }
+
                 let rtt = self.clock.uptime().saturating_sub(Duration::from_micros(probe.sent_us));
                 let slow = self.view.paths.with(sender, |state| {
                     state.udp.confirm(probe.datagrams, arrived);

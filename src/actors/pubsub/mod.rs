@@ -123,6 +123,7 @@ impl Broker {
             }
             return 0;
         }
+
         let mut sent = 0;
         let mut cut = 0;
         for (pattern, inbox) in self.subscriptions.matching(kind, channel) {
@@ -132,6 +133,7 @@ impl Broker {
                 Err(_) => cut += 1,
             }
         }
+
         self.counters.add(Counter::MessagesDelivered, sent);
         if cut > 0 {
             self.counters.add(Counter::SubscribersSlow, cut);

@@ -69,10 +69,12 @@ impl Broker {
             added: change.added.iter().map(|(kind, name)| (*kind, Key(name))).collect(),
             removed: change.removed.iter().map(|(kind, name)| (*kind, Key(name))).collect(),
         });
+
         let counts = self.counts_call(&change);
         let update = Call::ask(&ask);
         let links = self.local.replications[0].clone();
         let broker = ctx.address();
+
         spawn(async move {
             // An older member refuses the counts, and needs none.
             let are_counts_sent = match counts {
@@ -144,12 +146,14 @@ handlers!(
         let known = self.view.find(&node).filter(|(_, peer)| peer.member.incarnation == incarnation);
         // Nothing is published to a member that looks down, so its subscriptions must not be confirmed yet.
         let Some((peer, _)) = known.filter(|(peer, _)| self.view.may_answer(*peer)) else { return false };
+
         let (known_incarnation, interest) =
             self.interests.entry(peer).or_insert_with(|| (incarnation, Interest::default()));
         if *known_incarnation != incarnation {
             *known_incarnation = incarnation;
             *interest = Interest::default();
         }
+
         let is_new = change.version > interest.version();
         let accepted = interest.take(change.clone()).is_ok();
         if accepted && is_new {
@@ -158,6 +162,7 @@ handlers!(
             // The peer receives all published messages until it resends its full state.
             self.interests.remove(&peer);
         }
+
         self.update_store_classes(ctx);
         accepted
     }

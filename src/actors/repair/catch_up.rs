@@ -40,11 +40,13 @@ impl SyncActor {
         if std::mem::replace(&mut self.clock_moved_ms, self.clock.moved_ms()) != self.clock_moved_ms {
             self.view.standby.begin();
         }
+
         let Some(standby) = self.view.standby.current() else {
             self.standby_since = None;
             return;
         };
         self.standby_since.get_or_insert(self.clock.uptime());
+
         for peer in self.planner.polls(&self.view, standby) {
             let client = RepairClient::new(peer, self.replication.clone(), self.counters.clone());
             let view = self.view.clone();
@@ -59,6 +61,7 @@ impl SyncActor {
                 sync.planner.update_standby(&sync.view, now);
             }));
         }
+
         // The ring actor starts a standby just before it publishes the view with the reconnected member, so a standby
         // without sources must last until the next tick.
         if self.last_standby.replace(standby) == Some(standby) {

@@ -95,6 +95,7 @@ impl Session {
         if copies.is_empty() || !self.holds.contains(partition) || !is_witness(&self.view, partition, self.view.me) {
             return Ok(true);
         }
+
         // The peer's copies that this store's horizon invalidates, each with the flag of `Ask::Discard`.
         let superseded = move |core: &Store, _| {
             let stale = copies.iter().filter(|(key, version)| core.supersedes(key, *version));
@@ -104,10 +105,12 @@ impl Session {
         if stale.is_empty() {
             return Ok(true);
         }
+
         // A session that began before the latest standby has skipped `repair_delay`, and could discard hot keys.
         if !agreed || self.view.standby.latest() != self.standby {
             return Ok(false);
         }
+
         for deleted in [true, false] {
             let keys: Vec<_> =
                 stale.iter().filter(|it| it.2 == deleted).map(|(key, version, _)| (Key(key), *version)).collect();

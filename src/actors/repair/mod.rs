@@ -248,6 +248,7 @@ impl SyncActor {
                     streams: self.streams.clone(),
                     awaited: self.awaited(),
                 };
+
                 let me = ctx.address();
                 let local = self.local.clone();
                 let delay = self.repair_delay();
@@ -256,6 +257,7 @@ impl SyncActor {
                         tokio::time::sleep(delay).await;
                     }
                     local.hand_over(peer, HANDOVER_FIRST_MAX).await;
+
                     let report = |repair| {
                         for sender in &local.replications {
                             sender.do_send(repair);

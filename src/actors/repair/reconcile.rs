@@ -100,6 +100,7 @@ impl Reconciler<'_> {
         };
         let has_conflicts = protected.contains(&true) || differing.iter().any(is_conflict);
         let only_evictions = self.rules.standing.evicts && !self.rules.backfills && !has_conflicts;
+
         let plan = Plan::of(differing, protected, self.rules, self.keyspaces);
         let now = self.clock.unix_ms();
         let is_old = |version: Version| version.unix_ms() + IN_FLIGHT_MS < now;
@@ -108,6 +109,7 @@ impl Reconciler<'_> {
             pushed_old: plan.offered.iter().filter(|(_, version)| is_old(*version)).count(),
             ..Compared::default()
         };
+
         if !plan.discarded.is_empty() {
             self.local.store_of(self.partition).send(store::Discard { keys: plan.discarded, deleted: false }).await?;
         }
@@ -122,6 +124,7 @@ impl Reconciler<'_> {
                 self.local.store_of(self.partition).send(store::PurgeStale { keys: page.to_vec(), news }).await??;
             }
         }
+
         let is_bulk = plan.wanted.len() + plan.offered.len() > UNPACED_MAX;
         let mut wanted = &plan.wanted[..];
         while !wanted.is_empty() {
@@ -130,9 +133,11 @@ impl Reconciler<'_> {
             wanted = &wanted[answered..];
             outcome.add(pulled);
         }
+
         for page in plan.offered.chunks(ENTRIES_AT_ONCE) {
             outcome.incomplete |= !self.paced(is_bulk, self.offer(page)).await?;
         }
+
         Ok(if only_evictions { Compared { pulled_old: 0, pushed_old: 0, ..outcome } } else { outcome })
     }
 
@@ -199,12 +204,14 @@ impl Reconciler<'_> {
             };
             records.push((n, record));
         }
+
         self.client.count(Counter::SyncEntries, records.len());
         let store = self.local.store_of(self.partition);
         let merged = match self.rules.backfills {
             true => store.send(store::Backfill(Merge(records))).await?.ok_or(RepairAborted)?,
             false => store.send(Merge(records)).await?,
         };
+
         // Rejected entries must not count as repaired. A later session checks leased keys and running fetches.
         match merged.refused.iter().any(|(_, refusal)| *refusal == Refusal::FarFuture) {
             true => Err(RepairAborted),

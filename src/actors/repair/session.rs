@@ -142,6 +142,7 @@ impl Session {
             }
         }
         divergent = divergent.union(&first_copies);
+
         for partition in partitions.difference(&divergent).iter() {
             self.client.count(Counter::SyncsEqual, 1);
             found.add(partition, Compared::default());
@@ -149,6 +150,7 @@ impl Session {
         if divergent.is_empty() {
             return Ok(());
         }
+
         let ready = divergent.difference(&self.awaited.difference(&self.streamed()));
         let peer = self.client.peer();
         let choose = move |sync: &mut SyncActor| sync.planner.choose(&sync.view, peer, &ready, sync.clock.unix_ms());
@@ -159,6 +161,7 @@ impl Session {
         if chosen.is_empty() {
             return Ok(());
         }
+
         let repaired = self.repair_chosen(chosen, found).await;
         // Release the peer's repair locks instead of letting them expire.
         self.ask_digests(PartitionSet::EMPTY).await?;
@@ -172,12 +175,14 @@ impl Session {
         found.end.failed = answered;
         found.end.put_off = found.end.put_off.union(&refused);
         found.end.refused = !refused.is_empty();
+
         let (equal, differ): (Vec<Pair>, Vec<Pair>) =
             pairs.into_iter().partition(|pair| pair.is_equal() && !self.is_first_copy(pair.partition));
         self.client.count(Counter::SyncsEqual, equal.len());
         for pair in &equal {
             found.add(pair.partition, Compared::default());
         }
+
         let sessions = differ.into_iter().map(async |pair| {
             self.client.count(Counter::SyncsDifferent, 1);
             self.compare(pair).await.map(|outcome| (pair.partition, outcome))
@@ -271,16 +276,19 @@ impl Session {
         if is_first_copy {
             self.copy_ages(partition).await?;
         }
+
         let has_horizon = ours.evicted > Version::ZERO && is_witness(&self.view, partition, self.view.me);
         let rules = RepairRules {
             standing,
             peer_is_witness: agreed && is_witness(&self.view, partition, self.client.peer()),
             backfills: is_first_copy && !has_horizon,
         };
+
         let adopts_watermark = theirs.settled > ours.settled;
         if adopts_watermark {
             store.send(store::SetWriteFence(partition, theirs.settled)).await?;
         }
+
         let reconciler = Reconciler {
             client: &self.client,
             clock: self.clock,
@@ -292,12 +300,14 @@ impl Session {
             pace: &self.pace,
             window: self.window.as_ref(),
         };
+
         reconciler.reconcile_flushes(ours.floor, theirs.floor).await?;
         let mut outcome = Compared::default();
         if self.streamed().contains(partition) {
             outcome = self.streams.copy(&reconciler).await?;
         }
         outcome.add(self.walk(&reconciler, agreed).await?);
+
         if !outcome.incomplete && is_first_copy {
             self.local.raise_horizon(partition, rules.peer_horizon()).await?;
             if outcome.differing > 0 {
@@ -305,6 +315,7 @@ impl Session {
             }
             self.copied.borrow_mut().insert(partition);
         }
+
         // After an incomplete repair, leased keys are still missing here, and the watermark would make them look
         // deleted.
         if adopts_watermark && !outcome.incomplete {
@@ -326,6 +337,7 @@ impl Session {
             incomplete: self.evicts && !agreed && reconciler.rules.standing.evicted.1 > Version::ZERO,
             ..Compared::default()
         };
+
         while let Some(job) = walk.next_job() {
             match job {
                 Job::Sums(ranges) => self.compare_sums(partition, scope, &ranges, &mut walk).await?,
@@ -339,6 +351,7 @@ impl Session {
                 }
             }
         }
+
         if scope.above > Version::ZERO {
             // A horizon that appeared during the walk applies to the older entries that the walk has skipped.
             let digests =
@@ -377,6 +390,7 @@ impl Session {
     ) -> Result<Vec<Differing>, RepairAborted> {
         let ask = AskFingerprints { partition, scope, ranges: ranges.clone(), from };
         let ours = self.local.store_of(partition).send(ask).await?;
+
         let payload = self
             .client
             .ask(&Ask::Prints(EntryFingerprints {
@@ -392,6 +406,7 @@ impl Session {
         let Some(Answer::Unmatched { versions, lacking, end }) = frame::decode_answer(&payload) else {
             return Err(RepairAborted);
         };
+
         // Copy the keys so that they do not keep the whole frame in memory.
         let entries = versions.into_iter().map(|(Key(key), version)| (bytes::Bytes::copy_from_slice(key), version));
         let differing = pair(&ours, Unmatched { entries: entries.collect(), lacking, end });

@@ -72,6 +72,7 @@ impl Streams {
         if rules.standing.ours > Version::ZERO || rules.standing.evicts && !rules.backfills {
             return Ok(outcome);
         }
+
         let mut next = self.positions.borrow().get(&partition).copied().unwrap_or(Some(0));
         while let Some(from) = next {
             let slice;
@@ -83,10 +84,12 @@ impl Streams {
             } else {
                 copy_slice(reconciler, from, UNPACED_MAX as u16).await?
             };
+
             self.is_large.update(|is_large| is_large || next.is_some());
             outcome.add(slice);
             self.positions.borrow_mut().insert(partition, next);
         }
+
         // The comparison finds the entries that the store has refused, if they are still missing.
         Ok(Compared { incomplete: false, ..outcome })
     }

@@ -138,14 +138,17 @@ impl Authenticator {
         if !secrets.requires_auth() {
             return Ok(None);
         }
+
         let token_key = hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>());
         let users = Users::new(secrets, &token_key)?.with_previous(previous, &token_key)?;
+
         let key_passwords = previous.into_iter().chain(&secrets.password).filter(|_| secrets.cluster_keys.is_empty());
         let key_passwords = Vec::from_iter(key_passwords.cloned());
         let keys = match key_passwords[..] {
             [] => ClusterKeys::new(secrets, cluster, rand::random())?,
             _ => ClusterKeys::of_passwords(&key_passwords, cluster),
         };
+
         let authenticator = Self {
             files: ArcSwap::from_pointee(FileUsers::new(users)),
             runtime_users: OnceLock::new(),
@@ -245,12 +248,14 @@ impl Authenticator {
         if let Some(answer) = known() {
             return answer;
         }
+
         let reservation =
             lock(&self.throttle).reserve_attempt(origin, uptime_ms(clock)).map_err(|TooMany| LoginError::TooMany)?;
         if let Some(wait_ms) = reservation {
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         }
         let permit = self.verifications.clone().acquire_owned().await.expect("the semaphore is never closed");
+
         // While this attempt was queued, another may have tried the same password or used up the unthrottled attempts.
         if let Some(answer) = known() {
             return answer;
@@ -262,6 +267,7 @@ impl Authenticator {
         if let Some(user) = credentials.as_ref().and_then(|credentials| self.find_quickly(credentials)) {
             return self.record(origin, credentials.as_ref(), user, clock);
         }
+
         let authenticator = self.clone();
         let clock = *clock;
         // A disconnect drops this future but not the blocking task, so the task holds the permit and records the

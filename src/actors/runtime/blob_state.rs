@@ -90,6 +90,7 @@ impl BlobState {
         let files = config.data_dir.as_ref().map(|path| subdirectory(path.join(chunks::DIRECTORY)));
         let place = files.as_ref().map(|files| files.place()).unwrap_or_default();
         let chunks = ChunkStore::open(files, config.fsync, disk.map(|disk| disk.space().clone()), memory.clone());
+
         Ok(Arc::new(Self {
             chunks: Arc::new(chunks.map_err(|error| OpenError::Io { place, error })?),
             started_ms: clock.unix_ms(),

@@ -147,6 +147,7 @@ impl SharedCatalog {
         if self.is_stored(catalog.version()) {
             return;
         }
+
         let write = move || {
             // The write continues if the caller gives up.
             let _writing = writing;
@@ -154,6 +155,7 @@ impl SharedCatalog {
             let is_replaced = lock(&state.written).is_replaced;
             let kept = if is_replaced { Ok(()) } else { file.keep_catalog() };
             let result = kept.and_then(|()| file.write_catalog(&catalog));
+
             let mut written = lock(&state.written);
             match result {
                 Ok(()) => *written = Written { version: catalog.version(), error: None, is_replaced: true },
@@ -164,6 +166,7 @@ impl SharedCatalog {
                 }
             }
         };
+
         if self.0.is_simulated { write() } else { drop(spawn_blocking(write).await) }
     }
 

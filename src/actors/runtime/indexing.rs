@@ -17,8 +17,8 @@ pub(crate) fn maintain(store: &mut Store, clock: Clock) -> bool {
     #[cfg(any(test, feature = "sim"))]
     if clock.is_simulated() {
         store.verify_indexes();
-        if let Some(item) = linking {
-            item.run();
+        if let Some(linking) = linking {
+            linking.run();
         }
         return has_work;
     }

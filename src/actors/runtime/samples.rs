@@ -87,8 +87,8 @@ mod tests {
         let samples = Samples::default();
         let push = |n: u64| samples.push(Sample { at_ms: n * INTERVAL_MS, ..Sample::default() });
         let after = |n: u64| Vec::from_iter(samples.after(n * INTERVAL_MS).iter().map(|it| it.at_ms / INTERVAL_MS));
-        for item in 1..=200 {
-            push(item);
+        for interval in 1..=200 {
+            push(interval);
         }
         assert_eq!(after(0), Vec::from_iter(51..=200));
         assert_eq!(after(198), [199, 200]);

@@ -152,6 +152,7 @@ impl RuntimeSettings {
             data_dir: None,
             scripts: Default::default(),
         };
+
         live.show("timeout", timeout.as_secs());
         for change in [
             Change::MaxMemory(memory_bytes_max),

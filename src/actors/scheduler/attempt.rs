@@ -130,12 +130,14 @@ impl Attempt {
     async fn deliver(&self, job: &Job) -> Response {
         let Lookup::Found(route) = &self.route else { return Response::failed("the route does not exist") };
         let (collection, job_id) = job::split_key(&self.key).unwrap_or_default();
+
         let now = self.shared.handles.clock.wall_ms();
         if job.history.iter().filter(|attempt| attempt.trigger_ms == job.trigger_ms).count() == 1 {
             let created_ms = self.shared.handles.clock.wall_offset().to_wall(job.created.unix_ms());
             let late_ms = now.saturating_sub(job.trigger_ms.max(created_ms));
             self.shared.handles.live.jobs.lateness_seconds.observe(Duration::from_millis(late_ms).as_secs_f64());
         }
+
         let id = job.delivery_id(&self.key);
         let delivery = Delivery {
             id: &id,
@@ -146,6 +148,7 @@ impl Attempt {
             payload: &job.payload,
             now,
         };
+
         let timeout_ms = route.policy.timeout_ms;
         let response = tokio::time::timeout(
             Duration::from_millis(timeout_ms),
@@ -161,6 +164,7 @@ impl Attempt {
         let policy = if let Lookup::Found(route) = &self.route { route.policy } else { Default::default() };
         let (collection, id) = job::split_key(&self.key).unwrap_or_default();
         let Response { status, error, retry_after_ms } = response;
+
         let next = if let Some(error) = &error {
             metrics.failed.inc();
             let delay_ms = policy.retry_delay_ms(job.failures + 1, retry_after_ms, self.token);
@@ -179,6 +183,7 @@ impl Attempt {
             }
             Next::End { keep_ms: if collection == hook::COLLECTION { 0 } else { policy.keep_done_ms } }
         };
+
         let result = AttemptResult { duration_ms: duration.as_millis() as u64, status, error };
         writer.execute(&self.key, &SystemOp::Finish { token: self.token, result, next }).await;
     }

@@ -56,6 +56,7 @@ impl Handles {
                 write(Records(self), records, replace).await.map(|stored| json!({ "stored": stored }))
             }
         };
+
         match result {
             Ok(body) => (200, body),
             Err(error) => {

@@ -50,5 +50,8 @@ async fn move_page(records: Records<'_>, group: GroupId) -> RecordResult<()> {
     let results = records.execute_all(&puts).await;
     let stored = puts.into_iter().zip(&results).filter(|(_, result)| result.is_ok()).map(|(put, _)| put.key);
     records.call_group(group, HookTask::RemoveJobs(stored.collect())).await?;
-    results.into_iter().try_for_each(|result| result.map(drop))
+    for result in results {
+        result?;
+    }
+    Ok(())
 }

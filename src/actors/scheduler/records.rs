@@ -156,6 +156,7 @@ impl Records<'_> {
         let limit = query.limit;
         query.limit += 1;
         let positions = self.positions(&query).await?;
+
         let mut page = Page { records: Vec::new(), next: None };
         let mut seen = BTreeSet::new();
         let mut bytes = 0;
@@ -168,6 +169,7 @@ impl Records<'_> {
                     page.records.push((position.clone(), decode(&record).ok_or(UNREADABLE)?));
                 }
             }
+
             page.next = chunk.last().filter(|last| Some(*last) != positions.last()).cloned();
             if bytes >= PAGE_BYTES {
                 break;

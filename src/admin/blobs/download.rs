@@ -19,12 +19,14 @@ pub(super) async fn serve(handles: web::Data<Handles>, request: HttpRequest) -> 
     let blobs = handles.blobs();
     let hash = super::hash_in_path(&request)?;
     let size = blobs.stat(hash).await?.ok_or(BlobError::NotFound)?;
+
     let etag = EntityTag::new_strong(hash.to_string());
     let mut response = HttpResponse::Ok();
     response.insert_header(ETag(etag.clone())).insert_header((CACHE_CONTROL, "no-cache"));
     if is_cached(&request, &etag) {
         return Ok(response.status(StatusCode::NOT_MODIFIED).finish());
     }
+
     let range = match requested_range(&request, &etag).map(|range| range.to_satisfiable_range(size)) {
         None => 0..size,
         Some(None) => return Ok(unsatisfiable(size)),
@@ -34,12 +36,14 @@ pub(super) async fn serve(handles: web::Data<Handles>, request: HttpRequest) -> 
             first..last + 1
         }
     };
+
     let length = range.end - range.start;
     let mut parts =
         if request.method() == Method::HEAD { stream::empty().boxed_local() } else { blobs.read(hash, range).await? }
             .fuse();
     // A failure in the first chunk gets an error status. A later one can only close the connection.
     let first = parts.try_next().await?;
+
     Ok(response
         .content_type(ContentType::octet_stream())
         .insert_header((X_CONTENT_TYPE_OPTIONS, "nosniff"))

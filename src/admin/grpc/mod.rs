@@ -123,11 +123,13 @@ impl Server {
         let Some(_permit) = self.handles.census.clone().admit_client() else {
             return self.handles.note(Counter::ConnectionsRefused);
         };
+
         let freeze = FreezeGuard::new(&self.handles.clock, Probe::of(&stream));
         if let Some(tls) = &self.handles.identity.tls {
             let Ok(secured) = tls.accept_http2(stream).await else { return self.handles.note(Counter::TlsRefused) };
             stream = secured;
         }
+
         let certified = self.handles.user_of_certificate(&stream).await;
         let client = Rc::new(Client {
             address: stream.peer_address(),
@@ -136,6 +138,7 @@ impl Server {
             freeze,
             must_close: CancellationToken::new(),
         });
+
         let service = service_fn(|request| {
             let server = self.clone();
             let client = client.clone();
@@ -150,9 +153,11 @@ impl Server {
                 Ok::<_, Infallible>(response.map(|body| counted(server.handles.clone(), body)))
             }
         });
+
         let mut builder = http2::Builder::new(LocalExecutor);
         builder.timer(TokioTimer::new()).keep_alive_interval(CLIENT_STALL_TIMEOUT).max_concurrent_streams(CALLS_MAX);
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+
         let must_close = async {
             let _ = timeout(CLIENT_REQUEST_TIMEOUT, self.stopping.cancelled()).await;
             if client.has_authenticated.get() {
@@ -173,6 +178,7 @@ impl Server {
         let (head, body) = request.into_parts();
         let _in_flight = handles.services().drain.track_http_request();
         let chunks = body.into_data_stream().map_err(|error| PayloadError::Io(io::Error::other(error)));
+
         if let Some(method) = head.uri.path().strip_prefix(health::PATH) {
             // A client that needs a login and has none cannot keep its connection.
             if handles.identity.client_authenticator().is_none() || client.certified.is_some() {
@@ -182,6 +188,7 @@ impl Server {
             let (body, _share) = read.inspect_err(|error| keys::count_rejection(handles, error))?;
             return self.health.call(method, &body.into()).await;
         }
+
         let header = head.headers.get("authorization").and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
         let user = match (handles.identity.client_authenticator(), &client.certified) {
             (None, _) => None,
@@ -191,10 +198,12 @@ impl Server {
             }
         };
         client.has_authenticated.set(true);
+
         // Every call has one request message, so the whole body can be read first.
         let bytes_max = BODY_BYTES_MAX.max(handles.settings.value_bytes_max + 2 * KEY_BYTES_MAX);
         let read = self.budget.read(chunks, None, bytes_max, handles.clock.monotonic()).await;
         let (body, _share) = read.inspect_err(|error| keys::count_rejection(handles, error))?;
+
         framing::check_encoding(&head.headers)?;
         Service { handles: handles.clone(), user, address: client.address }.call(head.uri.path(), &body.into()).await
     }

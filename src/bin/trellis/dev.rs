@@ -124,10 +124,12 @@ async fn supervise(dev: &DevCommand, dir: &Path, nodes: &mut Vec<Node>) -> io::R
         };
         node.ready = ready;
     }
+
     timeout(JOIN_MAX, join_all(nodes.iter().map(wait_until_ready)))
         .await
         .map_err(|_| io::Error::other("the nodes did not form a cluster"))?;
     describe(&dev.flags, dir, nodes);
+
     let exits = nodes.iter_mut().map(async |node| {
         let status = node.process.wait().await;
         say(&format!("{} has exited ({})", node.name, status.map_or_else(|it| it.to_string(), |it| it.to_string())));
@@ -142,7 +144,8 @@ fn spawn(dev: &DevCommand, index: u16, seed: Option<String>, dir: &Path) -> io::
     let port = |first: u16| if first == 0 { 0 } else { first + index }.to_string();
     let mut command = Command::new(std::env::current_exe()?);
     // The user's variables could connect these nodes to a real cluster.
-    for (variable, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("TRELLIS_")) {
+    let inherited_settings = std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("TRELLIS_"));
+    for (variable, _) in inherited_settings {
         command.env_remove(variable);
     }
     command.arg(port(flags.port)).args(seed).args(["--node-id", &name]).arg("--data-dir").arg(dir.join(&name));

@@ -49,7 +49,8 @@ fn run() {
         if resident > lowest + lowest / GROWTH_SHARE {
             lowest = resident;
             let maps = fs::read_to_string("/proc/self/maps").unwrap_or_default();
-            for start in maps.lines().filter_map(heap_range).flat_map(|range| range.step_by(HUGE_PAGE_BYTES)) {
+            let page_starts = maps.lines().filter_map(heap_range).flat_map(|range| range.step_by(HUGE_PAGE_BYTES));
+            for start in page_starts {
                 if is_resident(start) {
                     let begun = clock.monotonic();
                     convert(start);

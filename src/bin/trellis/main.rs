@@ -69,6 +69,7 @@ fn main() -> ExitCode {
         _ => {}
     }
     dev::stop_with_parent();
+
     let mut warnings = Vec::new();
     let (mut config, mut services, only_check) = match options::from_process_with_warnings(&mut warnings) {
         Ok(read) => read,
@@ -78,6 +79,7 @@ fn main() -> ExitCode {
         }
         Err(error) => return ExitCode::from(error.report()),
     };
+
     if let Err(error) = telemetry::init(config.log_format) {
         // A failure of standard error cannot be reported.
         let _ = writeln!(io::stderr(), "trellis: {error}");
@@ -90,11 +92,13 @@ fn main() -> ExitCode {
     if !unknown.is_empty() {
         tracing::warn!(names = unknown.join(" "), "unknown environment variables, see --help");
     }
+
     if only_check {
         let code = check(&config);
         telemetry::flush(LOG_FLUSH_MAX);
         return code;
     }
+
     #[cfg(target_os = "linux")]
     huge_pages::configure();
     purging::configure();
@@ -107,6 +111,7 @@ fn main() -> ExitCode {
         tracing::warn!(target: "trellis::build", "{UNOPTIMIZED}");
     }
     memory::warn_about_limit(&config);
+
     let fault = FAULT.get_or_init(Notify::new);
     std::panic::set_hook(Box::new(move |panic| {
         fault.notify_one();
@@ -119,6 +124,7 @@ fn main() -> ExitCode {
         // Flush now, because a panic on the main thread ends the process.
         telemetry::flush(LOG_FLUSH_MAX);
     }));
+
     let code = node::block_on(run(config, services, fault));
     telemetry::flush(LOG_FLUSH_MAX);
     code
@@ -160,6 +166,7 @@ fn fit_connections(config: &mut Config, services: &mut Services) -> Result<(), T
             return Ok(());
         }
     };
+
     services.deliveries_max = Some(deliveries);
     if fit < config.connections_max {
         let wanted = std::mem::replace(&mut config.connections_max, fit);
@@ -182,12 +189,14 @@ async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
     let program = std::env::current_exe();
     // Always handle SIGHUP, because its default action terminates the process.
     let hangup = signal(SignalKind::hangup());
+
     let started = async {
         let bound = node::bind(&config, Net::Os).await.map_err(io::Error::other)?;
         let listener = admin_listener(&config)?;
         let grpc = grpc_listener(&config, &services).await?;
         let grpc_address = grpc.as_ref().map_or(Ok(None), Listener::address)?;
         let port = listener.as_ref().map(PlainListener::local_addr).transpose()?.map(|address| address.port());
+
         let world = World {
             net: Net::Os,
             clock: Clock::os(),
@@ -204,6 +213,7 @@ async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
         announce(&config, &node, port, grpc_address)?;
         Ok::<_, io::Error>((node, admin))
     };
+
     let (node, admin) = match started.await {
         Ok(started) => started,
         Err(error) => {
@@ -211,10 +221,12 @@ async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
             return ExitCode::from(COULD_NOT_START);
         }
     };
+
     reload::start(hangup, config, services, node.handles.identity.clone());
     let mut code = wait(fault, &node).await;
     let must_restart = node.must_restart() && code.is_none();
     let refusal = node.refusal();
+
     let stopped = node.stop().await;
     // Stop the admin endpoint last, so that it completes requests and reports "not ready" during shutdown.
     if let Some(admin) = admin
@@ -222,6 +234,7 @@ async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
     {
         tracing::error!("the admin endpoint did not stop in time");
     }
+
     if let Some(reason) = refusal {
         telemetry::write_line(format_args!("trellis: {reason}"));
         code = Some(ExitCode::from(COULD_NOT_START));
@@ -281,6 +294,7 @@ fn announce(config: &Config, node: &Node, admin_port: Option<u16>, grpc: Option<
     for path in options::secrets::readable_by_all(config) {
         tracing::warn!(path = %path.display(), "secret file is world-readable: chmod 600");
     }
+
     // Scripts expect HOST:PORT, so a disabled admin endpoint is shown as port 0.
     let admin = SocketAddr::new(config.host, admin_port.unwrap_or(0));
     let mut line = format!("trellis ready main={} admin={admin}", node.address);
@@ -299,6 +313,7 @@ fn announce(config: &Config, node: &Node, admin_port: Option<u16>, grpc: Option<
     if let Some(address) = node.replica_address() {
         line.push_str(&format!(" replica={address}"));
     }
+
     let print_ready = move || {
         let mut out = io::stdout().lock();
         // A closed standard output must not stop the node.
@@ -315,6 +330,7 @@ async fn wait(fault: &Notify, node: &Node) -> Option<ExitCode> {
         telemetry::write_line("trellis: cannot listen for signals");
         return Some(ExitCode::from(COULD_NOT_START));
     };
+
     tokio::select! {
         _ = interrupt.recv() => {
             tracing::info!("stopping (SIGINT)");

@@ -95,12 +95,15 @@ impl Reloader {
         let passwords = [&guard.password_file, &self.services.previous_password_file];
         let mut passwords = Watched::new(passwords.into_iter().flatten().cloned().collect());
         let mut certificate = Watched::new(guard.tls_files.clone().into_iter().flatten().collect());
+
         for poll in 0.. {
-            if poll % EXPIRY_WARNING_POLLS == 0 {
-                for it in self.identity.tls.iter().flat_map(|tls| tls.expiry_warning()) {
-                    tracing::warn!("{it}");
-                }
+            if poll % EXPIRY_WARNING_POLLS == 0
+                && let Some(tls) = &self.identity.tls
+                && let Some(warning) = tls.expiry_warning()
+            {
+                tracing::warn!("{warning}");
             }
+
             match signals.recv_timeout(POLL_INTERVAL) {
                 // They are independent, so that an invalid certificate does not block changes to users.
                 Ok(()) => {

@@ -155,6 +155,7 @@ impl Leases {
         let id = self.hash.hash_one(key);
         let now = self.lease_time(now);
         let round_trip = self.round_trip;
+
         let Some(lease) = self.touch(id, now) else {
             if ballot < self.forgotten {
                 return Err(Leased { above: self.forgotten });
@@ -163,6 +164,7 @@ impl Leases {
             self.held.push(id, Lease::new(id, ballot, now, round_trip));
             return Ok(());
         };
+
         let refused = Err(Leased { above: lease.version_limit });
         let active = lease.is_active(now, round_trip);
         let wanted = lease.is_contended(now, round_trip);
@@ -176,12 +178,14 @@ impl Leases {
             }
             return Ok(());
         }
+
         if active {
             lease.wanted = Some(now);
         }
         if active || ballot < lease.version_limit {
             return refused;
         }
+
         *lease = Lease { chain: lease.chain, ..Lease::new(id, ballot, now, round_trip) };
         Ok(())
     }

@@ -96,6 +96,7 @@ impl<N: Copy + Ord> WaitQueues<N> {
             let Some(queues) = self.keys.get_mut(&key) else { continue };
             let (kind, version) = describe(&key).unzip();
             let version = version.or(Some(Version::ZERO));
+
             queues.retain(|wanted, queue| {
                 let Some(&(ticket, node)) = queue.clients.keys().next() else { return false };
                 if queue.woken.is_none() && queue.offered != version && may_end_wait(wanted, kind) {
@@ -105,6 +106,7 @@ impl<N: Copy + Ord> WaitQueues<N> {
                 }
                 true
             });
+
             if queues.is_empty() {
                 self.keys.remove(&key);
             }

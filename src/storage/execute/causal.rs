@@ -55,6 +55,7 @@ impl Store {
         if context.as_ref().is_some_and(|context| self.is_behind(key, context)) {
             return Err(BEHIND);
         }
+
         let mut set = self.sibling_set(key, now);
         let before = set.siblings.len();
         let item = match request {
@@ -67,6 +68,7 @@ impl Store {
             }
             Request::Delete { .. } => None,
         };
+
         let is_replaced = |dot| context.as_ref().map_or(item.is_none(), |context| context.covers(dot));
         set.siblings.retain(|dot, _| !is_replaced(*dot));
         if injected_bug!(DroppedSibling) {
@@ -74,6 +76,7 @@ impl Store {
         }
         let unread: Vec<Version> = set.siblings.keys().copied().collect();
         let replaced = before - unread.len();
+
         if let Some(item) = &item {
             self.check_sibling_limits(key, &set, item.value.len())?;
             self.counters.add(Counter::SiblingsAdded, u64::from(!unread.is_empty()));
@@ -81,10 +84,12 @@ impl Store {
         } else if replaced > 0 && unread.is_empty() {
             self.data.events.record(Classes::GENERIC, "del", key);
         }
+
         if item.is_some() || replaced > 0 {
             let dot = self.hlc.stamp(now, self.version(key));
             mutated(key, self.write_siblings(key, &mut set, dot, item).as_ref());
         }
+
         let context = Context { seen: set.seen, unread }.to_text(key);
         Ok(Reply { siblings: Vec::new(), count: set.siblings.len(), replaced, context })
     }
@@ -123,6 +128,7 @@ impl Store {
         if would_drop_siblings && matches!(op.act, OpKind::Renaming(_)) {
             return Err(UNRESOLVED);
         }
+
         // `MEMORY USAGE` counts the whole set, but a set without live siblings must read as missing.
         let keeps_set = matches!(op.act, OpKind::Describe { aspect: Aspect::MemoryBytes })
             && !self.sibling_set(&op.key, now).siblings.is_empty();
@@ -132,14 +138,17 @@ impl Store {
                 self.replace_entry(Cause::Representation, &stored, &self.newest_sibling(&stored, now));
             }
         }
+
         let mut written = std::collections::BTreeMap::new();
         let mut on_change: Mutated<'_> =
             &mut |key, entry| _ = written.insert(Bytes::copy_from_slice(key), entry.version);
         self.execute_plain(to, op, replies, &mut on_change);
+
         let result_of = |(key, version): (Bytes, Version)| {
             (self.whole_entry(&key).unwrap_or(Entry { version, body: Body::Tombstone }), key)
         };
         let results: Vec<_> = written.into_iter().map(result_of).collect();
+
         let mut causal = results.iter().filter(|(_, key)| self.policy.keyspaces().is_causal(key));
         let checked =
             causal.try_for_each(
@@ -150,6 +159,7 @@ impl Store {
         }
         self.data.roll_back(savepoint);
         checked?;
+
         for (entry, key) in results {
             self.apply_result(&key, entry, now, mutated);
         }

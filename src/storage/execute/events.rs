@@ -48,6 +48,7 @@ impl Store {
         self.execute_quietly(to, op, sink, &mut mutated);
         let after = self.key_state(to);
         let emitted = std::mem::take(&mut self.data.events.emitted);
+
         match op.act {
             OpKind::Renaming(RenameStep::Load { .. }) => {
                 self.data.events.rename_source = Bytes::copy_from_slice(&op.key);
@@ -84,9 +85,11 @@ fn events(op: &Op, folded: bool, before: Option<KeyState>, after: Option<KeyStat
     let changed = before.map(|found| found.version) != after.map(|left| left.version);
     let gone = before.is_some() && after.is_none();
     let is_new = before.is_none() && after.is_some();
+
     if before.is_none() && emits_keymiss(op) {
         events.push((Classes::MISS, "keymiss"));
     }
+
     let new = (Classes::NEW, "new");
     match op.act {
         OpKind::Unload { .. } if folded && gone => events.push((Classes::GENERIC, "del")),
@@ -139,6 +142,7 @@ fn item(kind: ItemOpKind, value: &Bytes, before: Option<KeyState>, after: Option
     if before.is_none() && after.is_some() {
         events.push((Classes::NEW, "new"));
     }
+
     let old_expiry = before.map(|found| found.deadline);
     let new_expiry = after.map(|left| left.deadline);
     let event = match kind {
@@ -162,6 +166,7 @@ fn item(kind: ItemOpKind, value: &Bytes, before: Option<KeyState>, after: Option
         | ItemOpKind::Remove
         | ItemOpKind::Count => (Classes::STRING, "set"),
     };
+
     events.push(event);
     if event.1 == "set" && new_expiry.flatten().is_some() {
         events.push((Classes::GENERIC, "expire"));

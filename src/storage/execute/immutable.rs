@@ -73,6 +73,7 @@ impl Store {
         self.run_unguarded(to, op, reply, &mut |key, entry| {
             writes.push((Bytes::copy_from_slice(key), entry.to_entry()))
         });
+
         let mut result = Ok(());
         if writes.iter().any(|(key, _)| existing.contains_key(key)) {
             let is_unchanged = |key: &Bytes| {
@@ -93,6 +94,7 @@ impl Store {
                 mutated(key, entry.as_ref());
             }
         }
+
         self.stay_within_budget(to.table, to.key);
         result
     }

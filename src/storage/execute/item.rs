@@ -133,6 +133,7 @@ impl Store {
             }
             _ => {}
         }
+
         let Some((data, options)) = ItemOptions::split(value) else { return sink.reply(error(MALFORMED)) };
         if options.cas.is_some_and(|cas| is_reserved_cas(cas.get())) {
             return sink.reply(error(RESERVED_CAS));
@@ -140,6 +141,7 @@ impl Store {
         if needs_string(kind, &options) && self.holds_collection(target) {
             return sink.reply(error(WRONG_TYPE));
         }
+
         let call = ItemCall { target, options: &options, sink: &mut *sink, mutated };
         let done = match kind {
             ItemOpKind::Read | ItemOpKind::Peek => Ok(()),
@@ -189,6 +191,7 @@ impl Store {
             }
             None => (None, false),
         };
+
         match (state, options.vivify) {
             (None, Some(expiry)) => return self.item_vivify(ItemCall { target, options, sink, mutated }, expiry),
             (Some(_), _) if won || options.expiry != Expiry::Keep => {}
@@ -197,6 +200,7 @@ impl Store {
                 return Ok(());
             }
         }
+
         if is_use {
             self.value(target);
         }
@@ -204,10 +208,12 @@ impl Store {
             unreachable!("the item was found above");
         };
         self.count_lookup(true);
+
         let marks = state.with_explicit_cas();
         let after = ItemMetadata { is_promised: marks.is_promised || won, ..marks };
         let version = self.write_patch(target, &[], deadline, after, mutated)?;
         self.keep_hit(target.table, target.key, was_hit || is_use);
+
         let reply = ItemReply { version, marks, won, was_hit, ..state.reply(ItemOutcome::Done, target.now) };
         let len = length(value.len());
         let value = (!options.bare).then_some(ItemValue::Shared(&value));
@@ -244,6 +250,7 @@ impl Store {
         let ItemCall { target, options, sink, mutated } = call;
         let joins = matches!(options.mode, Mode::Append | Mode::Prepend);
         let marks = ItemMetadata { cas: options.cas, ..ItemMetadata::of(options.flags) };
+
         let Some(state) = self.peek_value(target).map(Header::of) else {
             let expiry = match (options.mode, options.only, options.vivify) {
                 (Mode::Set | Mode::Replace, Some(_), _) => return reply_outcome(ItemOutcome::Missing, sink),
@@ -253,12 +260,14 @@ impl Store {
                     return reply_outcome(ItemOutcome::NotStored, sink);
                 }
             };
+
             let deadline = self.resolve(expiry, None, target.now);
             let version = self.store(target, Value::Owned(data), deadline, marks, mutated)?;
             let reply = Header { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
             sink.reply(ReplyRef::Item(&ItemReply { len: length(data.len()), ..reply }));
             return Ok(());
         };
+
         let mut deadline = self.resolve(options.expiry, None, target.now);
         let mut new_marks = marks;
         match (options.mode, options.only) {
@@ -283,6 +292,7 @@ impl Store {
             }
             (Mode::Set | Mode::Replace, _) => {}
         }
+
         let (version, len) = if joins {
             let Some((splice, len)) = self.join(target, data, options) else {
                 return reply_outcome(ItemOutcome::NotStored, sink);
@@ -291,6 +301,7 @@ impl Store {
         } else {
             (self.store(target, Value::Owned(data), deadline, new_marks, mutated)?, data.len())
         };
+
         let reply = Header { version, deadline, marks: new_marks }.reply(ItemOutcome::Done, target.now);
         sink.reply(ReplyRef::Item(&ItemReply { len: length(len), ..reply }));
         Ok(())
@@ -317,6 +328,7 @@ impl Store {
             self.remove(target, mutated);
             return reply_outcome(ItemOutcome::Done, sink);
         }
+
         let Some(present) = self.present(target) else { return reply_outcome(ItemOutcome::Missing, sink) };
         let mut deadline = state.deadline;
         let mut marks = state.marks;
@@ -329,6 +341,7 @@ impl Store {
         }
         marks.cas = options.cas.or(marks.cas);
         deadline = self.resolve(options.expiry, deadline, target.now);
+
         let value = if options.strip { Bytes::new() } else { present.value };
         let version = if options.strip {
             self.store(target, Value::Owned(&value), deadline, marks, mutated)?
@@ -336,6 +349,7 @@ impl Store {
             self.write_patch(target, &[], deadline, marks, mutated)?
         };
         self.keep_hit(target.table, target.key, present.was_hit && !options.strip);
+
         let reply = Header { version, deadline, marks }.reply(ItemOutcome::Done, target.now);
         sink.reply(ReplyRef::Item(&ItemReply { len: length(value.len()), ..reply }));
         Ok(())
@@ -355,6 +369,7 @@ impl Store {
             sink.reply(ReplyRef::Item(&ItemReply { len: length(text.len()), value, ..reply }));
             return Ok(());
         };
+
         let state = present.state;
         if present.value.is_empty() {
             return reply_outcome(ItemOutcome::NotNumber, sink);
@@ -363,6 +378,7 @@ impl Store {
             return reply_mismatch(state, target.now, sink);
         }
         let Some(number) = unsigned_prefix(&present.value) else { return reply_outcome(ItemOutcome::NotNumber, sink) };
+
         let counted =
             if options.down { number.saturating_sub(options.delta) } else { number.wrapping_add(options.delta) };
         let text = unsigned_text(counted, &mut digits);
@@ -370,11 +386,13 @@ impl Store {
         let in_place = text.len() <= present.value.len();
         let mut padded = text.to_vec();
         padded.resize(text.len().max(present.value.len()), b' ');
+
         let kept = if in_place { state.marks } else { ItemMetadata::of(state.marks.flags) };
         let marks = ItemMetadata { cas: options.cas, ..kept };
         let deadline = self.resolve(options.expiry, state.deadline, target.now);
         let version = self.store(target, Value::Owned(&padded.into()), deadline, marks, mutated)?;
         self.keep_hit(target.table, target.key, present.was_hit && in_place);
+
         let reply = Header { version, deadline: state.deadline, marks }.reply(ItemOutcome::Done, target.now);
         let value = (!options.bare).then_some(ItemValue::Copied(text));
         sink.reply(ReplyRef::Item(&ItemReply { len: length(text.len()), value, ..reply }));

@@ -174,6 +174,7 @@ impl Store {
         let mut buffer = std::mem::take(&mut self.execution.reply_buffer);
         let mut args = generic::ArgRefs::new();
         let mut out = ReplyWriter::new(&mut buffer, sink.encoding());
+
         let result = dispatch::resolve(op, &mut args).and_then(|(command, run)| {
             let has_limit = self.memory.limit() > 0;
             if has_limit && command.needs_memory && !self.may_grow(target.table, target.key, op.value.len()) {
@@ -188,6 +189,7 @@ impl Store {
             }
             run(&mut KeyTransaction { store: self, target, mutated, is_generic: true }, &args, &mut out)
         });
+
         match result {
             Ok(()) if out.bytes().len() < HUGE_VALUE_BYTES => sink.reply_encoded(out.bytes(), out.kind()),
             Ok(()) => {
@@ -257,6 +259,7 @@ impl Store {
             }
             OpKind::Item(kind) => return self.item(to, kind, &op.value, sink, mutated),
         };
+
         *failed = result.is_err();
         send(&result, sink);
     }

@@ -36,8 +36,8 @@ impl Store {
         for (table, key) in keys.clone() {
             table.prefetch_line(key);
         }
-        for it in incoming {
-            self.data.digests.prefetch(it.location.table as usize, it.key);
+        for entry in incoming {
+            self.data.digests.prefetch(entry.location.table as usize, entry.key);
         }
         for (table, key) in keys {
             table.prefetch_entry(key);
@@ -114,6 +114,7 @@ impl Store {
             buffer[count] = KeyLocation { table: distinct[len - 1].0 as u32, hash: key.hash };
             count += 1;
         }
+
         for (table, key) in &distinct[..len] {
             self.data.tables[*table].prefetch_line(*key);
         }

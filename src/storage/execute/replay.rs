@@ -42,6 +42,7 @@ impl Store {
         {
             return replies.reply(ReplyRef::Error(KEY_CHANGED.into()));
         }
+
         let mut ignored = ReplyBuf::default();
         if let Ending::Commit = ending {
             for key in bases.keys() {
@@ -52,14 +53,17 @@ impl Store {
             }
             return replies.reply(ReplyRef::Ok);
         }
+
         if self.execution.lacks_copy(target.key.bytes) {
             self.keep_for_commit(&Bytes::copy_from_slice(target.key.bytes), target.now);
         }
+
         let may_write = !writes.is_empty() || matches!(ending, Ending::Try(step) if step.op.act.writes());
         let savepoint = may_write.then(|| self.savepoint());
         for step in writes {
             self.execute_step(step, &mut ignored, &mut |_, _| {});
         }
+
         match ending {
             Ending::Try(step) => {
                 let given = self.memory.given_spare_bytes.replace(spare_bytes);
@@ -71,6 +75,7 @@ impl Store {
             }
             Ending::Commit => unreachable!("handled above"),
         }
+
         if let Some(savepoint) = savepoint {
             self.data.roll_back(savepoint);
         }

@@ -161,11 +161,13 @@ impl Store {
         if !has_room {
             return Err(OutOfMemory);
         }
+
         // Eviction must not make room for both keys.
         let limit = self.memory.limit();
         let limits = moves.then(|| {
             (self.memory.set_limit(if limit > 0 { limit + growth } else { 0 }), self.memory.shard_limit.take())
         });
+
         let stored = if is_derived {
             self.write_copy(to, source, mutated);
             Ok(if live.collection_type().is_some() { 1 } else { live.value().len() })
@@ -176,6 +178,7 @@ impl Store {
             let marks = ItemMetadata::of(live.client_flags());
             self.store(to, live.stored_value(), live.deadline(), marks, mutated).map(|_| live.value().len())
         };
+
         if let Some((limit, shard_limit)) = limits {
             self.memory.set_limit(limit);
             self.memory.shard_limit = shard_limit;

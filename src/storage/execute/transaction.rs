@@ -113,6 +113,7 @@ impl KeyTransaction<'_> {
         if checks_type {
             typed(entry, kind)?;
         }
+
         let base = entry.version();
         let deadline = entry.deadline();
         let version = self.store.hlc.stamp(now, base);
@@ -122,6 +123,7 @@ impl KeyTransaction<'_> {
         let has_listeners = self.store.data.events.is_enabled();
         let allows_format_7 = kind == CollectionType::Bloom && self.store.may_log_operation(key.bytes);
         let mut uses_format_7 = false;
+
         self.store.edit_collection(Write::command(table, key, self.mutated), at, |collection| {
             let mut editor = collection.edit(log.as_mut());
             editor.allows_format_7 = allows_format_7;
@@ -131,6 +133,7 @@ impl KeyTransaction<'_> {
             if has_listeners {
                 events = editor.events.into_vec();
             }
+
             is_empty = collection.view().is_empty();
             if is_empty || !is_changed {
                 return None;
@@ -140,6 +143,7 @@ impl KeyTransaction<'_> {
                 .map_or_else(Vec::new, |edits| Delta::encode_edits(base, edits, collection.view().checksum()));
             Some(Edited { version, deadline, delta: delta.into() })
         });
+
         if uses_format_7 {
             self.store.data.note_format(Formats::V7);
         }
@@ -310,10 +314,12 @@ impl Transaction for KeyTransaction<'_> {
         if key.len() > KEY_BYTES_MAX {
             return Err(format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes").into());
         }
+
         let key = database::stored_key(database::split(self.target.key.bytes).0, key);
         if let Some(visited) = &mut self.store.scripts.visited {
             visited.push(key.clone());
         }
+
         let keyspaces = self.store.policy.keyspaces();
         let first = self.target.key.bytes;
         if keyspaces.group_of(&key) != keyspaces.group_of(first) || !self.store.has_partition(Partition::of(&key)) {
@@ -324,6 +330,7 @@ impl Transaction for KeyTransaction<'_> {
         {
             return Err("ERR a SORT pattern in a script cannot read a causal key".into());
         }
+
         let (table, key) = self.store.find(&key);
         let target = Target { table, key, ..self.target };
         run(&mut KeyTransaction { store: self.store, target, mutated: self.mutated, is_generic: true });

@@ -34,6 +34,7 @@ impl Store {
         let part = self.policy.budget() / 32;
         let mut dropped = 0;
         let mut empty = 0;
+
         while dropped < DROPPED_MAX && empty < self.data.tables.len() {
             self.sync_memory_if_changed();
             let unevictable =
@@ -41,6 +42,7 @@ impl Store {
             if self.node_system_bytes() <= system_max * part && unevictable <= unevictable_max * part {
                 return false;
             }
+
             self.system.finished_cursor = (self.system.finished_cursor + 1) % self.data.tables.len();
             let queues = self.data.jobs.get(self.system.finished_cursor).into_iter().flat_map(|index| index.finished());
             match queues.filter(|(of, ..)| *of == state).filter_map(|(.., jobs)| jobs.first()).min().cloned() {
@@ -52,6 +54,7 @@ impl Store {
                 None => empty += 1,
             }
         }
+
         self.system.has_finished[n] = dropped == DROPPED_MAX;
         self.system.has_finished[n]
     }

@@ -75,6 +75,7 @@ impl Store {
                 }
             }
         }
+
         let mut selected = Vec::new();
         for (route, mut queues) in queues.into_iter().filter(|(route, _)| policy.capacity(route) > 0) {
             let capacity = policy.capacity(route);
@@ -82,6 +83,7 @@ impl Store {
             let is_beaten = |best: &BinaryHeap<DueJob>, priority: (u64, UnixMs)| {
                 best.len() == capacity && best.peek().is_some_and(|last| (last.delay_ms, last.due_ms) <= priority)
             };
+
             queues.sort_unstable_by_key(|(delay_ms, first, ..)| (*delay_ms, *first));
             for (delay_ms, first, index, name) in queues {
                 if is_beaten(&best, (delay_ms, first)) {
@@ -91,6 +93,7 @@ impl Store {
                     if is_beaten(&best, (delay_ms, due_ms)) {
                         break;
                     }
+
                     let key = job::key(&name.collection, id);
                     if !policy.skips(&key) {
                         best.push(DueJob { delay_ms, due_ms, key });

@@ -29,14 +29,17 @@ impl Store {
         if let SystemOp::DeleteTransient(delivered) = system_op {
             self.delete_in_advance(&op.key, delivered, now, mutated);
         }
+
         let (table, key) = self.find(&op.key);
         let stored = self.data.tables[table].peek(key).filter(|entry| !entry.expired(now));
         let stored = stored.map(|entry| (entry.value(), entry.version()));
+
         let wall = self.wall;
         let next_version = self.hlc.next(now);
         let shifted = stored.and_then(|(record, _)| shift_record(&op.key, record, wall.0));
         let record = stored.map(|(record, version)| (shifted.as_deref().unwrap_or(record), version));
         let (effect, reply) = system_op.evaluate(record, next_version, wall.to_wall(now));
+
         match effect {
             Some(Effect::Put(record, _)) if lacks_room && stored.is_none_or(|(old, _)| record.len() > old.len()) => {
                 return Err(if self.is_disk_full { DISK_FULL } else { OUT_OF_MEMORY }.into());

@@ -29,7 +29,8 @@ impl Store {
     /// Replaces the rules of a leaderless store.
     pub(crate) fn set_keyspaces(&mut self, new: Arc<Keyspaces>, now: UnixMs) {
         let old = self.policy.keyspaces().clone();
-        for rule in old.active().filter(|rule| rule.owns_keys() && rule.shards == 0 && new.is_dropped(rule.id)) {
+        let dropped_rules = old.active().filter(|rule| rule.owns_keys() && rule.shards == 0 && new.is_dropped(rule.id));
+        for rule in dropped_rules {
             // A write after the lock comes from a member that has already dropped the keyspace.
             let is_locked = old.iter().any(|lock| !lock.is_active && lock.name == rule.name);
             self.delete_keyspace(rule.id, is_locked.then_some(self.rules_changed_at), now);

@@ -179,7 +179,8 @@ impl WatchLog {
         let mut page = Page { origin, gap: (start != from).then_some(gap), start, changes: Vec::new(), end: self.next };
         let first = self.changes.partition_point(|(sequence, _)| *sequence < start);
         let mut bytes = 0;
-        for (sequence, change) in self.changes.range(first..).filter(|(_, change)| change.key.starts_with(prefix)) {
+        let matching = self.changes.range(first..).filter(|(_, change)| change.key.starts_with(prefix));
+        for (sequence, change) in matching {
             if bytes >= PAGE_BYTES {
                 page.end = *sequence;
                 break;

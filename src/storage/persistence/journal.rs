@@ -112,6 +112,7 @@ impl Store {
     pub fn replay(&mut self, change: &Change<'_>, now: UnixMs) {
         let Some(partition) = change.partition().filter(|partition| self.has_partition(*partition)) else { return };
         self.recovery.replayed_at = now;
+
         match *change {
             Change::Part { key, entry, checksum } => self.replay_part(key, entry, checksum, now),
             Change::Entry { key, entry } => self.replay_entry(key, entry, None, now),

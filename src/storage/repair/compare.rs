@@ -75,6 +75,7 @@ impl Store {
         if scope.above == Version::ZERO && u32::from(ranges.depth()) <= LEAF_BITS {
             return self.leaf_digests(partition, scope, ranges);
         }
+
         let mut sums = vec![0u64; ranges.count()];
         let mut entries = 0;
         let mut scanned = 0;
@@ -89,11 +90,13 @@ impl Store {
                     }
                 }
             }
+
             summed = ranges.ended_by(last);
             if summed == sums.len() || scanned >= SCANNED_MAX && summed > 0 {
                 break;
             }
         }
+
         let sums = sums[..summed].iter().flat_map(|sum| digest::short_digest(*sum, scope.salt));
         RangeDigests { sums: sums.collect(), entries }
     }
@@ -168,6 +171,7 @@ impl Store {
         let table = self.table(partition);
         let page = table.page(first_hash_at(from), u64::MAX, count);
         let mut needed = page.held.iter().filter(|held| !is_collectable(held.packed, held.live, table.gc.up_to, now));
+
         // All keys share one allocation.
         let mut buffer = Vec::new();
         let mut lengths = Vec::with_capacity(page.held.len());
@@ -179,6 +183,7 @@ impl Store {
         }
         let mut buffer = Bytes::from(buffer);
         let mut keys: Vec<Bytes> = lengths.into_iter().map(|len| buffer.split_to(len)).collect();
+
         let fitting = self.fitting(&keys, SLICE_BYTES_TARGET);
         let next = keys.get(fitting).map(|key| stable_hash(key)).or(needed.next().map(|held| held.place)).or(page.next);
         keys.truncate(fitting);
@@ -213,6 +218,7 @@ impl Store {
         let mut scanned = 0;
         let mut end = to;
         let within = |hash: u64| hash >= from && to.is_none_or(|to| hash < to) && ranges.find(hash).is_some();
+
         for (segment, first, last) in self.table(partition).segments_from(from) {
             if to.is_some_and(|to| first >= to) {
                 break;
@@ -229,6 +235,7 @@ impl Store {
                 let fits = entries.len().min(SYNC_ENTRIES_PER_FRAME);
                 entries[start..fits].sort_unstable_by_key(|(hash, _)| *hash);
             }
+
             if entries.len() > SYNC_ENTRIES_PER_FRAME {
                 end = Some(cut(&mut entries));
                 break;

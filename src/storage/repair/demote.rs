@@ -36,8 +36,10 @@ impl Store {
             })
             .map(|(entry, _)| Bytes::copy_from_slice(entry.key()));
         let entries: Vec<_> = keys.filter_map(|key| Some((self.whole_entry(&key)?, self.is_cold(&key), key))).collect();
+
         self.drop_partition(partition);
         self.memory.free(entries.len());
+
         let mut offloaded = Vec::new();
         for (mut entry, stored_as, key) in entries {
             // A time in 1970 that keeps demoted versions in order and is the same on every replica.
@@ -53,6 +55,7 @@ impl Store {
                 }
                 entry = set.to_entry(entry.version);
             }
+
             match stored_as {
                 Some(stored_as) => offloaded.push(Offloaded { key, stored_as, entry }),
                 None => _ = self.restore(&key, &entry, now),

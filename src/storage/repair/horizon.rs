@@ -184,11 +184,13 @@ impl Store {
         if self.usage().evictable_tombstone_bytes() <= bytes_max {
             return false;
         }
+
         let is_evictable = |tombstone: &PackedRef<'_>| {
             !is_system(tombstone.key())
                 && !self.policy.keyspaces().protects(tombstone.key())
                 && (!self.policy.is_volatile() || tombstone.is_volatile())
         };
+
         for _ in 0..self.data.tables.len() {
             self.background.trim_cursor = (self.background.trim_cursor + 1) % self.data.tables.len();
             let table = &self.data.tables[self.background.trim_cursor];
@@ -197,6 +199,7 @@ impl Store {
             let mut versions: Vec<Version> = tombstones.map(PackedRef::version).collect();
             let Some(last) = versions.len().checked_sub(1) else { continue };
             let median = *versions.select_nth_unstable(last / 2).1;
+
             let is_due = |tombstone: PackedRef<'_>| tombstone.version() <= median && is_evictable(&tombstone);
             let dropped = self.data.drop_tombstones(self.background.trim_cursor, &is_due, TRIMMED_MAX);
             self.counters.add(Counter::TombstonesCollected, dropped as u64);

@@ -35,8 +35,8 @@ impl From<Entry> for Snapshot {
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        if let Some(item) = self.collection.take() {
-            release::free_collection(item);
+        if let Some(collection) = self.collection.take() {
+            release::free_collection(collection);
         }
         if let Body::Live { value, .. } = &mut self.entry.body {
             release::free(std::mem::take(value));

@@ -213,12 +213,14 @@ impl Evictor {
             self.list_segments(tables, victims);
         }
         self.draws_left -= 1;
+
         let mut seen = 0;
         let mut skipped = 0;
         for n in 0..LINES_MAX {
             if n >= LINES_DRAWN && (seen >= SAMPLE || seen > 0 && skipped >= SKIPPED_LINES_MAX) {
                 break;
             }
+
             let Some(drawn) = self.draw(tables, victims) else { break };
             let SampledLine { table, segment, mut line } = std::mem::replace(&mut self.drawn[n % LINES_DRAWN], drawn);
             let Some(sampled) = tables.get(table).and_then(|table| table.segment(segment)) else { continue };
@@ -227,6 +229,7 @@ impl Evictor {
                 line = (line + distance) % sampled.live().lines();
                 skipped += distance;
             }
+
             // Reading a key costs a cache miss.
             let victims = Victims { rules: victims.rules.filter(|_| sampled.usage().protected > 0), ..victims };
             for (slot, full) in sampled.live().line(line).filter(|(_, full)| victims.includes(full)) {

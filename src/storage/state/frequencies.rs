@@ -55,6 +55,7 @@ impl Frequencies {
             }
             self.period = now / HALF_LIFE_MS;
         }
+
         let (start, tag) = place(hash);
         let bucket = &mut self.counts[start..start + KEYS_PER_BUCKET];
         let mut free = None;
@@ -66,6 +67,7 @@ impl Frequencies {
                 free = Some(at);
             }
         }
+
         match free {
             Some(at) => bucket[at] = Count { tag, accesses: 1 },
             None => {

@@ -101,6 +101,7 @@ impl Run {
         let version = self.version;
         let at = self.table.locate(key)?;
         let expected = self.model.get_mut(bytes)?;
+
         match operation {
             0 => {
                 let deadline = (argument > 0).then_some(argument.into());
@@ -147,6 +148,7 @@ impl Run {
         let bytes = key_of(number);
         let version = self.version;
         let key = self.table.key(&bytes);
+
         match operation % 16 {
             operation @ 0..=3 => _ = self.change_value(operation, &bytes, size),
             4 => {
@@ -170,6 +172,7 @@ impl Run {
             8 => self.defragment(),
             _ => self.put_value(&bytes, form, size),
         }
+
         assert_eq!(self.table.packed(key).map(Expected::of).as_ref(), self.model.get(&bytes));
     }
 

@@ -277,7 +277,11 @@ impl Table {
         edit: impl FnOnce(&mut Collection) -> Option<Version>,
     ) {
         let newest = &mut self.gc.newest;
-        self.segments[at.0].edit_collection(at.1, usage, |it| edit(it).inspect(|new| *newest = *new.max(newest)));
+        self.segments[at.0].edit_collection(at.1, usage, |collection| {
+            let version = edit(collection)?;
+            *newest = version.max(*newest);
+            Some(version)
+        });
     }
 
     /// Returns the string of `key`. A large one is taken out of its entry, so the caller must store another.
@@ -350,6 +354,7 @@ impl Table {
         let mut held: Vec<PageEntry<'_>> = Vec::new();
         let mut at = self.slot_of(from);
         let end = self.slot_of(last);
+
         while at <= end {
             let segment = &self.segments[usize::from(self.directory[at])];
             let start = held.len();
@@ -359,6 +364,7 @@ impl Table {
             }));
             held[start..].sort_unstable_by_key(|held| held.place);
             at = ((at >> (self.depth - segment.depth)) + 1) << (self.depth - segment.depth);
+
             if held.len() > limit {
                 // Keys with the same position move to the next page together, unless they fill this one.
                 let position = position_of(held[limit].place);

@@ -380,6 +380,7 @@ impl Segment {
             }
             return Put { old: Some(old), version, stamp_changed: slot.stamp_with(used.repeat_access(slot.stamp())) };
         }
+
         let is_volatile = self.protection.marks_volatile && self.find(key).is_none_or(PackedRef::is_volatile);
         let old = self.remove_tombstone(key).map(|old| old.get().version());
         let version = stamp(old.unwrap_or(Version::ZERO));
@@ -387,6 +388,7 @@ impl Segment {
         if is_volatile {
             packed.mark_volatile();
         }
+
         self.usage.live_bytes += packed.get().memory();
         self.usage.with_deadline += usize::from(packed.get().deadline().is_some());
         self.databases.add(packed.get());
@@ -394,6 +396,7 @@ impl Segment {
             self.usage.protected += 1;
             self.usage.protected_bytes += packed.get().memory();
         }
+
         self.live.insert(&self.hash, key, packed, used.first());
         Put { old, version, stamp_changed: true }
     }
@@ -422,6 +425,7 @@ impl Segment {
         if let Some(entry) = slot.get() {
             self.databases.remove_fields(entry);
         }
+
         slot.edit_collection(|collection| {
             let before = collection.memory();
             let version = edit(collection);
@@ -436,6 +440,7 @@ impl Segment {
             }
             version
         });
+
         if self.earliest_field < UnixMs::MAX
             && let Some(entry) = slot.get()
         {
@@ -526,6 +531,7 @@ impl Segment {
             side.live = Entries::with_capacity(self.live.len() / 2);
             side.tombstone_entries = Entries::with_capacity(self.tombstone_entries.len() / 2);
         }
+
         let mut sort = |full: Slot, live: bool| {
             let Some(entry) = full.get() else { return };
             let side = if place(entry.key()) & bit == 0 { &mut low } else { &mut high };
@@ -547,6 +553,7 @@ impl Segment {
         for full in std::mem::take(&mut self.tombstone_entries).into_slots() {
             sort(full, false);
         }
+
         low.system = self.system.take();
         high.system = low.system.as_mut().map(|part| Box::new(part.split(place)));
         low.protect(&self.protection);
@@ -664,6 +671,7 @@ fn update_slot(
 ) {
     let weigh = |slot: &Slot| (slot.get().map_or(0, PackedRef::memory), usize::from(slot.has_expiry()));
     let before = weigh(slot);
+
     if protection.is_empty() {
         change(slot);
     } else {
@@ -674,11 +682,13 @@ fn update_slot(
         if was_volatile {
             slot.mark_volatile();
         }
+
         let old = usize::from(was_protected);
         let new = usize::from(is_protected(slot));
         usage.protected = usage.protected - old + new;
         usage.protected_bytes = usage.protected_bytes - old * before.0 + new * weigh(slot).0;
     }
+
     let after = weigh(slot);
     usage.live_bytes = usage.live_bytes - before.0 + after.0;
     usage.with_deadline = usage.with_deadline - before.1 + after.1;

@@ -10,6 +10,7 @@ pub fn combine(op: BitOp, accumulated: Option<Vec<u8>>, value: &[u8]) -> Vec<u8>
     if bytes.len() < value.len() {
         bytes.resize(value.len(), 0);
     }
+
     let (both, rest) = bytes.split_at_mut(value.len());
     let pairs = both.iter_mut().zip(value);
     match op {

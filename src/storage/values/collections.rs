@@ -84,6 +84,7 @@ impl Store {
         let table = write.table;
         let key = write.key;
         let version = entry.version;
+
         if let DeltaChange::Copy { from } = delta.change {
             return self.apply_copy(write, from, delta.base, entry);
         }
@@ -91,6 +92,7 @@ impl Store {
         if delta.base == Version::ZERO {
             return self.apply_patch(write, delta, entry);
         }
+
         let at = self.data.tables[table].locate(key)?;
         let base = self.data.tables[table].at(at)?;
         if base.version() != delta.base && !injected_bug!(WrongDeltaBase) || base.is_cold() {
@@ -98,6 +100,7 @@ impl Store {
         } else if self.evicting() {
             self.touch(table, at);
         }
+
         let mut is_valid = false;
         let mut uses_format_7 = false;
         match delta.change {
@@ -115,6 +118,7 @@ impl Store {
             }),
             DeltaChange::Copy { .. } | DeltaChange::Swap(_) | DeltaChange::Outline(_) => return None,
         }
+
         if uses_format_7 {
             self.data.note_format(Formats::V7);
         }

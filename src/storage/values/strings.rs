@@ -49,6 +49,7 @@ impl Store {
         if deadline.is_some_and(|deadline| deadline <= now) {
             return Ok(self.remove(Target { table, key, now }, mutated));
         }
+
         let old = self.locate(table, key, now, false).and_then(|at| self.data.tables[table].at(at));
         let old_len = old.map_or(0, |old| old.value().len());
         let len = patch::len_after(old_len, patch);
@@ -57,6 +58,7 @@ impl Store {
             // The delta of a new string omits its padding.
             None => self.records_delta_of(len.saturating_sub(patch::inserted_bytes(patch))).then_some(Version::ZERO),
         };
+
         // A large string changes in place, and a small one is replaced.
         let is_in_place = old.and_then(PackedRef::shared).is_some();
         let growth = size::allocation(len).saturating_sub(size::allocation(old_len));
@@ -65,6 +67,7 @@ impl Store {
             self.counters.inc(Counter::OutOfMemory);
             return Err(OutOfMemory);
         }
+
         let copy =
             (!is_in_place).then(|| patch::apply(Bytes::copy_from_slice(old.map_or(&[], PackedRef::value)), patch));
         let body = copy.as_ref().map(|copy| ContentBody::Live { value: Value::Owned(copy), deadline, marks });
@@ -74,12 +77,14 @@ impl Store {
             self.counters.inc(Counter::OutOfMemory);
             return Err(OutOfMemory);
         }
+
         self.frequencies.record(key.hash, now);
         let version = self.hlc.stamp(now, self.data.tables[table].version(key).unwrap_or_default());
         let encode =
             |base| Delta { base, change: DeltaChange::Patch { splices: &patch::encode(patch), len, marks } }.encode();
         let delta = base.map(encode);
         let record = delta.as_ref().map(|delta| delta_record(delta, deadline));
+
         let write = Write::command(table, key, mutated).logged_as(record.as_ref());
         match body {
             Some(body) => self.insert_versioned(write, body, version),

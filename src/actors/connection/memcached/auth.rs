@@ -26,6 +26,7 @@ pub(super) async fn authenticate_memcached(
             state.has_deferred = true;
             return true;
         }
+
         let answer = match items::take(&mut state.buf) {
             LoginInput::Little => return true,
             LoginInput::Much => return false,
@@ -42,6 +43,7 @@ pub(super) async fn authenticate_memcached(
                 }
             }
         };
+
         memcached::encode::put_line(answer, &mut state.out);
         state.out.close(ReplyKind::Value);
     }

@@ -109,11 +109,13 @@ async fn execute(
     if drain::must_close(context, entry) {
         return false;
     }
+
     let now = context.now();
     let started = context.handles.clock.monotonic();
     context.counters.borrow_mut().add(Counter::Commands, commands.len() as u64);
     let closes = commands.last().is_some_and(|last| matches!(last.action, Action::Quit | Action::HangUp(_)));
     let names: Vec<_> = commands.iter().map(|command| command.name).collect();
+
     let mut requests = Vec::with_capacity(names.len());
     let mut pending = Vec::with_capacity(names.len());
     let mut bytes = 0;
@@ -130,9 +132,11 @@ async fn execute(
         }
         pending.extend(prepare(context, entry, action, &mut requests).await.map(|reply| (responder, reply)));
     }
+
     let expects_reply = pending.iter().any(|(responder, _)| responder.expects_reply());
     let answers = answer(context, entry, requests, bytes, expects_reply).await;
     record_latency(context, &names, started.elapsed());
+
     let mut at = 0;
     for (responder, reply) in pending {
         match reply {
@@ -145,6 +149,7 @@ async fn execute(
             PendingReply::Stats(stats) => responder.put_stats(&statistics(context, stats).await, out),
         }
     }
+
     !enforce_output_limit(context, out) && !closes
 }
 

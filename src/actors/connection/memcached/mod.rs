@@ -103,6 +103,7 @@ async fn execute_buffered(
     if state.has_deferred && !state.has_room() {
         return true;
     }
+
     if entry.session.borrow().login().needs_auth() {
         // Close if the login was revoked in mid-command: the remaining bytes could be mistaken for credentials.
         if !state.decoder.is_between_commands() || !auth::authenticate_memcached(context, entry, state).await {
@@ -112,6 +113,7 @@ async fn execute_buffered(
             return true;
         }
     }
+
     let mut commands = Vec::new();
     loop {
         let now = context.handles.clock.wall_ms();
@@ -126,6 +128,7 @@ async fn execute_buffered(
             }
             state.batch_size.adapt(ops, state.out.remaining() - before);
         }
+
         if !state.has_deferred || !state.has_room() {
             return true;
         }
@@ -145,9 +148,11 @@ async fn execute(
     if drain::must_close(context, entry) {
         return false;
     }
+
     let now = context.now();
     let mut run = PendingBatch::default();
     context.counters.borrow_mut().add(Counter::Commands, commands.len() as u64);
+
     for command in commands.drain(..) {
         if command.is_too_large() {
             context.count(Counter::ItemsTooLarge);
@@ -155,6 +160,7 @@ async fn execute(
         entry.session.borrow_mut().note(command.name, now);
         run.names.push(command.name);
         run.expects_reply |= command.expects_reply();
+
         match command.asked {
             Action::Keys(ops, _) if ops.iter().any(|op| is_reserved(&op.key)) => {
                 context.count(Counter::CommandErrors);
@@ -190,6 +196,7 @@ async fn execute(
             }
         }
     }
+
     flush(context, entry, &mut run, out).await;
     !enforce_output_limit(context, out)
 }
@@ -232,17 +239,20 @@ async fn answer(
     if count == 0 {
         return ReplyBuf::new(Wire::Item);
     }
+
     let mut now = context.handles.clock.monotonic();
     if entry.freeze.is_due(&context.handles.clock, now) || entry.freeze.is_abandoned() {
         Box::pin(freeze::check(context, entry, expects_reply)).await;
         now = context.handles.clock.monotonic();
     }
+
     let room = if context.budget.is_overdrawn() {
         None
     } else {
         context.admission.admit(count.min(BATCH_INFLIGHT_OPS_MAX), bytes)
     };
     let Some(_permit) = room else { return context.refusals(Counter::Busy, BUSY, count, Wire::Item) };
+
     let level = entry.session.borrow().level();
     let batch = Batch::new(requests, Wire::Item, level, now);
     let client = super::flow::order::options(entry, false);
@@ -287,6 +297,7 @@ fn schedule_flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, afte
     if after_s == 0 {
         return true;
     }
+
     let level = entry.session.borrow().level();
     let task_context = context.clone();
     let task = spawn(async move {
@@ -302,6 +313,7 @@ fn schedule_flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, afte
             tracing::warn!("delayed flush_all did not complete on all nodes");
         }
     });
+
     context.flush.replace(Some(task.abort_handle()));
     false
 }
@@ -322,6 +334,7 @@ async fn facts(context: &ConnectionContext) -> StatsFacts {
     };
     let memcached = settings.memcached.as_ref();
     let usage = process::usage();
+
     StatsFacts {
         pid: std::process::id(),
         uptime_s: report.uptime_ms / 1_000,

@@ -35,6 +35,7 @@ pub(super) async fn authenticate_native<'a>(
         _ => None,
     };
     let is_peer = peer.is_some();
+
     match frame::decode(answer) {
         Ok(Message::Proving(AuthMessage::Member { key, nonce, proof })) => {
             let welcome = welcome_member(&authenticator.keys(), (hello, ours), (key, &nonce, &proof), welcome());
@@ -43,12 +44,14 @@ pub(super) async fn authenticate_native<'a>(
                 audit_rejection(context, entry, Some(b"(a member)"), "invalid cluster key");
                 "cluster key mismatch: members need the same --cluster-key-file, or the same --password-file"
             })?;
+
             if !context.handles.identity.is_certified(stream, peer.as_ref().map(|peer| peer.node)) {
                 let name = peer.as_ref().map_or_else(|| MEMBER.to_owned(), |peer| format!("{}.{MEMBER}", peer.node));
                 context.count(Counter::MembersUnproven);
                 audit_rejection(context, entry, Some(b"(a member)"), &format!("no certificate for {name}"));
                 return Err("no member certificate for that node ID: see --tls-cert and --node-id");
             }
+
             entry.is_member.set(true);
             entry.session.borrow_mut().log_in(Login::Open);
             Ok(welcome)
@@ -90,6 +93,7 @@ pub(super) fn frame_is_denied(
         Message::Ask { ask: Ask::Admin(_), .. } => "admin",
         _ => "native",
     };
+
     let decision = match (message, login.user()) {
         (Message::Ask { ask: Ask::Ping | Ask::Command { .. }, .. }, _) => return Ok(None),
         // The client logged in during the handshake but is no longer authenticated, for example after `RESET`.
@@ -107,6 +111,7 @@ pub(super) fn frame_is_denied(
         _ => return Err(FrameError::PeersOnly),
     };
     drop(session);
+
     Ok(decision.err().map(|denial| {
         count(context, denial);
         let text = match denial {
@@ -148,6 +153,7 @@ fn authorize_admin(context: &ConnectionContext, from: &str, user: &User, request
         }
         changes
     };
+
     if is_audited && let Some(authenticator) = &context.handles.identity.guard {
         // The body that follows the first line can hold secrets.
         let line = request.split(|byte| *byte == b'\n').next().unwrap_or_default();

@@ -57,6 +57,7 @@ pub(in crate::actors::connection) fn routes(view: &View, settings: &Settings, kn
     if known == HAS_LEVELS {
         return reply(Answer::Reply(&levels));
     }
+
     let mut indexes: VecMap<PeerIx, u16> = VecMap::new();
     let mut routes = Routes {
         mark: 0,
@@ -66,10 +67,12 @@ pub(in crate::actors::connection) fn routes(view: &View, settings: &Settings, kn
         members: Vec::new(),
         serving: Vec::new(),
     };
-    for (index, (ix, peer)) in (0u16..).zip(view.peers().filter(|(ix, _)| view.is_public(*ix))) {
+    let public_peers = view.peers().filter(|(ix, _)| view.is_public(*ix));
+    for (index, (ix, peer)) in (0u16..).zip(public_peers) {
         indexes.insert(ix, index);
         routes.members.push(&peer.member.address);
     }
+
     let leader = view.leader_for_clients().filter(|_| view.keyspaces.has_only_main_shard()).map(|(ix, _)| ix);
     let members_for = |partition| {
         let others = view.route(partition).serving.iter().filter(|peer| Some(**peer) != leader);
@@ -78,11 +81,13 @@ pub(in crate::actors::connection) fn routes(view: &View, settings: &Settings, kn
         serving.map_while(|peer| indexes.get(peer).copied()).collect()
     };
     routes.serving = Partition::all().map(members_for).collect();
+
     // Fingerprint 0 means that the client has no table.
     routes.mark = xxh3_64(&encode_payload(&routes)).max(1);
     if view.keyspaces.sets_levels() {
         routes.mark = (routes.mark ^ xxh3_64(&levels)) | HAS_LEVELS | 1;
     }
+
     if routes.mark == known { reply(Answer::Done) } else { reply(Answer::Routes(routes)) }
 }
 

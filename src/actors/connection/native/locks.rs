@@ -23,6 +23,7 @@ pub(in crate::actors::connection) fn serve(
             work.send(frame::to_bytes(&Message::Answer { id, answer }));
         }
     };
+
     match request {
         // This is not spawned, so that it precedes the sender's next request.
         LockRequest::Release(holder, slots) => {

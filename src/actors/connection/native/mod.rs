@@ -87,6 +87,7 @@ pub(super) async fn serve(
     let handshake_timeout = if entry.is_member.get() { context.handles.clock.allow(HELLO_MAX, 2) } else { LOGIN_MAX };
     let outcome = tokio::time::timeout(handshake_timeout, handshake(context, entry, &mut stream, &mut buf)).await;
     let outcome = outcome.unwrap_or(Err(CloseReason::Rejected("handshake timed out".into())));
+
     let reason = match outcome {
         Ok(()) if entry.is_peer() && context.router.is_on_io_thread() => {
             return moving::to_data_thread(context, stream, buf);
@@ -102,6 +103,7 @@ pub(super) async fn serve(
             error.to_string()
         }
     };
+
     if log_due(&context.refusal_logged, context.handles.clock.monotonic()) {
         tracing::warn!(from = ?stream.peer_address(), reason, "native connection refused");
     }
@@ -150,10 +152,12 @@ async fn handshake(
         return Err(CloseReason::Rejected(reason.into()));
     }
     buf.advance(PREFACE.len());
+
     let payload = read_handshake_frame(stream, buf).await?;
     let Message::Hello(hello) = frame::decode(&payload)? else {
         return Err(CloseReason::Rejected("expected a hello frame".into()));
     };
+
     let identity = &context.handles.identity;
     if hello.cluster != identity.cluster.as_str() {
         let reason = other_cluster(hello.cluster, &identity.cluster);
@@ -167,6 +171,7 @@ async fn handshake(
     if hello.peer.as_ref().and_then(|peer| peer.expects).is_some_and(|expected| expected != identity.node.as_str()) {
         return Err(CloseReason::Rejected("unexpected node ID".into()));
     }
+
     let welcome = || Welcome { node: identity.node.as_str(), incarnation: identity.incarnation, now_ms: context.now() };
     let bytes = if entry.is_member.get() {
         frame::to_bytes(&Message::Welcome(welcome())).to_vec()
@@ -178,15 +183,18 @@ async fn handshake(
             .await
             .map_err(|why| CloseReason::Rejected(why.into()))?
     };
+
     if let Some(peer) = &hello.peer {
         check_release(context, peer.node, peer.incarnation).await?;
     }
+
     // Assign the role after authentication, so that unauthenticated connections cannot use up peer permits.
     let role = if hello.peer.is_some() { Role::Peer } else { Role::Client };
     if !entry.permit.set_role(role) {
         context.count(Counter::ConnectionsRefused);
         return Err(CloseReason::Rejected("connection limit reached".into()));
     }
+
     stream.write_all(&bytes).await?;
     entry.wait_state.set(WaitState::Processing);
     Ok(())
@@ -236,11 +244,13 @@ async fn run_io(
     let (from, to) = tokio::io::split(stream);
     let answers = Rc::new(ResponseQueue::new(if entry.is_peer() { None } else { Some(entry.backlog.clone()) }));
     let mut writing = std::pin::pin!(write(context, entry, to, &answers));
+
     let read = tokio::select! {
         biased;
         end = &mut writing => return end,
         end = read(context, entry, from, buf, &answers) => end,
     };
+
     match &read {
         Ok(()) => {}
         Err(CloseReason::Broken(error)) => {
@@ -248,6 +258,7 @@ async fn run_io(
         }
         Err(_) => return read,
     }
+
     // Write the remaining responses: the connection may be only half-closed.
     answers.close();
     let written = writing.await;
@@ -266,6 +277,7 @@ async fn read(
     let moved_ms = context.handles.clock.moved_ms();
     let mut answered_at = context.handles.clock.monotonic();
     let frames_max = if is_peer { PEER_INFLIGHT_FRAMES_MAX } else { CLIENT_INFLIGHT_FRAMES_MAX };
+
     loop {
         while answers.has_room(frames_max)
             && let Some(payload) = frames.cut(FRAME_BYTES_MAX)?
@@ -280,11 +292,13 @@ async fn read(
             entry.wait_state.set(WaitState::Processing);
             peer::handle_frame(context, entry, payload, answers)?;
         }
+
         if !answers.has_room(frames_max) {
             entry.wait_state.set(WaitState::Processing);
             answers.progress().await;
             continue;
         }
+
         let now = || context.handles.clock.monotonic();
         entry.wait_state.set(next_wait(entry.wait_state.get(), frames.held_bytes(), answers.is_idle(), now));
         let read = tokio::select! {
@@ -299,6 +313,7 @@ async fn read(
             }
             return Ok(());
         }
+
         // On a slow link, the peer's pings wait behind a large frame. Unasked answers show that it is arriving.
         if is_peer
             && let WaitState::Request { since, .. } = entry.wait_state.get()
@@ -310,6 +325,7 @@ async fn read(
             }
             answers.send(frame::to_bytes(&Message::Answer { id: 0, answer: Answer::Pong }));
         }
+
         context.bytes_in.set(context.bytes_in.get() + read as u64);
         entry.session.borrow_mut().note("native", context.now());
     }
@@ -336,6 +352,7 @@ async fn write(
         let began = context.handles.clock.monotonic();
         let is_huge = chunks.iter().any(|it| it.len() >= HUGE_VALUE_BYTES);
         entry.stalled.set(Some(began));
+
         let wrote = |bytes: usize| {
             if is_huge && entry.is_peer() {
                 context.handles.clock.note_progress(began);
@@ -347,6 +364,7 @@ async fn write(
         write_chunks_noting(&mut to, &mut chunks, wrote).await?;
         entry.stalled.set(None);
     }
+
     // Shutdown can block, because TLS may still buffer the last response.
     entry.stalled.set(Some(context.handles.clock.monotonic()));
     to.shutdown().await?;

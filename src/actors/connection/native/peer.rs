@@ -58,6 +58,7 @@ pub(super) fn handle_frame(
         }
         return decoded.map(|(id, request)| super::locks::serve(context, id, request, answers.begin(0)));
     }
+
     let context = context.clone();
     let message = frame::decode(&payload)?;
     // Requests that wait for other nodes are bounded by permits instead. They must not block reading those nodes'
@@ -68,6 +69,7 @@ pub(super) fn handle_frame(
     {
         return refuse(&work, &message, &text);
     }
+
     match message {
         Message::Replicate { .. }
         | Message::Ask { ask: Ask::Raft(_) | Ask::Group(_) | Ask::Rules(_) | Ask::Blob(_), .. }
@@ -85,6 +87,7 @@ pub(super) fn handle_frame(
             if forward.ops.len() > frame_limits::FORWARD_OPS_MAX {
                 return Err(FrameError::Malformed("too many operations".into()));
             }
+
             let writes: Vec<bool> = forward.ops.iter().map(|(_, op)| op.act.writes()).collect();
             let (ops, holder) = forward.split_holder();
             let bytes = payload.len();
@@ -92,6 +95,7 @@ pub(super) fn handle_frame(
             let left = Duration::from_millis(start_by.saturating_sub(context.now()));
             batch.anywhere = matches!(message, Message::Relay { .. });
             batch.start_by = Some(context.handles.clock.monotonic() + left);
+
             let is_peer = entry.is_peer();
             spawn_local(async move {
                 let result = coordinate(&context, is_peer, batch, holder, bytes).await;
@@ -113,6 +117,7 @@ pub(super) fn handle_frame(
                 send(&work, &Message::Answer { id, answer: Answer::Failed(BUSY) });
                 return Ok(());
             };
+
             let entry = entry.clone();
             spawn_local(async move {
                 let _permit = permit;
@@ -194,6 +199,7 @@ fn peer_batch(
         ops.push(Op { key, act: op.act, value });
         requests.push((*sequence != 0).then_some(RequestId { router, sequence: *sequence }));
     }
+
     let deadline = context.handles.clock.deadline_after(capped_timeout(forward.timeout_ms));
     PeerBatch {
         ops,
@@ -222,6 +228,7 @@ async fn coordinate(
     if count == 0 {
         return Ok(ReplyBuf::new(wire));
     }
+
     // Wait for a pause to end before acquiring a permit, so that paused clients do not block others.
     if !is_peer && let Err(text) = direct::admit(context, &batch.ops, batch.deadline).await {
         return refused(&text);
@@ -233,6 +240,7 @@ async fn coordinate(
         // A higher epoch makes the sender exchange rules with this node and route again.
         return Err(Misdirected { epoch: u64::MAX });
     }
+
     let room = if is_peer { &context.peer_admission } else { &context.admission };
     // Refusing a part of a commit would leave its transaction half done. The driver has admitted the whole.
     let is_commit = holder.is_some() && batch.ops.iter().any(|op| op.act.writes());
@@ -241,6 +249,7 @@ async fn coordinate(
         context.count(Counter::Busy);
         return refused(BUSY);
     }
+
     context.router.coordinate_for(holder, batch).await
 }
 
@@ -269,6 +278,7 @@ async fn answer(
 ) -> Result<(), Failed> {
     let reply = |answer: Answer<'_>| send(work, &Message::Answer { id, answer });
     let handles = &context.handles;
+
     match ask {
         Ask::Ping => reply(Answer::Pong),
         Ask::Membership(theirs) => match handles.ring.send(TryExchange(theirs.to_vec())).await? {
@@ -381,10 +391,12 @@ async fn about(
         _ => (bits, None),
     };
     let partitions = partitions(bits)?;
+
     let reads = !matches!(ask, Ask::Flush { .. } | Ask::Wait { .. });
     if reads && context.router.yields_any(&partitions) {
         return Err(Failed(CATCHING_UP));
     }
+
     match ask {
         Ask::Count(_) => reply(Answer::Count(local.count_in(database.unwrap_or(0), partitions).await?)),
         Ask::RandomKey(_) => {
@@ -437,6 +449,7 @@ async fn serve_quorum_read(
         route: asked.route,
         lease: asked.lease,
     };
+
     let first = keys.first().map_or(0, |asked| shard(asked.key.0));
     if local.stores.len() == 1 || keys.iter().all(|asked| shard(asked.key.0) == first) {
         let questions = keys.iter().map(question).collect();
@@ -444,6 +457,7 @@ async fn serve_quorum_read(
         let read = store::QuorumRead { ballot: store::Ballot::Of(ballot), questions, requests };
         return Ok(local.stores[first].send(read).await?);
     }
+
     let mut shards: Vec<(Vec<KeyQuery>, Vec<usize>, Vec<RequestId>)> = vec![Default::default(); local.stores.len()];
     for (n, asked) in keys.iter().enumerate() {
         let (questions, indexes, _) = &mut shards[shard(asked.key.0)];
@@ -455,11 +469,13 @@ async fn serve_quorum_read(
             shards[shard(key)].2.push(*request);
         }
     }
+
     let asked = shards.into_iter().enumerate().filter(|(_, (asked, ..))| !asked.is_empty());
     let found = join_all(asked.map(async |(shard, (questions, indexes, requests))| {
         let serve_quorum_read = store::QuorumRead { ballot: store::Ballot::Of(ballot), questions, requests };
         (local.stores[shard].send(serve_quorum_read).await, indexes)
     }));
+
     let mut all = store::QuorumReadReply {
         ballot,
         held: vec![Held::OtherRoute; keys.len()],
@@ -487,6 +503,7 @@ fn quorum_answer<'a>(
         let answered = CachedReply { request: *request, kind: outcome.kind, reply: &outcome.reply };
         (answered, outcome.version)
     });
+
     let holdings = keys.iter().zip(held).map(|(asked, held)| match held {
         Held::Entry(entry, _) => quorum_holding(asked, entry),
         Held::Leased(above) => Holding::Leased { above: *above },
@@ -496,6 +513,7 @@ fn quorum_answer<'a>(
     // Decline the keys that do not fit, so that they do not count towards the quorum.
     let fitting = frame_limits::page(&holdings, frame_limits::QUORUM_READ_BYTES_TARGET);
     holdings[fitting..].fill(Holding::OtherRoute);
+
     // Only retried requests need this history.
     let mut about: Vec<u32> = requests.iter().map(|(n, _)| *n).collect();
     about.sort_unstable();

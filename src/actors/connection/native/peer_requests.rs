@@ -20,6 +20,7 @@ pub(super) async fn answer(
     let page = |(status, body): (u16, String)| reply(Answer::Admin { status, body: body.as_bytes() });
     let json = |(status, body): backup::Response| page((status, body.to_string()));
     let either = |(Ok(response) | Err(response))| json(response);
+
     match request {
         PeerRequest::ZoneRead(body) => {
             encoded(context.router.answer_zone(body).await.ok_or("ERR the replica cannot serve local reads"))

@@ -148,7 +148,8 @@ async fn discard(local: &Local, keys: &[(Key<'_>, Version)], deleted: bool, payl
     for (Key(key), version) in keys {
         shards[local.shard_of(Partition::of(key))].push((payload.slice_ref(key), *version));
     }
-    for (store, keys) in local.stores.iter().zip(shards).filter(|(_, keys)| !keys.is_empty()) {
+    let keys_by_store = local.stores.iter().zip(shards).filter(|(_, keys)| !keys.is_empty());
+    for (store, keys) in keys_by_store {
         store.send(Discard { keys, deleted }).await?;
     }
     Ok(())

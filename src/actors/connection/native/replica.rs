@@ -34,18 +34,21 @@ pub(in crate::actors::connection) fn merge(
         let new = || MergeFrame::with_capacity(payload.clone(), records.len() - n as usize);
         shards[local.shard_of(partition)].get_or_insert_with(new).push(n, partition, record);
     }
+
     // Lease requests also reach the stores from a task. Sending the records sooner would let them overtake their lease.
     tokio::task::spawn_local(async move {
         let stores = context.handles.local.stores.iter();
         let merges = stores.zip(shards).filter_map(|(store, records)| Some(store.send(records?)));
         // If a store has stopped, the node is shutting down and must not acknowledge.
         let Ok(results) = try_join_all(merges).await else { return };
+
         let mut newer = Vec::new();
         let mut refused = Vec::new();
         for merged in results {
             newer.extend(merged.newer);
             refused.extend(merged.refused);
         }
+
         // An oversized acknowledgement is dropped as if lost.
         if let Ok(frame) = frame::try_to_bytes(&Message::Acknowledge { sequence, newer, refused }) {
             work.send(frame);

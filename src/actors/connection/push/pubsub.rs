@@ -133,6 +133,7 @@ pub(in crate::actors::connection) async fn execute(
 ) {
     let started = context.handles.clock.monotonic();
     let before = out.replies();
+
     match request {
         PubSubCommand::Subscribe(kind, names) => subscribe(context, entry, kind, &names, out).await,
         PubSubCommand::Unsubscribe(kind, names) => unsubscribe(context, entry, kind, &names, out).await,
@@ -150,6 +151,7 @@ pub(in crate::actors::connection) async fn execute(
             },
         },
     }
+
     if out.kind(before) == Some(ReplyKind::Error) {
         context.count(Counter::CommandErrors);
     }
@@ -207,6 +209,7 @@ async fn subscribe(
             return out.push_error(text.as_bytes());
         }
     };
+
     if !new_names.is_empty() {
         let feed = subscriber.feed.get_or_init(|| {
             let task = entry.task.borrow().clone().expect("a connection that is served has a task");
@@ -214,9 +217,11 @@ async fn subscribe(
         });
         let id = entry.session.borrow().id();
         let request = Subscribe { id, inbox: feed.inbox(), kind, names: new_names.clone() };
+
         // Record the subscriptions locally first, so that they are removed even if the task is aborted while waiting.
         let mut confirmations = ReplyBuf::new(out.wire());
         subscriber.subscriptions.borrow_mut().subscribe(kind, names, new_names.clone(), &mut confirmations);
+
         // The broker does not know the subscribers on the Sentinel port, so no user's message can reach them.
         let registered = if entry.is_sentinel() { Ok(Ok(())) } else { context.handles.hub.send(request).await };
         let refused = match registered {
@@ -228,9 +233,11 @@ async fn subscribe(
             subscriber.subscriptions.borrow_mut().unsubscribe(kind, &new_names, &mut confirmations);
             return out.push_error(text.as_bytes());
         }
+
         entry.session.borrow_mut().note_subscribed(subscriber.subscriptions.borrow().counts());
         return out.append(&confirmations, 0..1);
     }
+
     subscriber.subscriptions.borrow_mut().subscribe(kind, names, new_names, out);
 }
 

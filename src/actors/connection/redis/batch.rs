@@ -111,16 +111,19 @@ pub(in crate::actors::connection) async fn flush(
     if run.requests.is_empty() {
         return;
     }
+
     let mut started = now.unwrap_or_else(|| context.handles.clock.monotonic());
     if entry.freeze.is_due(&context.handles.clock, started) && entry.is_stock_client() {
         let expects_reply = entry.session.borrow().replies() != Replies::Off;
         Box::pin(freeze::check(context, entry, expects_reply)).await;
         started = context.handles.clock.monotonic();
     }
+
     let ops = run.ops();
     let names_level = if run.level.is_some() { run.names_level } else { entry.session.borrow().names_level };
     let PendingBatch { requests, commands, bytes, is_atomic, level, summaries, sources, .. } = std::mem::take(run);
     let count = requests.len();
+
     // A stock client's batch began before the node stopped taking requests, and is completed.
     if context.is_stopping() && !entry.is_stock_client() {
         return context.refuse(Counter::Shutdown, STOPPING, count, out);
@@ -131,6 +134,7 @@ pub(in crate::actors::connection) async fn flush(
         tracking::after_local(entry, None);
         return statistics::count_failures(context, &commands, out);
     };
+
     let (wire, level, is_untouched) = {
         let session = entry.session.borrow();
         (session.wire(), level.unwrap_or(session.level()), session.is_untouched)
@@ -144,6 +148,7 @@ pub(in crate::actors::connection) async fn flush(
     {
         untouched::wrap_reads(&mut batch.requests, &view.keyspaces);
     }
+
     let flush_at = batch.requests.iter().rposition(flushes_indexes).map(|at| out.replies() + at);
     let client = order::options(entry, names_level);
     let shard = if sources.is_empty() { None } else { context.router.shard_or_restore(&mut batch, client, &sources) };
@@ -159,12 +164,14 @@ pub(in crate::actors::connection) async fn flush(
         Ok(replies) => out.append_all(replies),
         Err(_) => context.refuse(Counter::Shutdown, STOPPING, count, out),
     }
+
     if flush_at.is_some_and(|at| out.kind(at) == Some(ReplyKind::Value)) {
         Box::pin(context.handles.drop_indexes()).await;
     }
     if !tracked_writes.is_empty() {
         tracking::finish(context, entry, tracked_writes, out);
     }
+
     statistics::count_failures(context, &commands, out);
     let took = started.elapsed();
     context.record(&commands, took);

@@ -79,6 +79,7 @@ impl Socket<'_> {
         if context.handles.services().drain.is_closing() {
             return Poll::Ready(Interrupted::Closed);
         }
+
         while out.has_remaining()
             && let Poll::Ready(written) = poll_write_buf(Pin::new(&mut *self.stream), cx, out)
         {
@@ -91,6 +92,7 @@ impl Socket<'_> {
         entry
             .stalled
             .set(out.has_remaining().then(|| entry.stalled.get().unwrap_or(context.handles.clock.monotonic())));
+
         while self.input.len() <= Share::FREE_BYTES
             || self.input.len() < INPUT_BYTES_MAX && !context.budget.is_used_up()
         {
@@ -129,6 +131,7 @@ impl Client<'_, '_> {
             Err(Interrupted::Failed(error)) => send(&Err(error), &mut reply),
             Err(Interrupted::Closed) => return false,
         }
+
         *first = PendingBatch::default();
         self.entry.stalled.set(None);
         let mut session = self.entry.session.borrow_mut();
@@ -147,9 +150,11 @@ impl Client<'_, '_> {
         while self.is_held(op) {
             self.wait(sleep(RETRY_DELAY), None).await?;
         }
+
         let mut args = generic::ArgRefs::new();
         let Some(command) = Blocking::parse(op, &mut args) else { return Ok(self.flush(first).await) };
         let waits = command.waits(Ticket { arrived_us, sequence: handles.services().next_ticket() });
+
         let tried = command.is_plain_pop().then(|| handles.services().blocked.keys_to_try(&waits)).flatten();
         if let Some(indexes) = &tried {
             self.context.record(&first.commands, Duration::ZERO);
@@ -166,6 +171,7 @@ impl Client<'_, '_> {
                 return Ok(reply);
             }
         }
+
         let is_capped = self.socket.is_none() && command.timeout.is_none_or(|timeout| timeout > NATIVE_WAIT_MAX);
         let timeout = if is_capped { Some(NATIVE_WAIT_MAX) } else { command.timeout };
         let mut deadline = timeout.and_then(|timeout| handles.clock.monotonic().checked_add(timeout));
@@ -173,6 +179,7 @@ impl Client<'_, '_> {
             let until_step = |at| TIMEOUT_STEP_US - (handles.clock.uptime_at(at).as_micros() % TIMEOUT_STEP_US);
             deadline = deadline.and_then(|at| at.checked_add(Duration::from_micros(until_step(at) as u64)));
         }
+
         match self.block(op, &command, &waits, tried.as_deref(), deadline).await {
             Err(Interrupted::TimedOut) if is_capped => Err(Interrupted::Failed(NATIVE_TIMEOUT.into())),
             result => result,
@@ -194,6 +201,7 @@ impl Client<'_, '_> {
             ErrorText::check(&reply)?;
             ids[n] = Some(stream::last_entry_id(&reply.copy_to_bytes(reply.remaining())).to_vec());
         }
+
         let waiter = Waiter::register(&context.handles, self.entry, waits, tried);
         loop {
             let check = command.claims().then(|| context.handles.clock.monotonic() + CLAIM_INTERVAL);
@@ -213,6 +221,7 @@ impl Client<'_, '_> {
                 Signal::Unblocked { with_error: true } => return Err(Interrupted::Failed(UNBLOCKED.into())),
                 Signal::Unblocked { with_error: false } => return Err(Interrupted::TimedOut),
             };
+
             self.check_rules(original)?;
             let op = command.attempt(n, ids[n].as_deref())?;
             if !self.is_held(&op) {
@@ -225,9 +234,11 @@ impl Client<'_, '_> {
                     return Ok(reply);
                 }
             }
+
             self.wait(sleep(RETRY_DELAY), None).await?;
             waiter.repeat(&waits[n]);
         }
+
         // The command may have waited behind a client that never took its element. For a strong key, a null reply must
         // mean that the key was empty.
         for (n, wait) in waits.iter().enumerate() {
@@ -235,6 +246,7 @@ impl Client<'_, '_> {
             if !is_strong || command.is_plain_pop() && waiter.was_empty(wait) {
                 continue;
             }
+
             let op = command.attempt(n, ids[n].as_deref())?;
             let sequence = context.handles.services().next_ticket();
             if op.act.writes() && !self.is_held(&op) {
@@ -293,6 +305,7 @@ impl Client<'_, '_> {
             if self.out.remaining() < PUSH_BYTES_AHEAD {
                 push::deliver(self.entry, self.out);
             }
+
             let is_open = self.context.clients.borrow().contains_key(&self.entry.session.borrow().id());
             match &mut self.socket {
                 _ if !is_open || self.entry.session.borrow().login().needs_auth() => Interrupted::Closed.into(),
@@ -300,6 +313,7 @@ impl Client<'_, '_> {
                 None => Poll::Pending,
             }
         });
+
         let timeout =
             async { if let Some(deadline) = deadline { sleep_until(deadline).await } else { pending().await } };
         tokio::select! {

@@ -46,10 +46,12 @@ pub(in crate::actors::connection) async fn batch(
     let mut suppressed = ReplyBuf::new(out.wire());
     let mut was_replying = replies == Replies::On;
     context.counters.borrow_mut().add(Counter::Commands, commands.len() as u64);
+
     for mut args in commands.drain(..) {
         let bytes: usize = args.iter().map(Bytes::len).sum();
         let summary = if slowlog_enabled { capture(&run, &args) } else { None };
         let parsed = parse_allowed(context, entry, &mut args, bytes, &parse_context, is_monitored);
+
         if let Ok((command, Parsed::Request(_))) = parsed
             && was_replying
             && replies == Replies::On
@@ -60,6 +62,7 @@ pub(in crate::actors::connection) async fn batch(
             entry.session.borrow_mut().note(command.name, now);
             continue;
         }
+
         let is_replying = replies == Replies::On || unmutes(entry, &parsed);
         if is_replying != std::mem::replace(&mut was_replying, is_replying) {
             flush(context, entry, &mut run, if is_replying { &mut suppressed } else { &mut *out }).await;
@@ -68,6 +71,7 @@ pub(in crate::actors::connection) async fn batch(
         if is_replying && entry.freeze.is_abandoned() && !is_setup(&parsed) {
             Box::pin(freeze::check(context, entry, true)).await;
         }
+
         if let Some((command, op)) = blocking::of(entry, &parsed) {
             flush(context, entry, &mut run, if is_replying { &mut *out } else { &mut suppressed }).await;
             run.push(Request::One(op.clone()), command, bytes, summary);
@@ -79,12 +83,14 @@ pub(in crate::actors::connection) async fn batch(
             now = context.now();
             continue;
         }
+
         let out = if is_replying { &mut *out } else { &mut suppressed };
         if let Some(writes) = paused(context, entry, &parsed)
             && !Box::pin(outlasts_pause(context, entry, writes, &mut run, out)).await
         {
             return false;
         }
+
         match queue_or_resolve(context, entry, parsed, bytes, &mut run, out).await {
             None => {}
             Some(Ok((command, Parsed::Request(request)))) => {
@@ -107,6 +113,7 @@ pub(in crate::actors::connection) async fn batch(
         }
         end_skip(entry, &mut replies);
     }
+
     flush(context, entry, &mut run, if was_replying { &mut *out } else { &mut suppressed }).await;
     out.set_wire(entry.session.borrow().wire());
     true
@@ -183,6 +190,7 @@ async fn answer_locally(
         Box::pin(sync::send(context, entry, socket, out)).await;
         return false;
     }
+
     let (command, action) = match parsed {
         Ok((command, _)) if command.special == Special::Unblock => (command, blocking::unblock(context, args)),
         Ok(parsed) => parsed,
@@ -195,10 +203,12 @@ async fn answer_locally(
             return true;
         }
     };
+
     let (started, now) = context.handles.clock.both();
     entry.session.borrow_mut().note(command.name, now);
     let before = out.replies();
     let open = execute_local(context, entry, command, action, out).await && !enforce_output_limit(context, entry, out);
+
     if out.replies() > before {
         statistics::count_failures(context, &[command], out);
     }
@@ -242,12 +252,14 @@ fn parse_allowed(
     if bytes >= HUGE_VALUE_BYTES {
         check_memory(context, &args[0], bytes)?;
     }
+
     let shown = is_monitored.then(|| Box::new(CapturedArgs::of(args)));
     let mut parsed = if entry.session.borrow().is_restricted() {
         login::parse_restricted(context, entry, args, parse_context)
     } else {
         parse(args, parse_context)
     };
+
     if let Ok((command, _)) | Err(ParseError { command: Some(command), is_late: true, .. }) = parsed
         && matches!(command.special, Special::Cluster | Special::ClusterSlots)
     {

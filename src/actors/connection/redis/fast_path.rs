@@ -46,12 +46,14 @@ pub(super) fn leading_requests(
     if is_restricted || is_observed || is_queued || entry.is_sentinel() || is_unanswered || session.is_untouched {
         return None;
     }
+
     let (begun, now) = handles.clock.both();
     let parse_context = Context { now, value_bytes_max: handles.settings.value_bytes_max };
     let parser =
         Parser { context, parse_context, user, database: session.database(), is_read_only: session.is_read_only };
     let mut run = PendingBatch::new(commands.len(), entry, begun);
     let has_slowlog = handles.live.slower_than().is_some();
+
     for raw in commands.iter() {
         let bytes @ ..HUGE_VALUE_BYTES = raw.bytes() else { break };
         let Some(command) = parser.parse(raw, &mut run) else { break };
@@ -62,6 +64,7 @@ pub(super) fn leading_requests(
         run.bytes += bytes;
     }
     drop(session);
+
     if let Some(last) = run.commands.last() {
         entry.session.borrow_mut().note(last.name, now);
         context.counters.borrow_mut().add(Counter::Commands, run.commands.len() as u64);
@@ -93,17 +96,20 @@ impl Parser<'_> {
         if self.is_read_only && may_write(command) {
             return None;
         }
+
         let mut args = ArgRefs::new();
         if command.is_generic() || command.keys.is_none() {
             for arg in raw.args() {
                 args.push(arg);
             }
         }
+
         if command.keys.is_none() {
             let request = scripts::cached_call(self.context, command, &args, self.user, self.database, run)?;
             run.requests.push(request);
             return Some(command);
         }
+
         match generic::encode_single_key(command, &args, &mut self.context.arena.borrow_mut()) {
             Some(op) => run.requests.push(Request::One(op)),
             None => match commands::parse(&mut raw.to_args(), &self.parse_context) {

@@ -75,6 +75,7 @@ pub(super) async fn execute(
         Some(staged) => staged.libraries.clone(),
         None => caught_up(context).await,
     };
+
     match Subcommand::parse(command, args)? {
         Subcommand::List { pattern, with_code } => Ok(libraries().await.list(pattern.as_deref(), with_code)),
         Subcommand::Dump => Ok(libraries().await.dump()),

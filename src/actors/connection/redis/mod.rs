@@ -73,10 +73,12 @@ async fn process_input(
     if state.has_deferred && !state.has_room() {
         return true;
     }
+
     loop {
         if drain::must_close(context, entry) {
             return false;
         }
+
         let ops_max = login::ops_max(entry, &mut state.decoder).min(state.batch_size.get());
         let mut leading = None;
         let mut found = 0;
@@ -85,6 +87,7 @@ async fn process_input(
             found = raw.len();
             leading.as_ref().map_or(0, |run| run.requests.len())
         });
+
         let buffered = state.buf.len();
         if found > 0 {
             entry.wait_state.set(WaitState::Processing);
@@ -98,6 +101,7 @@ async fn process_input(
             } else {
                 execute::batch(context, entry, leading, &mut commands, &mut state.out, Some(socket)).await
             };
+
             state.batch_size.adapt(found, state.out.remaining().saturating_sub(before));
             state.queued = entry.transaction.borrow().held_bytes() + entry.subscriber.held_bytes();
             if !open {
@@ -105,11 +109,13 @@ async fn process_input(
             }
             pubsub::append_pending(entry, &mut state.out);
         }
+
         if let Err(error) = decoded {
             context.count(Counter::RespErrors);
             state.out.push_value(&error.reply());
             return false;
         }
+
         // A blocking command may have read more input.
         state.has_deferred = found == ops_max || state.buf.len() > buffered;
         if !state.has_deferred || !state.has_room() {

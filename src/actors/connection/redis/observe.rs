@@ -84,7 +84,8 @@ fn distribution(histogram: &Histogram) -> Value {
     let int = |n: u64| Value::Int(i64::try_from(n).unwrap_or(i64::MAX));
     let mut calls = 0;
     let mut buckets = Vec::new();
-    for (bucket, count) in histogram.buckets.iter().enumerate().filter(|(_, count)| **count > 0) {
+    let used_buckets = histogram.buckets.iter().enumerate().filter(|(_, count)| **count > 0);
+    for (bucket, count) in used_buckets {
         calls += count;
         buckets.push((int(Histogram::upper_us(bucket).unwrap_or(1 << BUCKETS)), int(calls)));
     }

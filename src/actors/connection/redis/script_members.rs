@@ -98,11 +98,15 @@ pub(super) fn compile(context: &ConnectionContext, source: &[u8]) -> Result<Arc<
     if let Some(script) = cached(context, &sha1_hex(source)) {
         return Ok(script);
     }
-    Script::compile(source).map(Arc::new).inspect(|script| context.handles.services().scripts.add_evaluated(script))
+    let script = Arc::new(Script::compile(source)?);
+    context.handles.services().scripts.add_evaluated(&script);
+    Ok(script)
 }
 
 fn load(context: &ConnectionContext, source: &[u8]) -> Result<Arc<Script>, ErrorText> {
-    compile(context, source).inspect(|script| context.handles.services().scripts.add_loaded(script))
+    let script = compile(context, source)?;
+    context.handles.services().scripts.add_loaded(&script);
+    Ok(script)
 }
 
 pub(super) async fn find(context: &ConnectionContext, sha: &Sha) -> Option<Arc<Script>> {

@@ -62,6 +62,7 @@ pub(super) async fn resolve_queued(
     let omits_sources = context.handles.view.load().supports(Feature::LongRequests) && !taken.changes_session();
     let mut sources = Sources::default();
     let mut staged = None;
+
     for queued in &mut taken.queue {
         if changes_libraries(queued.command) {
             if let Some((_, args)) = queued.parsed.clone().as_mut().ok().and_then(take_deferred)
@@ -75,6 +76,7 @@ pub(super) async fn resolve_queued(
                 taken.bytes = taken.bytes.saturating_sub(sources.omit(op));
             }
         }
+
         if taken.bytes > TRANSACTION_BYTES_MAX {
             return Err("EXECABORT Transaction discarded because of: its scripts are too large, send it in parts");
         }
@@ -130,6 +132,7 @@ async fn eval(
     let sha = if command.special == Special::EvalSha { Some(parse_sha(&args[0]).ok_or(NO_SCRIPT)?) } else { None };
     let args: ArgRefs<'_> = args.iter().map(|arg| &arg[..]).collect();
     let (keys, values) = split_keys(&args)?;
+
     let script = match (function, sha) {
         (Some(function), _) => function,
         (None, Some(sha)) => find(context, &sha).await.ok_or(NO_SCRIPT)?,
@@ -138,11 +141,13 @@ async fn eval(
     if sha.is_some() || script.function.is_some() {
         *bytes += script.source.len();
     }
+
     let session = entry.session.borrow();
     let mut call = invocation(command, &script, (keys, values), session.login().user().map(Arc::as_ref))?;
     let handles = &context.handles;
     let is_untouched = session.is_untouched;
     let monitor = if handles.services().monitors.any() { handles.identity.node.as_str().as_bytes() } else { b"" };
+
     let is_read_only = session.is_read_only && call.writes;
     call.writes &= !is_read_only;
     if is_read_only && script.declares_writes == Some(true) {
@@ -152,6 +157,7 @@ async fn eval(
     {
         call.client = Client { is_untouched, is_read_only, monitor };
     }
+
     route(context, call, database, |request| {
         let permitted = login::permitted(context, entry, Ok((command, Parsed::Request(request.clone()))));
         permitted.map(drop).map_err(|error| ErrorText(error.text))
@@ -229,11 +235,13 @@ fn route(
     let keyspaces = &view.keyspaces;
     let keys = call.keys;
     let arena = &mut *context.arena.borrow_mut();
+
     let (home, declared) = declared_keys(keyspaces, database, keys, view.supports(Feature::Transactions));
     let mut request = Request::One(call.to_op(&declared, arena));
     if call.user.is_some() && !keys.is_empty() {
         authorize(&request)?;
     }
+
     // `KEYS` may hold other names, such as a namespace. Next to a strong keyspace, the first key accessed decides.
     let is_strong = |scope| matches!(scope, Scope::Group(_));
     let is_in_one_group = home.is_some_and(is_strong) && declared.len() == keys.len();
@@ -252,6 +260,7 @@ fn route(
             return Ok(Request::One(op));
         }
     }
+
     scope(&mut request, database).map(|()| request)
 }
 

@@ -81,6 +81,7 @@ pub(super) async fn resolve_queued(
     let writes_keys = |command: &Command| may_write(command) && command.special != Special::Search;
     let last = taken.queue.iter().rposition(|queued| writes_keys(queued.command)).unwrap_or(0);
     let first = taken.queue.iter().position(|queued| may_write(queued.command)).unwrap_or(0);
+
     let deletes_keys = |queued: &Queued| match &queued.parsed {
         Ok(Parsed::Session(action)) if queued.command.name == "ft.dropindex" => {
             arguments(action)[1..].iter().any(|it| !it.is_empty())
@@ -92,6 +93,7 @@ pub(super) async fn resolve_queued(
     } else if taken.queue[first.min(last)..last].iter().any(|queued| is_query(queued.command)) {
         return Err(BETWEEN_WRITES);
     }
+
     for queued in taken.queue[..first.min(last)].iter_mut().filter(|queued| is_query(queued.command)) {
         if let Ok(Parsed::Session(action)) = &mut queued.parsed {
             let reply = execute(context, entry, queued.command, &arguments(action)).await;

@@ -56,6 +56,7 @@ pub(super) async fn batch(
                 continue;
             }
         };
+
         entry.session.borrow_mut().note(command.name, parse_context.now);
         match parsed {
             None if command.special == Special::Failover
@@ -146,6 +147,7 @@ async fn execute_session(
             _ => {}
         }
     }
+
     if let Err(refusal) = login::check_credentials(context, entry, &action).await {
         context.count(Counter::CommandErrors);
         return out.push_value(&refusal);
@@ -154,11 +156,13 @@ async fn execute_session(
         *unchecked = None;
         pubsub::reset(context, entry, out).await;
     }
+
     let facts = session::Facts { now_us: context.handles.clock.unix_us(), config: &[] };
     let outcome = entry.session.borrow_mut().execute(action, &facts);
     let (Outcome::Reply(mut reply) | Outcome::Close(mut reply)) = outcome else {
         unreachable!("the port has only commands that the session answers")
     };
+
     sentinel::adapt_hello(&mut reply);
     out.set_wire(entry.session.borrow().wire());
     out.push_value(&reply);

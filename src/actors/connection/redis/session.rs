@@ -46,15 +46,18 @@ pub(in crate::actors::connection) async fn session(
         monitor::stop(context, entry);
         login::reset(context, entry);
     }
+
     if let Err(refusal) = login::check_credentials(context, entry, &action).await {
         context.count(Counter::CommandErrors);
         out.push_value(&refusal);
         return true;
     }
+
     let settings = if let SessionCommand::ConfigSet(pairs) = &action { normalized(pairs) } else { Vec::new() };
     let (action, connected_until) = resolve_max_age(context, command, action);
     let outcome = session_outcome(context, entry, command, action).await;
     out.set_wire(entry.session.borrow().wire());
+
     let mut open = !entry.is_changing_users.get();
     let before = out.replies();
     match outcome {
@@ -91,6 +94,7 @@ pub(in crate::actors::connection) async fn session(
             out.push_value(&topology::answer(&context.handles, ask, client).await);
         }
     }
+
     if out.kind(before) == Some(ReplyKind::Error) {
         context.count(Counter::CommandErrors);
     }
@@ -108,6 +112,7 @@ async fn session_outcome(
         entry.session.borrow_mut().select(database);
         return Outcome::Reply(Value::OK);
     }
+
     if action.credentials().is_some()
         && let Some(mailbox) = entry.mailbox.get()
     {
@@ -120,6 +125,7 @@ async fn session_outcome(
     {
         return Outcome::Kill(filter.clone());
     }
+
     let reply = match command.special {
         Special::Acl => Box::pin(acl::execute(context, entry, command.word(), &arguments(&action))).await,
         Special::Search if let SessionCommand::Answer(Value::Set(_)) = action => {

@@ -104,12 +104,14 @@ async fn collect(context: &ConnectionContext) -> (InfoFacts, Details, Latencies)
     while report.silent.contains(&"store") && !clock.is_past(deadline) && !context.is_stopping() {
         report = context.handles.report().await;
     }
+
     let memory = live.memory.total();
     let counters = report.counters.since(&live.baseline().counters);
     let [_, input_bytes_per_s, output_bytes_per_s] = services.rates.get();
     // A working log saves continuously. Otherwise the last save is the start, as in Redis.
     let is_saving = report.disk.as_ref().is_some_and(|disk| disk.error.is_none());
     let since_save = if is_saving { Duration::ZERO } else { clock.uptime() };
+
     let details = Details {
         last_save_s: Duration::from_micros(clock.wall_us()).saturating_sub(since_save).as_secs(),
         run_id: run_id(&context.handles),
@@ -155,16 +157,19 @@ pub(in crate::actors::connection) async fn info(
     {
         facts.tcp_port = address.port();
     }
+
     details.databases = handles.local.database_sizes().await.unwrap_or_default();
     if let Some(groups) = handles.groups() {
         groups.add_to_info(&mut facts, &mut details.databases).await;
     }
+
     let subscribers = |Connections { context }: &mut Connections| {
         context.clients.borrow().values().filter(|entry| entry.session.borrow().is_subscribed()).count()
     };
     details.pubsub_clients = handles.visit_connections(subscribers).await.into_iter().sum();
     let errors = handles.visit_connections(|actor| actor.context.errors.borrow().clone()).await;
     let errors = errors.into_iter().fold(ErrorCounts::default(), ErrorCounts::merge);
+
     let standard = info::render_all(&facts, &details, sections);
     let mut parts = Vec::from_iter((!standard.is_empty()).then_some(standard));
     if sections.commands {
@@ -178,6 +183,7 @@ pub(in crate::actors::connection) async fn info(
         let lines = errors.codes.iter().map(|(code, count)| format!("errorstat_{code}:count={count}\r\n"));
         parts.push(lines.fold("# Errorstats\r\n".to_owned(), |text, line| text + &line));
     }
+
     Value::Verbatim(Bytes::from(parts.join("\r\n")))
 }
 

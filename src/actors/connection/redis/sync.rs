@@ -69,14 +69,17 @@ pub(super) async fn send(
         out.write(&file);
         return out.close(ReplyKind::Value);
     }
+
     let Ok(_permit) = context.handles.services().permits.exports.try_acquire() else {
         context.count(Counter::Busy);
         return out.push_error(TOO_MANY.as_bytes());
     };
+
     let mark = hex::encode(rand::random::<[u8; 20]>());
     let mut header = Some(format!("$EOF:{mark}\r\n"));
     let result = relay(context, entry, socket, &mut header, out).await;
     entry.stalled.set(None);
+
     let client = entry.session.borrow().address().to_owned();
     match result {
         Ok(warnings) => {
@@ -109,18 +112,21 @@ async fn relay(
     let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
     let mut finish = pin!(cli.finish(handles));
     let mut output = None;
+
     poll_fn(|cx| {
         if output.is_none()
             && let Poll::Ready(finished) = finish.as_mut().poll(cx)
         {
             output = Some(finished?);
         }
+
         loop {
             if socket.poll(cx, context, entry, out).is_ready() {
                 return Poll::Ready(Err(io::Error::other("the connection is closing")));
             } else if out.has_remaining() {
                 return Poll::Pending;
             }
+
             let is_end = ready!(poll_read_buf(Pin::new(&mut file), cx, &mut chunk))? == 0;
             // A partial chunk waits for the result, so that an early failure can still be an error reply.
             if chunk.len() >= CHUNK_BYTES || is_end && output.is_some() {

@@ -45,10 +45,12 @@ pub(in crate::actors::connection) fn queue(
         Err(_) => return Some(parsed),
     };
     tracking::after_local(entry, Some(queued.command));
+
     // Small transactions are exempt from the shared budget.
     let has_room = transaction.held_bytes() <= Share::FREE_BYTES || !context.budget.is_used_up();
     let mut session = entry.session.borrow_mut();
     session.note(queued.command.name, context.now());
+
     match counted.and_then(|()| transaction.queue(queued)) {
         Ok(()) if has_room => out.reply(ReplyRef::Simple("QUEUED".into())),
         Ok(()) => {
@@ -121,11 +123,13 @@ async fn dispatch(
             let arguments = std::mem::take(&mut entry.transaction.borrow_mut().arguments);
             let mut taken = entry.transaction.borrow_mut().take()?;
             // The user's rules may have changed since a command was queued.
-            for (queued, args) in taken.queue.iter_mut().zip(&arguments).filter(|(queued, _)| queued.parsed.is_ok()) {
+            let valid_commands = taken.queue.iter_mut().zip(&arguments).filter(|(queued, _)| queued.parsed.is_ok());
+            for (queued, args) in valid_commands {
                 if let Some((command, refusal)) = login::refused_by_rules(context, entry, args) {
                     queued.parsed = Err(refusal.to_error_at_exec(command));
                 }
             }
+
             super::scripts::resolve_queued(context, entry, &mut taken).await?;
             if taken.queue.iter().any(|queued| queued.command.special == Special::Search) {
                 Box::pin(super::search::resolve_queued(context, entry, &mut taken)).await?;
@@ -135,6 +139,7 @@ async fn dispatch(
             {
                 Box::pin(super::wait::resolve_queued(context, entry, &mut taken)).await;
             }
+
             taken
                 .confine_to_group(&context.handles.view.load().keyspaces)
                 .inspect_err(|_| context.count(Counter::TransactionsRefused))?;
@@ -215,6 +220,7 @@ async fn exec(
     {
         return failed(context, out);
     }
+
     let scope = taken.scope(&view.keyspaces);
     let may_lock =
         view.supports(Feature::Transactions) && !matches!(scope, Some(Scope::Group(_))) && !taken.changes_session();
@@ -225,6 +231,7 @@ async fn exec(
         out.push_error(text.as_bytes());
         return true;
     }
+
     let (mut inside, mut before) = taken.conditions_in(scope, &view.keyspaces);
     if may_lock {
         inside.append(&mut before);
@@ -238,6 +245,7 @@ async fn exec(
             return true;
         }
     }
+
     let mut answers = ReplyBuf::new(entry.session.borrow().wire());
     let (open, first) = if scope.is_some() || may_lock {
         let conditions = inside.len();
@@ -246,6 +254,7 @@ async fn exec(
             out.append(&replies, 0..1);
             return true;
         }
+
         let done =
             |n| replies.may_be_applied(n) || !matches!(replies.kind(n), Some(ReplyKind::Error | ReplyKind::Null));
         match verdict(&replies, conditions) {
@@ -261,6 +270,7 @@ async fn exec(
     } else {
         (in_order(context, entry, taken, &mut answers).await, 0)
     };
+
     out.set_wire(entry.session.borrow().wire());
     out.open_array(answers.replies() - first);
     out.elements(&answers, first..answers.replies());
@@ -300,12 +310,14 @@ async fn execute_atomic(
             local_commands.push((run.requests.len(), queued));
         }
     }
+
     let mut replies = ReplyBuf::new(entry.session.borrow().wire());
     // In a Raft group, the batch cannot tell a flush from other operations.
     let is_flush = |it: &&crate::commands::Command| {
         it.name == "flushall" || it.name == "flushdb" && entry.session.borrow().database() == 0
     };
     let flush_at = run.commands.iter().rev().position(is_flush).map(|later| run.requests.len() - 1 - later);
+
     batch::flush(context, entry, &mut run, &mut replies).await;
     if flush_at.is_some_and(|at| replies.kind(at) == Some(ReplyKind::Value)) {
         Box::pin(context.handles.drop_indexes()).await;
@@ -364,6 +376,7 @@ async fn in_order(
             }
         }
     }
+
     flush(context, entry, &mut run, answers).await;
     open
 }

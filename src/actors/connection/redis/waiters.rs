@@ -120,6 +120,7 @@ fn update(handles: &Handles, change: &mut dyn FnMut(&mut State, &mut Events)) {
         // Paused clients must not delay those of other nodes.
         events.retain(|(event, wait)| *event == WaitEvent::Ended || matches!(wait.wanted, Wanted::StreamEntry(_)));
     }
+
     let view = handles.view.load();
     // A change may end a registration and make it again.
     for kind in [WaitEvent::Ended, WaitEvent::FoundNothing, WaitEvent::Waiting] {
@@ -133,12 +134,15 @@ fn update(handles: &Handles, change: &mut dyn FnMut(&mut State, &mut Events)) {
                     }
                 }
                 Scope::Group(group) => {
-                    for node in wanted_nodes(&view, group).iter().filter_map(|node| Some(view.find(node)?.0)) {
-                        add(node);
+                    for node in &wanted_nodes(&view, group) {
+                        if let Some((peer, _)) = view.find(node) {
+                            add(peer);
+                        }
                     }
                 }
             }
         }
+
         for (peer, waits) in &by_peer {
             send(handles, *peer, kind, waits);
         }
@@ -174,6 +178,7 @@ fn receive(handles: &Handles, node: PeerIx, event: WaitEvent, mut waits: Vec<Wai
         waits.retain(|wait| state.queues.wake(wait).map(|client| state.signal(client, &wait.key)).is_none());
         return send(handles, node, WaitEvent::Ended, &waits);
     }
+
     let Some(connections) = handles.connections.get() else { return };
     let view = handles.view.load();
     let mut by_shard: VecMap<usize, Vec<Wait>> = VecMap::new();
@@ -184,10 +189,12 @@ fn receive(handles: &Handles, node: PeerIx, event: WaitEvent, mut waits: Vec<Wai
             Scope::Group(group) => by_group.entry(group).or_default().push(wait),
         }
     }
+
     for (shard, waits) in by_shard {
         let waker = connections[shard].clone().recipient();
         handles.local.stores[shard].do_send(UpdateWaits { node, event, waits, waker });
     }
+
     let Some(groups) = handles.groups() else { return };
     for (group, waits) in by_group {
         let waker = connections[group.spread(connections.len())].clone().recipient();

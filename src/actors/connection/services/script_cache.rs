@@ -71,7 +71,9 @@ impl ScriptCache {
         }
         local.scripts.get(sha).or_else(|| {
             let mut pools = lock(&self.pools);
-            pools.loaded.get(sha).or_else(|| pools.evaluated.get(sha)).inspect(|script| local.scripts.insert(script))
+            let script = pools.loaded.get(sha).or_else(|| pools.evaluated.get(sha))?;
+            local.scripts.insert(&script);
+            Some(script)
         })
     }
 

@@ -53,7 +53,10 @@ impl Table {
     pub(in crate::actors::connection) fn sizes(&self) -> TrackingSizes {
         let mut prefixes = BTreeSet::new();
         for options in self.broadcasts.values() {
-            prefixes.extend(options.prefixes.iter().cloned().chain(options.prefixes.is_empty().then(Bytes::new)));
+            prefixes.extend(options.prefixes.iter().cloned());
+            if options.prefixes.is_empty() {
+                prefixes.insert(Bytes::new());
+            }
         }
         let clients = self.clients.len();
         let items = self.interests.len();

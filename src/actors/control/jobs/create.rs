@@ -135,6 +135,7 @@ pub(crate) async fn put_all(
     if specs.len() > JOBS_MAX {
         return Err(too_many_jobs());
     }
+
     let now = records.0.clock.wall_ms();
     let mut summaries = Vec::new();
     let mut ops = Vec::new();
@@ -146,6 +147,7 @@ pub(crate) async fn put_all(
             route::require(records, &job.route).await.map_err(|error| error.at(index))?;
             routes.insert(job.route.clone());
         }
+
         let key = job::key(collection.0, &id);
         summaries.push(Summary { id, trigger_ms: job.trigger_ms });
         ops.push(SystemOp::PutJob(Box::new(job)).on(key));
@@ -153,10 +155,12 @@ pub(crate) async fn put_all(
             tokio::task::yield_now().await;
         }
     }
+
     let results = store(records, &ops).await;
     let may_be_applied = results.iter().any(|result| result.as_ref().err().is_none_or(Error::may_be_applied));
     let applied = if may_be_applied { Applied::Unknown } else { Applied::No };
     let error = first_error(&results).map(|error| error.with_applied(applied));
+
     let outcome = |(job, result): (Summary, Result<SystemReply>)| {
         let stored = result.as_ref().ok().and_then(SystemReply::unchanged_job);
         Outcome::new(Summary { trigger_ms: stored.map_or(job.trigger_ms, |stored| stored.trigger_ms), ..job }, result)
@@ -199,6 +203,7 @@ fn validate(spec: JobSpec, view: &View, now: UnixMs) -> Result<(String, Job)> {
     if meta.len() > META_BYTES_MAX {
         return Err(Error::too_large("meta", META_BYTES_MAX, "bytes"));
     }
+
     let zone = spec.timezone.text("timezone", SCHEDULE_BYTES_MAX)?;
     let cron = parse_cron(spec.cron, spec.missed, zone.as_deref(), view)?;
     let at = spec.at.text("at", SCHEDULE_BYTES_MAX)?.map(|text| match &zone {
@@ -208,6 +213,7 @@ fn validate(spec: JobSpec, view: &View, now: UnixMs) -> Result<(String, Job)> {
     if zone.is_some() && at.is_none() && cron.is_none() {
         return Err(Error::invalid("timezone", "requires `cron` or `at`"));
     }
+
     let trigger_ms = spec.trigger_ms.within("trigger_ms", 0..=TRIGGER_MS_MAX)?.map(check_milliseconds);
     let next = |cron: &Cron| cron.next_after(now).ok_or_else(|| Error::invalid("cron", "has no future occurrence"));
     let times = [
@@ -216,11 +222,13 @@ fn validate(spec: JobSpec, view: &View, now: UnixMs) -> Result<(String, Job)> {
         ("delay", spec.delay.duration_ms("delay", 0..=DELAY_MS_MAX)?.map(|delay| now + delay)),
         ("cron", cron.as_ref().map(next).transpose()?),
     ];
+
     let mut given = times.into_iter().filter_map(|(name, time)| Some((name, time?)));
     let first = given.next();
     if let Some(((first, _), (second, _))) = first.zip(given.next()) {
         return Err(Error::invalid(second, format!("cannot be used with `{first}`")));
     }
+
     refuse_unknown(spec.unknown)?;
     let route = required("route", route)?;
     let (_, trigger_ms) =

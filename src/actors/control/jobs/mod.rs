@@ -48,6 +48,7 @@ pub(crate) async fn admit<'a>(
     if body_bytes > BODY_BYTES_MAX {
         return Err(body_too_large());
     }
+
     let cost = match (method, endpoint) {
         ("GET", Endpoint::AllJobs | Endpoint::Jobs(_) | Endpoint::Routes | Endpoint::Hooks) => LISTING_COST_BYTES,
         _ => REQUEST_COST_BYTES,
@@ -56,6 +57,7 @@ pub(crate) async fn admit<'a>(
         handles.note(Counter::Busy);
         return Err(BUSY.into());
     };
+
     // A node that has lost the other members' data is paused for a while after it starts.
     if !matches!(endpoint, Endpoint::Recovery(_)) {
         wait_until_ready(handles, method != "GET").await?;

@@ -31,6 +31,7 @@ impl Query {
             Ok(ms) => check_milliseconds(ms).map_err(|reason| Error::invalid(name, reason)),
             Err(_) => parse_rfc3339(value).map_err(|_| invalid("must be Unix milliseconds or RFC 3339")),
         };
+
         match name {
             _ if value.is_empty() => {}
             "cursor" => {

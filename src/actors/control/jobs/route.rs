@@ -91,6 +91,7 @@ fn validate(spec: RouteSpec) -> Result<Route> {
     if spec.is_copy {
         return Err(Error::invalid("signed", "is read-only; send the whole route, including its credentials"));
     }
+
     let target_fields = [
         ("channel", "publish", spec.channel.is_present()),
         ("command", "exec", spec.command.is_present()),
@@ -98,6 +99,7 @@ fn validate(spec: RouteSpec) -> Result<Route> {
         ("secret", "http", spec.secret.is_present()),
         ("url", "http", spec.url.is_present()),
     ];
+
     let text = |name, input: Input<String>| required(name, input.text(name, TEXT_BYTES_MAX)?);
     let target = match text("type", spec.kind)?.as_str() {
         "http" => {
@@ -111,6 +113,7 @@ fn validate(spec: RouteSpec) -> Result<Route> {
         "exec" => Target::Exec { command: text("command", spec.command)? },
         _ => return Err(Error::invalid("type", "must be http, publish or exec")),
     };
+
     let default = Policy::default();
     let count = |name, input: Input<u64>, max| input.within(name, 1..=max).map(|n| n.map(|n| n as u32));
     let policy = Policy {
@@ -121,6 +124,7 @@ fn validate(spec: RouteSpec) -> Result<Route> {
         keep_done_ms: spec.done.duration_ms("retention.done", 0..=RETENTION_MS_MAX)?.unwrap_or(default.keep_done_ms),
         keep_dead_ms: spec.dead.duration_ms("retention.dead", 0..=RETENTION_MS_MAX)?.unwrap_or(default.keep_dead_ms),
     };
+
     let misplaced = target_fields.into_iter().find(|(_, kind, is_present)| *is_present && *kind != target.kind());
     refuse_unknown(misplaced.map(|(name, ..)| name.to_owned()).into_iter().chain(spec.unknown).min())?;
     Ok(Route { target, policy })
@@ -130,8 +134,8 @@ fn validate(spec: RouteSpec) -> Result<Route> {
 fn without_credentials(mut route: Route) -> Route {
     if let Target::Http { url, secret, headers } = &mut route.target {
         *url = redact(url);
-        for item in secret.iter_mut() {
-            item.clear();
+        if let Some(secret) = secret {
+            secret.clear();
         }
         for value in headers.values_mut() {
             *value = REDACTED.into();

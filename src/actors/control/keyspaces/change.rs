@@ -83,6 +83,7 @@ pub(super) async fn delete(handles: Handles, rule: Arc<Keyspace>, force: bool) -
     let change = Change::new(&handles);
     let id = rule.id;
     let force = force && !rule.is_built_in();
+
     if rule.is_built_in() && handles.view.load().rules.final_built_in().is_some() {
         return Err(Error::conflict("the rule of strong mode cannot be dropped; restore a backup into a new cluster"));
     } else if rule.is_converting || rule.is_built_in() || force && (rule.mode == Mode::Strong || !rule.is_active) {
@@ -94,14 +95,14 @@ pub(super) async fn delete(handles: Handles, rule: Arc<Keyspace>, force: bool) -
         let lock = Keyspace { shards: 0, ..Keyspace::clone(&rule) };
         let lock = change.lock(lock, async |_| change.check_droppable(&rule, force).await).await?;
         let remove = change_rules(&handles, move |rules| {
-            rules.stage(lock).map(|_| {
-                for id in [id, lock] {
-                    rules.remove(id);
-                }
-            })
+            rules.stage(lock)?;
+            rules.remove(id);
+            rules.remove(lock);
+            Some(())
         });
         remove.await?.ok_or_else(dropped)?;
     }
+
     exchange(&handles).await;
     tracing::info!(keyspace = rule.name, "keyspace dropped");
     Ok(())
@@ -132,6 +133,7 @@ impl<'a> Change<'a> {
         if copies_keys {
             self.await_convertible().await?;
         }
+
         let prepare = async |pending: &Keyspace| {
             let start = async {
                 if copies_keys && self.owner_of_range(rule).is_some() {
@@ -145,6 +147,7 @@ impl<'a> Change<'a> {
             if !copies_keys {
                 return start.await;
             }
+
             tracing::info!(keyspace = rule.name, "converting keys");
             Conversion::new(self.handles, pending).run(start).await.inspect_err(|error| {
                 if self.existing(rule).is_none() {
@@ -153,6 +156,7 @@ impl<'a> Change<'a> {
                 }
             })
         };
+
         let mut pending = Keyspace { is_converting: copies_keys, ..rule.clone() };
         if let Some(since) = &mut pending.immutable_since {
             if !self.handles.view.load().is_standalone() {
@@ -161,12 +165,14 @@ impl<'a> Change<'a> {
             }
             *since = Version::earliest_at(self.handles.clock.unix_ms() + 1);
         }
+
         let id = self.lock(pending, prepare).await?;
         advance(self.handles, id, Stage::Prepared).await?;
         activate(self.handles, id).await?;
         if copies_keys {
             conversion::drop_stale_copies(self.handles).await;
         }
+
         tracing::info!(keyspace = rule.name, "keyspace created");
         Ok(())
     }

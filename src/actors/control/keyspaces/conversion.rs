@@ -103,11 +103,13 @@ impl<'a> Conversion<'a> {
         let mut previous = Duration::MAX;
         let mut round = 0;
         let short = clock.allow(SHORT_ROUND, 8);
+
         loop {
             let started = clock.monotonic();
             self.copy_round(round).await?;
             let took = clock.monotonic() - started;
             round += 1;
+
             let is_overdue = round >= ROUNDS_MAX;
             if (took <= short || is_overdue) && self.stop_writes(is_overdue).await? {
                 break;
@@ -116,6 +118,7 @@ impl<'a> Conversion<'a> {
             }
             previous = took;
         }
+
         self.throttle.set(0);
         let started = clock.monotonic();
         let keep_clients_waiting = async {
@@ -129,6 +132,7 @@ impl<'a> Conversion<'a> {
             result = self.copy_round(round) => result?,
             never = keep_clients_waiting => never,
         }
+
         let view = self.handles.view.load();
         if view.epoch == self.epoch && is_stable(&view) {
             return Ok(());
@@ -159,14 +163,16 @@ impl<'a> Conversion<'a> {
         let range = KeyRange::of(self.rule, &self.handles.view.load().keyspaces);
         // All stores begin the round before any key is read, so one read of a key covers its changes on all of them.
         let stores: Vec<usize> = self.ask_all(ConversionRequest::BeginRound { rule, range, round }).await?;
+
         let mut copied = HashSet::default();
-        for (node, store) in
-            self.members.iter().zip(stores).flat_map(|(node, count)| (0..count).map(move |n| (node, n)))
-        {
+        let member_stores =
+            self.members.iter().zip(stores).flat_map(|(node, count)| (0..count).map(move |n| (node, n)));
+        for (node, store) in member_stores {
             loop {
                 if self.handles.view.load().keyspaces.is_dropped(rule) {
                     return Err(Error::conflict("the conversion was cancelled"));
                 }
+
                 let page = self.pages.replace(self.pages.get() + 1);
                 let KeysToCopy { mut keys, is_last } =
                     self.ask(node, ConversionRequest::NextKeys { rule, store, page }).await?;

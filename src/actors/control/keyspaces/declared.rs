@@ -39,10 +39,12 @@ pub(crate) fn start(handles: Handles) -> impl Future<Output = ()> {
     let mut rules: Vec<_> = declared.filter_map(|(name, body)| definition::parse(name, body.as_bytes()).ok()).collect();
     // A keyspace cannot be created inside one with history. Conversions need no pause, and come last.
     rules.sort_by_key(|rule| (rule.is_converting, std::cmp::Reverse(rule.prefix.len())));
+
     let must_start_empty = |rule: &Keyspace| !rule.is_converting && active(&handles, rule).is_none();
     let mut pause =
         if rules.iter().any(must_start_empty) { Some(handles.pause_clients(WRITES_WAIT_MAX, true)) } else { None };
     report_missing(&handles, rules.first().map(|rule| (rule, "is not active yet".into())));
+
     async move {
         while !rules.is_empty() {
             wait_until_async(POLL_INTERVAL, &|| Box::pin(async { handles.report().await.not_ready().is_none() })).await;
@@ -53,10 +55,12 @@ pub(crate) fn start(handles: Handles) -> impl Future<Output = ()> {
                 }
                 failures.extend(ensure(&handles, &rule).await.err().map(|error| (rule, error)));
             }
+
             // Waiting does not resolve a conflict.
             if let Some(until) = pause.take_if(|_| failures.iter().all(|(_, error)| error.status == 409)) {
                 handles.resume_clients(until);
             }
+
             report_missing(
                 &handles,
                 failures.first().map(|(rule, error)| (rule, format!("cannot be created: {error}"))),

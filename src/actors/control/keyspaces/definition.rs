@@ -31,16 +31,19 @@ pub(super) fn parse(name: &str, body: &[u8]) -> Result<Keyspace> {
     } else if body.len() > BODY_BYTES_MAX {
         return Err(Error::too_large("body", BODY_BYTES_MAX, "bytes"));
     }
+
     let mut fields = Fields::new(parse_body(body)?, None)?;
     fields.same_as_path("name", name)?;
     // The response to a GET is a valid definition.
     let _ = (fields.raw("state"), fields.raw("groups"), fields.raw("warning"));
+
     let mode = fields.read("mode", "lww, causal or strong", Some)?.unwrap_or_default();
     let is_strong = mode == Mode::Strong;
     let is_immutable = fields.read("immutable", "true or false", Some)?.unwrap_or(false);
     let keys = format!("an array of at most {SIGNERS_MAX} Ed25519 public keys, each of 64 hexadecimal digits");
     let signers = fields.read("signers", &keys, public_keys)?.unwrap_or_default();
     let history = fields.read("history", "true, false or the number of entries to keep", history)?;
+
     let rule = Keyspace {
         name: name.to_owned(),
         database: fields.integer("db").within("db", 0..=u64::from(DATABASES - 1))?.unwrap_or(0) as u8,
@@ -56,11 +59,13 @@ pub(super) fn parse(name: &str, body: &[u8]) -> Result<Keyspace> {
         ..Keyspace::default()
     };
     refuse_unknown(fields.unknown())?;
+
     if is_immutable && !is_strong && mode != Mode::Lww {
         return Err(Error::invalid("immutable", "requires the mode `lww` or `strong`"));
     } else if is_immutable && rule.evict {
         return Err(Error::invalid("evict", "the keys of an immutable keyspace are never evicted"));
     }
+
     let options = [("shards", rule.shards > 0), ("signers", !rule.signers.is_empty()), ("history", rule.history > 0)];
     if let Some(field) = first_true(options).filter(|_| !is_strong) {
         return Err(Error::invalid(field, "requires the mode `strong`"));

@@ -41,10 +41,12 @@ pub(super) async fn ask<T: DeserializeOwned>(handles: &Handles, node: &NodeId, r
 pub(super) async fn ask_encoded(handles: &Handles, node: &NodeId, request: &Request) -> Result<Vec<u8>> {
     let request = encode_payload(request);
     let failed = |line: &str| unavailable(node, format!("failed: {line}"));
+
     let attempts = async {
         if *node == handles.identity.node {
             return handles.answer_rules(&request).await.map_err(failed);
         }
+
         loop {
             let view = handles.view.load_full();
             if let Some((peer, member)) = view.find(node) {
@@ -61,6 +63,7 @@ pub(super) async fn ask_encoded(handles: &Handles, node: &NodeId, request: &Requ
             sleep(RETRY_DELAY).await;
         }
     };
+
     let deadline = handles.clock.monotonic() + REQUEST_TIMEOUT;
     handles.clock.timeout_at(deadline, attempts).await.map_err(|_| unavailable(node, "does not answer"))?
 }

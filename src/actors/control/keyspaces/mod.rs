@@ -40,6 +40,7 @@ pub(super) async fn serve(
         ("DELETE", "force=true") => true,
         _ => return Err(Error::invalid("query", "the only parameter is `force=true` or `force=false`, for DELETE")),
     };
+
     Ok(match (method, name) {
         ("GET", None) => (200, list(handles).to_string()),
         ("GET", Some(name)) => (200, finish(get(handles.clone(), find(handles, name)?)).await?.to_string()),

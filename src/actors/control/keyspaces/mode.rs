@@ -120,14 +120,17 @@ pub(super) async fn convert(handles: Handles, body: Vec<u8>) -> Result<Option<Va
 async fn plan(handles: &Handles) -> Result<Value> {
     let view = handles.view.load_full();
     view.require(Feature::StrongMode).map_err(|error| Error::new(503, "unsupported", error))?;
+
     let owners = Vec::from_iter(view.current_members().map(|(_, peer)| peer).filter(|peer| peer.partitions > 0));
     let asked = owners.iter().map(|peer| ask::<Capacity>(handles, &peer.member.id, &Request::Capacity));
     let capacities = try_join_all(asked).await?;
+
     let copies = capacities.iter().map(|it| u64::from(it.partitions)).sum::<u64>().max(1);
     let one_copy =
         |part: fn(&Capacity) -> u64| capacities.iter().map(part).sum::<u64>() * u64::from(PARTITIONS) / copies;
     let keys = one_copy(|it| it.keys);
     let bytes = one_copy(|it| it.bytes);
+
     for (peer, capacity) in owners.iter().zip(&capacities) {
         let lacks = |what: &str, needed: u64, free: Option<u64>| {
             let free = free.filter(|free| *free < needed)?;
@@ -146,6 +149,7 @@ async fn plan(handles: &Handles) -> Result<Value> {
             )));
         }
     }
+
     let keyspaces = Vec::from_iter(view.keyspaces.active().filter(|rule| !rule.is_built_in()).map(|rule| &rule.name));
     let evicts = capacities.iter().all(|it| it.names_policy);
     Ok(json!({ "keys": keys, "bytes": bytes, "evicts": evicts, "keyspaces": keyspaces }))

@@ -31,6 +31,7 @@ pub(super) async fn recover(handles: Handles, rule: Arc<Keyspace>, allow_empty: 
     if rule.shards == 0 || !rule.is_active {
         return Err(Error::conflict("only an active strong keyspace can be recovered"));
     }
+
     let groups = handles.groups().ok_or(STOPPING)?;
     let id = rule.id;
     let plans = rule.groups().map(async |group| plan(&rule, group, &groups.survey(group).await, allow_empty));
@@ -39,6 +40,7 @@ pub(super) async fn recover(handles: Handles, rule: Arc<Keyspace>, allow_empty: 
     if restarts.is_empty() {
         return Err(Error::conflict("every shard has a leader or can elect one; there is nothing to recover"));
     }
+
     push(&handles).await?;
     let epochs: Vec<_> = restarts.iter().map(|restart| (restart.group.shard, restart.epoch)).collect();
     let is_current = handles.view.load().keyspaces.get(id).is_some_and(|latest| latest.epochs == rule.epochs);
@@ -47,6 +49,7 @@ pub(super) async fn recover(handles: Handles, rule: Arc<Keyspace>, allow_empty: 
     }
     tracing::warn!(keyspace = rule.name, shards = restarts.len(), "recovering a keyspace; recent writes may be lost");
     push(&handles).await.map_err(|error| error.with_applied(Applied::Unknown))?;
+
     let leaders = restarts.iter().map(async |restart| {
         let has_leader =
             async || groups.survey(restart.group).await.leader().is_some_and(|it| it.epoch >= restart.epoch);

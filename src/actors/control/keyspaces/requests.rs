@@ -154,6 +154,7 @@ async fn answer_values(handles: &Handles, request: ValueRequest) -> Response {
 async fn answer_conversion(handles: &Handles, request: ConversionRequest) -> Response {
     const MISSED_CHANGES: &str = "ERR the node restarted, or keys were flushed or moved, during the conversion";
     let local = &handles.local;
+
     match request {
         ConversionRequest::Heartbeat { rule, pause_writes_ms } => {
             handles.live.keyspaces.lock().heartbeats.insert(rule, handles.clock.monotonic());

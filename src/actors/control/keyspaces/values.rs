@@ -84,6 +84,7 @@ pub(super) async fn read_part(
     let Position { node, mut cursor } = from;
     let mut bytes = Vec::new();
     let is_first = cursor.snapshot == 0;
+
     loop {
         let request = Request::Values(ValueRequest::Chunk(key.clone(), cursor));
         let Some(encoded) = ask::<Option<Bytes>>(handles, &node, &request).await? else {
@@ -99,6 +100,7 @@ pub(super) async fn read_part(
         else {
             return Err(unavailable(&node, "sent an invalid response"));
         };
+
         bytes.extend_from_slice(value);
         let value = match (marks.encoding(), next) {
             (Encoding::Collection(kind), _) if next.is_none() || bytes.len() >= PART_BYTES => {

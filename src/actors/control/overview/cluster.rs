@@ -30,6 +30,7 @@ pub(crate) async fn cluster(handles: &Handles, since: UnixMs) -> Value {
     for (id, answer) in ask_members(handles, &view, CLUSTER, &since.to_string()).await {
         parts.push((id, parsed::<Part>(answer)));
     }
+
     let until = now.saturating_sub(SAMPLE_AGE_MIN_MS);
     let member = |(id, part): &(&NodeId, Result<Part, Absence>)| {
         let error = part.as_ref().err();
@@ -42,6 +43,7 @@ pub(crate) async fn cluster(handles: &Handles, since: UnixMs) -> Value {
             "history": history(part.into_iter(), until),
         })
     };
+
     json!({
         "now_ms": now,
         "interval_ms": INTERVAL_MS,
@@ -93,6 +95,7 @@ fn problems(parts: &[(&NodeId, Result<Part, Absence>)]) -> Value {
             }
         }
     }
+
     // Every member counts the same partitions, so the counts must not be added.
     let lacking = match parts.iter().flat_map(|(_, part)| part).map(|part| part.under_replicated).max() {
         None | Some(0) => None,
@@ -100,6 +103,7 @@ fn problems(parts: &[(&NodeId, Result<Part, Absence>)]) -> Value {
         Some(count) => Some(format!("{count} partitions lack a copy")),
     };
     all.extend(lacking.map(|message| ((Severity::Warning, message), BTreeSet::new())));
+
     let describe = |((severity, message), nodes)| json!({ "severity": severity, "message": message, "nodes": nodes });
     all.into_iter().map(describe).collect()
 }

@@ -31,6 +31,7 @@ impl Handles {
             && (view.bootstrap().is_none() || view.supports(Feature::LargeValues));
         let is_shared = |name: &str| is_cluster_wide(name, shares_limit);
         let shared: Vec<_> = values.iter().filter(|(name, _)| is_shared(name)).cloned().collect();
+
         if !shared.is_empty() {
             let is_over = || self.view.load().bootstrap().is_some() || self.clock.uptime() >= FORMING_MAX;
             wait_until(POLL_INTERVAL, &is_over).await;
@@ -43,10 +44,12 @@ impl Handles {
                 Err(error) => tracing::warn!(%error, "CONFIG SET changes only this node"),
             }
         }
+
         if !values.is_empty() {
             let applied = self.change_settings(&|setting| {
-                let value = values.iter().find(|(name, _)| *name == setting.name);
-                value.map(|(_, value)| setting.node = Some(value.clone())).is_some()
+                let Some((_, value)) = values.iter().find(|(name, _)| *name == setting.name) else { return false };
+                setting.node = Some(value.clone());
+                true
             });
             let _ = timeout(REQUEST_TIMEOUT, applied).await;
         }

@@ -57,12 +57,14 @@ async fn execute(argv: &[String], delivery: Delivery<'_>, output: &mut Vec<u8>) 
         .process_group(0)
         .spawn()
         .map(ProcessGroup)?;
+
     let (mut stdin, mut stderr) = group.0.stdin.take().zip(group.0.stderr.take()).expect("both are piped");
     let write = async move { stdin.write_all(delivery.payload).await };
     let read = async {
         (&mut stderr).take(STDERR_BYTES_MAX).read_to_end(output).await?;
         tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await
     };
+
     // Only the exit status counts: a command need not read its input, and its children may keep the pipes open.
     tokio::select! {
         biased;

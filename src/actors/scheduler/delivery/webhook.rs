@@ -95,20 +95,24 @@ pub(super) fn request(
     let mut headers = parse_headers(headers)?;
     let escape = |text| HeaderValue::try_from(utf8_percent_encode(text, ESCAPED).to_string());
     let timestamp = delivery.now / 1000;
+
     headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
     headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(concat!("trellis/", env!("CARGO_PKG_VERSION"))));
     if let Some(authorization) = authorization {
         headers.entry(AUTHORIZATION).or_insert(authorization.try_into()?);
     }
+
     headers.insert("webhook-id", delivery.id.try_into()?);
     headers.insert("webhook-timestamp", timestamp.into());
     if let Some(secret) = secret {
         headers.insert("webhook-signature", sign(secret, delivery.id, timestamp, delivery.payload).try_into()?);
     }
+
     headers.insert("trellis-collection", escape(delivery.collection)?);
     headers.insert("trellis-job", escape(delivery.job_id)?);
     headers.insert("trellis-trigger-ms", delivery.trigger_ms.into());
     headers.insert("trellis-attempt", delivery.attempt.into());
+
     let mut request = Request::builder().method(Method::POST).uri(uri).body(Full::new(delivery.payload.clone()))?;
     *request.headers_mut() = headers;
     Ok(request)

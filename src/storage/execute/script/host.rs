@@ -91,6 +91,7 @@ impl Host for ScriptHost<'_> {
                 time_reply(self.store.wall.to_wall_us(*self.inputs.time_us.insert(now)))
             }
         };
+
         value.encode(wire, reply);
         self.check_memory(0)
     }
@@ -129,6 +130,7 @@ impl<'a> ScriptHost<'a> {
         let context = Context { now: target.now, value_bytes_max: store.value_bytes_max };
         // The first check may come only after a slow command has used up the lease.
         let clock = if store.scripts.needs_quorum { store.scripts.clock.as_ref() } else { None };
+
         Self {
             started_ms: clock.map(|clock| clock() / 1_000),
             initial_bytes: store.memory_bytes() + store.data.undo_bytes(),
@@ -194,6 +196,7 @@ impl<'a> ScriptHost<'a> {
             }
             Request::Cluster(op) => combined.push_value(&self.list(&op)?),
         }
+
         copy_reply(&combined, 0, out);
         Ok(())
     }
@@ -227,7 +230,8 @@ impl<'a> ScriptHost<'a> {
             return Ok(self.store.list(op, query, self.rng.random(), self.target.now));
         } else if let Some(pair) = op.swapped() {
             self.store.swap_key_by_key(pair, self.target.now)?;
-            for key in self.store.keys_in(&pair).into_iter().flat_map(|key| [swapped_key(pair, &key), key]) {
+            let affected_keys = self.store.keys_in(&pair).into_iter().flat_map(|key| [swapped_key(pair, &key), key]);
+            for key in affected_keys {
                 // This wakes the clients that are blocked on the key.
                 self.writes.push((key, Entry { version: Version::ZERO, body: Body::Tombstone }));
             }
@@ -274,6 +278,7 @@ impl<'a> ScriptHost<'a> {
             self.needs_time = true;
             return Err(TIME_LIMIT.into());
         }
+
         self.admit(&op.key)?;
         let is_first_key = op.key == self.target.key.bytes;
         let target = if is_first_key { self.target } else { self.store.target(&op.key, self.target.now) };
@@ -284,6 +289,7 @@ impl<'a> ScriptHost<'a> {
         if self.store.may_be_observed(op) {
             self.store.begin_observed(op, self.target.now)?;
         }
+
         self.store.scripts.visited = Some(Vec::new());
         let needs_values = self.store.records_changes();
         std::mem::swap(&mut self.rng, self.store.execution.rng());
@@ -297,9 +303,11 @@ impl<'a> ScriptHost<'a> {
             self.writes.push((if key == op.key { op.key.clone() } else { self.calls.arena.copy(key) }, entry));
         });
         std::mem::swap(&mut self.rng, self.store.execution.rng());
+
         for key in self.store.scripts.visited.take().iter().flatten() {
             self.admit(key)?;
         }
+
         // Redis never fails for lack of memory after a script's first write, so scripts do not expect to end halfway.
         if !self.writes.is_empty()
             && replies.error(replies.replies() - 1).is_some_and(|error| error.kind == Kind::OutOfMemory)
@@ -319,6 +327,7 @@ impl<'a> ScriptHost<'a> {
         if is_system(key) {
             return Err(database::RESERVED_KEY.into());
         }
+
         let may_access = self.may_access_all() && self.store.policy.keyspaces().group_of(key).is_none();
         if may_access && !self.store.has_cold() {
             return Ok(());
@@ -330,11 +339,13 @@ impl<'a> ScriptHost<'a> {
         if *key == self.op.key {
             return Ok(());
         }
+
         let store = &*self.store;
         let partition = Partition::of(key);
         if !may_access && store.policy.keyspaces().scope(key) != store.policy.keyspaces().scope(&self.op.key) {
             return Err(self.leave_store(store.policy.keyspaces().cross_slot([&self.op.key, key])));
         }
+
         let is_cold = store.has_cold() && store.is_cold(key).is_some();
         let needs_quorum = store.scripts.needs_quorum
             || store.policy.is_replicated() && store.policy.keyspaces().immutable(key).is_some();
@@ -352,6 +363,7 @@ impl<'a> ScriptHost<'a> {
                 self.undeclared.insert(key.clone());
             }
         }
+
         if is_cold { Err(RERUN.into()) } else { Ok(()) }
     }
 

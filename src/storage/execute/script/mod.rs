@@ -29,6 +29,7 @@ impl Store {
         let live_bytes = self.usage().live_bytes;
         let savepoint = self.savepoint();
         self.reads.is_untouched |= call.client.is_untouched;
+
         let mut host = ScriptHost::new(self, target, op, &call);
         let mut result = script::execute(&call, Some(&mut host), sink.encoding(), &mut buffer);
         if host.store.scripts.needs_quorum
@@ -36,16 +37,19 @@ impl Store {
         {
             result = Err(Failure::Stopped(late));
         }
+
         let is_rerun = |text: &ErrorText| RequestError::parse(&text.0).reason == Reason::Rerun;
         let needs_source = call.lacks_source() && matches!(&result, Err(Failure::Stopped(text)) if is_rerun(text));
         let rerun = host.rerun().or_else(|| needs_source.then(|| RERUN.into()));
         if rerun.is_none() && !(host.needs_time && host.store.scripts.may_change_thread) {
             host.calls.report_counts(&host.store.scripts.control);
         }
+
         let monitored = host.calls.monitor_message();
         let ScriptHost { writes, messages, needs_time, .. } = host;
         self.reads.is_untouched = self.reads.is_on_follower;
         self.scripts.needs_thread = needs_time && self.scripts.may_change_thread;
+
         let runs_again = rerun.is_some();
         if let Some(rerun) = rerun {
             self.scripts.is_postponed = true;
@@ -56,6 +60,7 @@ impl Store {
             self.counters.inc(Counter::OutOfMemory);
             result = Err(Failure::Stopped(OUT_OF_MEMORY.into()));
         }
+
         if let Err(Failure::Stopped(_)) = result {
             self.data.roll_back(savepoint);
         } else {
@@ -67,6 +72,7 @@ impl Store {
             self.scripts.messages.extend(monitored);
         }
         self.stay_within_budget(target.table, target.key);
+
         match result {
             Ok(()) => script::send_reply(&buffer, sink),
             Err(_) if self.scripts.needs_thread => {}
@@ -77,6 +83,7 @@ impl Store {
             Err(Failure::Raised(text)) => script::send_error(&text, sink),
             Err(Failure::Stopped(text)) => send(&Err(text), sink),
         }
+
         if buffer.capacity() <= LARGE_VALUE_BYTES {
             self.scripts.buffer = buffer;
         }
@@ -91,10 +98,12 @@ impl Store {
         if !may_need_quorum && !self.has_cold() && !self.may_lack_values(Partition::of(&ops[last].key)) {
             return None;
         }
+
         // The real run must see the same time and make the same random choices.
         self.scripts.trial_us = self.scripts.clock.as_ref().map(|clock| clock());
         let rng = self.execution.rng().clone();
         let trial = self.savepoint();
+
         let mut sequence = Sequence::new(true);
         let mut found = None;
         let mut ignored = ReplyBuf::default();
@@ -121,6 +130,7 @@ impl Store {
             }
             ignored.clear();
         }
+
         self.data.roll_back(trial);
         self.clear_register();
         *self.execution.rng() = rng;

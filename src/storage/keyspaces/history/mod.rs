@@ -40,9 +40,11 @@ impl Store {
         let Some(rule) = self.policy.keyspaces().of(&op.key).filter(|rule| rule.history > 0).cloned() else {
             return self.execute_observed(to, op, out, mutated);
         };
+
         // A transaction holds the whole string.
         self.policy.has_string_deltas = false;
         self.value_bytes_max = self.value_bytes_max.min(BYTES_MAX);
+
         if !rule.signers.is_empty() && op.act == (OpKind::System { writes: true }) {
             // A transient hook may not delete a signed key. It gets the reply to a read, since it would retry an error.
             self.execute_observed(to, &SystemOp::VersionOf(Bytes::new()).on(op.key.clone()), out, mutated);

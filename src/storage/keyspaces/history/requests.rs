@@ -32,6 +32,7 @@ impl Store {
         let mut stored = StoredChain::load(self, rule, &key);
         let exists = self.locate(to.table, to.key, now, false).is_some();
         stored.expire(self, now);
+
         match request {
             Request::List { after, limit, values } => Ok(encode(&self.history_page(stored, after, limit, values))),
             Request::Read(height) => Ok(encode(&self.string_at(&stored, height)?)),
@@ -42,6 +43,7 @@ impl Store {
                     None if exists => Op::new(key, OpKind::Delete),
                     None => return Err("NOTFOUND key not found".into()),
                 };
+
                 let mut reply = ReplyBuf::default();
                 let is_repeat = self.has_immutable_value(&op.key, now);
                 self.execute_observed(to, &op, &mut reply, mutated);

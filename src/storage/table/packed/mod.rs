@@ -425,6 +425,7 @@ unsafe fn write_body(at: NonNull<u8>, shape: &Shape, content: &Content<'_>) {
             next.add(1).cast().write(marks.cas.map_or(0, NonZeroU64::get).to_le_bytes());
             next = next.add(MARKED_BYTES);
         }
+
         if shape.flags & SHARED != 0 {
             let bytes = match value {
                 Value::Collection(collection) => return at.add(shape.value_at).cast().write(collection.clone()),

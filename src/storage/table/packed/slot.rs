@@ -252,6 +252,7 @@ impl Slot {
         let shape = entry.shape();
         let new = Shape::of(entry.key().len(), &content);
         let was_hit = entry.was_hit();
+
         if shape == new {
             let at = entry.at;
             // SAFETY: as in `overwrite`; the shapes are equal, so only the header and a deadline differ.
@@ -265,6 +266,7 @@ impl Slot {
             let replacement = Packed::new(entry.key(), &content);
             self.replace(replacement);
         }
+
         self.set_expiry_bit(deadline.is_some());
         if was_hit {
             self.mark_hit();

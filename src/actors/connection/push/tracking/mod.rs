@@ -48,6 +48,7 @@ pub(in crate::actors::connection) async fn switch(
         stop(context, entry);
         return Ok(Value::OK);
     };
+
     let mailbox = entry.open_mailbox().ok_or("ERR CLIENT TRACKING needs a Redis connection")?;
     let mut redirect = None;
     if let Some(id) = options.redirect {
@@ -56,8 +57,10 @@ pub(in crate::actors::connection) async fn switch(
         redirect =
             Some(found.into_iter().flatten().next().ok_or("ERR The client ID you want redirect to does not exist")?);
     }
+
     let options = options.merge(entry.tracking.borrow().as_ref().map(|client| &client.options))?;
     let _poller = poller::shared(&context.handles).await;
+
     let mut session = entry.session.borrow_mut();
     if session.is_in_transaction() {
         // The reads of an atomic transaction have already run.
@@ -87,7 +90,9 @@ pub(in crate::actors::connection) fn query(
     let options = client.as_ref().map(|client| &client.options);
     if let [arg] = args {
         syntax::check_caching(options, arg)?;
-        for client in client.iter_mut().filter(|client| client.caching == Caching::None) {
+        if let Some(client) = client.as_mut()
+            && client.caching == Caching::None
+        {
             client.caching = Caching::Next;
         }
         Ok(Value::OK)
@@ -145,15 +150,16 @@ pub(in crate::actors::connection) fn begin(
     let id = entry.session.borrow().id();
     let mut table = context.handles.services().tracking.table();
     let mut writes = Vec::new();
-    for (n, (request, command)) in
-        requests[requests.len().saturating_sub(commands.len())..].iter().zip(commands).enumerate()
-    {
+
+    let requests = &requests[requests.len().saturating_sub(commands.len())..];
+    for (n, (request, command)) in requests.iter().zip(commands).enumerate() {
         let is_cached = !client.options.broadcast && client.options.opt_in == (client.caching != Caching::None);
         if is_cached && !command.writes() {
             for key in keys_of(request) {
                 table.begin_read(id, &key);
             }
         }
+
         if may_write(command) {
             let keys = keys_of(request).map(|key| (key.clone(), table.begin_write(id, &key))).collect();
             let returns_old = matches!(
@@ -165,6 +171,7 @@ pub(in crate::actors::connection) fn begin(
             );
             writes.push(Write { command, returns_old, from_end: commands.len() - n, keys });
         }
+
         if client.caching == Caching::Next {
             client.caching = Caching::None;
         }
@@ -190,12 +197,14 @@ pub(in crate::actors::connection) fn finish(
     let no_loop = entry.tracking.borrow().as_ref().is_some_and(|client| client.options.no_loop);
     let id = entry.session.borrow().id();
     let mut table = context.handles.services().tracking.table();
+
     for Write { command, from_end, returns_old, keys } in writes {
         let reply = out.replies().checked_sub(from_end).and_then(|n| out.kind(n)).unwrap_or(ReplyKind::Error);
         let has_changed = !returns_old && syntax::proves_change(command, keys.len(), reply);
         if command.has(Flag::Flushes) {
             table.invalidate_all();
         }
+
         for (key, is_skipped) in keys {
             if is_skipped && !has_changed {
                 table.cancel_write(id, &key);
@@ -233,8 +242,10 @@ pub(in crate::actors::connection) fn deliver(
             None => stale.merge(&own),
         }
     }
+
     let allowed = stale.keys.into_iter().filter(|key| session.login().user().is_none_or(|user| user.may_track(key)));
-    for keys in allowed.map(|key| Value::Array(vec![Value::Bulk(key)])).chain(stale.all.then_some(Value::Null)) {
+    let invalidations = allowed.map(|key| Value::Array(vec![Value::Bulk(key)])).chain(stale.all.then_some(Value::Null));
+    for keys in invalidations {
         if is_resp3 {
             out.push_value(&Value::Push(vec![Value::bulk("invalidate"), keys]));
         } else if session.is_subscribed() {

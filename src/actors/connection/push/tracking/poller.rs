@@ -64,6 +64,7 @@ async fn poll(handles: &Handles, peer: PeerIx, cursor: MemberCursor) -> (PeerIx,
     let started = handles.clock.monotonic();
     let tracking = &handles.services().tracking;
     let poll = Poll { prefix: Bytes::from_static(INVALIDATIONS), from: cursor.position, waits: true };
+
     let Some(pages) = handles.poll_member(peer, &poll).await else {
         // A member that is not down may still answer reads.
         if !cursor.is_unreachable || handles.view.load().may_answer(peer) {
@@ -72,6 +73,7 @@ async fn poll(handles: &Handles, peer: PeerIx, cursor: MemberCursor) -> (PeerIx,
         sleep(INTERVAL).await;
         return (peer, MemberCursor { position: None, is_unreachable: true });
     };
+
     if poll.from.is_none() || pages.iter().any(|page| page.gap.is_some()) {
         tracking.table().invalidate_all();
     } else if pages.iter().all(Page::is_empty) {
@@ -82,6 +84,7 @@ async fn poll(handles: &Handles, peer: PeerIx, cursor: MemberCursor) -> (PeerIx,
             table.changed(&change.key);
         }
     }
+
     let position = Position { origin: pages[0].origin, next: pages.iter().map(|page| page.end).collect() };
     (peer, MemberCursor { position: Some(position), is_unreachable: false })
 }
