@@ -1,4 +1,4 @@
-//! Executes requests that need no locks: those whose operations are independent, and atomic batches on one store.
+//! Executes requests that need no locks: those whose operations can run separately, and atomic batches on one store.
 //!
 //! A script may turn out to use keys that it has not declared. Its coordinator then undoes it and postpones the rest of
 //! the call, so the order is preserved when they are sent again or returned as [`NeedsLocks`].
@@ -29,8 +29,9 @@ const RUNS_MAX: usize = 1_024;
 
 const TOO_LARGE: RequestError<'_> =
     Kind::Busy.error("the replies to one batch are too large, ask for fewer keys at a time, nothing was done");
-const TOO_LATE: RequestError<'_> = Kind::Timeout.not_applied("earlier requests in the batch took too long");
-const UNSETTLED: RequestError<'_> = Kind::Timeout.not_applied("a script kept accessing new keys; pass them in KEYS");
+const TIMED_OUT: RequestError<'_> = Kind::Timeout.not_applied("earlier requests in the batch took too long");
+const KEPT_FINDING_KEYS: RequestError<'_> =
+    Kind::Timeout.not_applied("a script kept accessing new keys; pass them in KEYS");
 
 /// A call in which a script needs the keys of other stores.
 pub(super) struct NeedsLocks {
@@ -51,7 +52,7 @@ pub(super) fn refuse_if_over_limit(
     let (counter, error) = if out.remaining() > BATCH_REPLY_BYTES_MAX {
         (Counter::Busy, TOO_LARGE)
     } else if router.clock.is_past(options.deadline) {
-        (Counter::Timeout, TOO_LATE)
+        (Counter::Timeout, TIMED_OUT)
     } else {
         return false;
     };
@@ -77,7 +78,7 @@ pub(super) async fn run_atomic(
     }
 
     let (ops, assembly) = assemble::split(requests);
-    let replies = call(router, Ops::new(ops, true), options).await.unwrap_or_else(|scripts| scripts.replies);
+    let replies = call(router, Ops::atomic(ops), options).await.unwrap_or_else(|scripts| scripts.replies);
     assembly.append(router, replies, options.deadline, out).await;
 }
 
@@ -110,7 +111,7 @@ pub(super) async fn send(
         }
 
         let count = chunk_len(router, rest.as_slice(), chunk_size);
-        let done = call(router, Ops::new(rest.take(count).collect(), false), options).await?;
+        let done = call(router, Ops::non_atomic(rest.take(count).collect()), options).await?;
         if count == chunk_size {
             chunk_size = next_chunk_size(chunk_size, done.remaining());
         }
@@ -131,7 +132,8 @@ fn chunk_len(router: &RouterContext, ops: &[Op], chunk_size: usize) -> usize {
     let may_share_call = |a: &Op, b: &Op| has_one_scope || (!is_keyless(a) && !is_keyless(b));
     let first_run = chunk.chunk_by(may_share_call).next().unwrap_or(chunk);
 
-    // A coordinator postpones operations only within one call.
+    // If a script must run again, its coordinator postpones only the rest of the same call. A second call would
+    // overtake the script, so the chunk must fit one.
     call_len(first_run)
 }
 
@@ -198,7 +200,7 @@ pub(super) async fn rerun_scripts(
         replies = if runs_without_progress < RUNS_MAX && !router.clock.is_past(options.deadline) {
             transport::send(router, &ops, options).await
         } else {
-            errors(options.wire, indexes.len(), UNSETTLED)
+            errors(options.wire, indexes.len(), KEPT_FINDING_KEYS)
         };
     }
 }

@@ -50,7 +50,8 @@ impl Dispatcher {
             // Each plan has a current view, because the previous one may have taken long.
             let view = router.view.load_full();
             let planner = router.planner(&view, &options);
-            let (level, steps) = planner.plan(&mut rest, batch.together);
+            let is_multi = batch.together;
+            let (level, steps) = planner.plan(&mut rest, is_multi);
 
             if planner.applies_levels && run.is_none_or(|run| run.level != level) {
                 // A pipeline that alternates between levels must not time out while it makes progress.
@@ -142,7 +143,8 @@ impl Dispatcher {
         let this = self.clone();
         let units = Units::pipeline(ops.into_iter().map(Request::One).collect());
 
-        // This may be the task of a connection, which `CLIENT KILL` aborts.
+        // The caller may be a connection's task, which `CLIENT KILL` aborts. The transaction gets its own task, so that
+        // it cannot stop in the middle of a commit.
         let locked = spawn_with_result(async move { this.transactions.run(units, options).await }).await;
         let locked = locked.unwrap_or_else(|_| errors(options.wire, indexes.len(), INTERRUPTED));
 

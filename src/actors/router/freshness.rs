@@ -1,5 +1,8 @@
 //! Finds the partitions in which this node's replica is up to date. While clients use local reads, the router asks the
 //! other members in rounds to confirm that their writes have arrived here.
+//!
+//! A partition's *owners* are the members that the ring assigns to it, and its *holders* are those that have all of it.
+//! A node is in *standby* while it catches up on writes that it may have missed (`cluster::standby`).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -23,6 +26,8 @@ use crate::protocol::native::{Answer, Ask};
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
 /// How long after its start a round permits local reads. This bounds their staleness.
 const STALENESS_MAX: Duration = Duration::from_secs(1);
+/// The round trips to another member that [`STALENESS_MAX`] has to cover.
+const STALENESS_ROUND_TRIPS: u64 = 4;
 /// The rounds stop after this many without a read.
 const IDLE_ROUNDS_MAX: u32 = 100;
 
@@ -90,7 +95,7 @@ impl Freshness {
 async fn round(router: &RouterContext, number: u64) -> Option<Round> {
     let view = router.view.load_full();
     let standby = view.standby.latest();
-    let expires = router.clock.monotonic() + router.clock.allow(STALENESS_MAX, 4);
+    let expires = router.clock.monotonic() + router.clock.allow(STALENESS_MAX, STALENESS_ROUND_TRIPS);
 
     let answers = join(confirmed(router, &view), zone_reads::confirmed(router, &view));
     let (local, in_zone) = tokio::time::timeout_at(expires, answers).await.ok()?;

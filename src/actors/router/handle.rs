@@ -1,5 +1,8 @@
 //! A connection's handle to its router. A batch of single-key requests goes directly to its store or into `lanes`, and
 //! any other batch to the router actor. Either completes even if the client disconnects.
+//!
+//! A *lane* combines the operations of several connections for one destination. [`Batch::together`] marks a
+//! transaction.
 
 use std::rc::Rc;
 
@@ -79,6 +82,8 @@ impl RouterHandle {
         let is_ordered = || batch.requests.len() > 1 && (client.is_strict || plan::may_need_phases(&batch.requests));
 
         match self.only_shard(&destinations, batch.level) {
+            // A transaction may need locks if it has a script, which can use any key, or if a failover could separate
+            // its keys. The router actor plans those.
             _ if batch.together && (has_scripts || !self.stays_on_one_store(&batch.requests)) => {
                 Box::pin(self.send(batch, client)).await
             }
@@ -155,7 +160,7 @@ impl RouterHandle {
         let options = RequestOptions::new(&batch, client);
         let keyspaces = self.context.view.load().keyspaces.clone();
         let slots = plan::slots_of(&keyspaces, &batch.requests);
-        let read = async |holder| read(batch, ClientOptions { holder, ..client }).await;
+        let read = async |lock_owner| read(batch, ClientOptions { holder: lock_owner, ..client }).await;
         self.dispatcher.transactions.isolate_reads(slots, options, read).await
     }
 
@@ -230,20 +235,21 @@ impl RouterHandle {
     /// applied.
     pub async fn coordinate(&self, mut batch: PeerBatch) -> Result<ReplyBuf, Misdirected> {
         // An ID beyond those of the operations is the transaction's.
-        let holder = if batch.requests.len() > batch.ops.len() { batch.requests.pop().flatten() } else { None };
-        self.coordinate_for(holder, batch).await
+        let lock_owner = if batch.requests.len() > batch.ops.len() { batch.requests.pop().flatten() } else { None };
+        self.coordinate_for(lock_owner, batch).await
     }
 
     /// Like [`Self::coordinate`], with the transaction's ID apart from those of the operations.
     pub(crate) async fn coordinate_for(
         &self,
-        holder: Option<RequestId>,
+        lock_owner: Option<RequestId>,
         batch: PeerBatch,
     ) -> Result<ReplyBuf, Misdirected> {
         let router = &self.context;
         let view = router.view.load_full();
         router.refresh(&view, router.clock.monotonic());
 
+        // `anywhere` means that the sender could not reach the coordinator, and lets this node relay the batch.
         let refuses = |partition| {
             // A client that cannot reach the coordinator must not turn another replica into a second one.
             let must_relay = batch.anywhere && router.coordinator(view.route(partition)) != Some(view.me);
@@ -264,7 +270,7 @@ impl RouterHandle {
             level,
             deadline,
             start_by,
-            holder,
+            holder: lock_owner,
             names_level: true,
             is_strict: false,
             is_on_replica_port: false,

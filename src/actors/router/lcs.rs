@@ -20,7 +20,7 @@ use crate::storage::Lcs;
 const PAIRS_PER_YIELD: usize = 512 * 1024;
 
 const TABLE_TOO_LARGE: &str = "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
-const LATE: RequestError<'_> = Kind::Timeout.not_applied("other comparisons took too long");
+const TIMED_OUT: RequestError<'_> = Kind::Timeout.not_applied("other comparisons took too long");
 
 /// Appends the `LCS` reply for the two values in `range`.
 pub(super) async fn reply(
@@ -54,7 +54,7 @@ pub(super) async fn reply(
 
     let Ok(Ok(_permit)) = router.clock.timeout_at(deadline, router.lcs_permit.acquire()).await else {
         router.count(Counter::Timeout, 1);
-        out.reply(ReplyRef::Error(LATE.into()));
+        out.reply(ReplyRef::Error(TIMED_OUT.into()));
         return;
     };
 

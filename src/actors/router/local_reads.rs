@@ -66,10 +66,10 @@ fn is_plain_read(op: &Op) -> bool {
 
 /// Returns true if the operation and its keyspaces permit a local read.
 #[inline]
-fn is_eligible(keyspaces: &Keyspaces, op: &Op, names_level: bool) -> bool {
+fn is_eligible(keyspaces: &Keyspaces, op: &Op, client_chose_level: bool) -> bool {
     let permits = |key: &[u8]| {
         keyspaces.of(key).is_none_or(|rule| {
-            let is_at_one = names_level || rule.consistency.is_none_or(|level| level == Level::One);
+            let is_at_one = client_chose_level || rule.consistency.is_none_or(|level| level == Level::One);
             is_at_one && rule.is_active && rule.mode == Mode::Lww && rule.immutable_since.is_none()
         })
     };
@@ -152,13 +152,13 @@ impl RouterHandle {
     pub(crate) async fn read_locally(
         &self,
         batch: Batch,
-        names_level: bool,
+        client_chose_level: bool,
         readable: &PartitionSet,
     ) -> Result<ReplyBuf, MailboxError> {
         if batch.requests.iter().any(|request| matches!(request, Request::Many(..))) {
-            return Box::pin(self.split_and_read(batch, names_level, readable)).await;
+            return Box::pin(self.split_and_read(batch, client_chose_level, readable)).await;
         }
-        self.read_single_keys(batch, names_level, readable).await
+        self.read_single_keys(batch, client_chose_level, readable).await
     }
 
     /// Answers a request from another member of this zone, or returns `None` to refuse it.
@@ -174,7 +174,9 @@ impl RouterHandle {
                 let requests = ops.into_iter().map(Request::One).collect();
                 let batch = Batch::new(requests, wire, Level::One, router.clock.monotonic());
                 let readable = view.owned().intersection(&view.claimed());
-                let replies = self.read_locally(batch, true, &readable).await.ok()?;
+                // The sender has checked the levels of the keyspaces.
+                let client_chose_level = true;
+                let replies = self.read_locally(batch, client_chose_level, &readable).await.ok()?;
                 if replies.slices_len(0..replies.replies()) > REPLIES_BYTES_MAX {
                     return None;
                 }
@@ -187,19 +189,19 @@ impl RouterHandle {
     async fn split_and_read(
         &self,
         mut batch: Batch,
-        names_level: bool,
+        client_chose_level: bool,
         readable: &PartitionSet,
     ) -> Result<ReplyBuf, MailboxError> {
         let view = self.context.view.load_full();
         let mut assembly = Assembly::default();
         for request in std::mem::take(&mut batch.requests) {
-            // A replica may have only a part of a transaction across partitions.
+            // Partitions replicate separately, so a local read of several could see only half of a transaction.
             let may_split = !view.supports(Feature::Transactions) || request.partition().is_some();
             match request {
                 Request::Many(gather @ (Gather::Array | Gather::Sum), ops)
                     if may_split
                         && batch.requests.len() + ops.len() <= SPLIT_OPS_MAX
-                        && ops.iter().all(|op| is_eligible(&view.keyspaces, op, names_level)) =>
+                        && ops.iter().all(|op| is_eligible(&view.keyspaces, op, client_chose_level)) =>
                 {
                     assembly.shapes.push((Shape::Gathered { gather, writes: false }, ops.len()));
                     batch.requests.extend(ops.into_iter().map(Request::One));
@@ -213,7 +215,7 @@ impl RouterHandle {
 
         let mut out = ReplyBuf::with_room(batch.wire, batch.requests.len());
         let deadline = batch.deadline;
-        let replies = self.read_single_keys(batch, names_level, readable).await?;
+        let replies = self.read_single_keys(batch, client_chose_level, readable).await?;
         assembly.append(&self.context, replies, deadline, &mut out).await;
         Ok(out)
     }
@@ -221,10 +223,10 @@ impl RouterHandle {
     async fn read_single_keys(
         &self,
         mut batch: Batch,
-        names_level: bool,
+        client_chose_level: bool,
         readable: &PartitionSet,
     ) -> Result<ReplyBuf, MailboxError> {
-        let replicas = self.choose_replicas(&batch, names_level, readable);
+        let replicas = self.choose_replicas(&batch, client_chose_level, readable);
         let reads = take_reads(&mut batch.requests, &replicas);
 
         // Send all reads before waiting for any.
@@ -242,17 +244,17 @@ impl RouterHandle {
             }
             results.push((replica, result));
         }
-        Box::pin(self.complete(batch, names_level, &replicas, results)).await
+        Box::pin(self.complete(batch, client_chose_level, &replicas, results)).await
     }
 
-    fn choose_replicas(&self, batch: &Batch, names_level: bool, readable: &PartitionSet) -> Replicas {
+    fn choose_replicas(&self, batch: &Batch, client_chose_level: bool, readable: &PartitionSet) -> Replicas {
         let view = self.context.view.load();
         // The view may be newer than `readable`, and have partitions that this node has yet to copy.
         let owned = view.owned().intersection(&view.claimed());
 
         let replica_for = |request: &Request| {
             let Request::One(op) = request else { return None };
-            if !is_eligible(&view.keyspaces, op, names_level) {
+            if !is_eligible(&view.keyspaces, op, client_chose_level) {
                 return None;
             }
 
@@ -287,7 +289,7 @@ impl RouterHandle {
     async fn complete(
         &self,
         mut rest: Batch,
-        names_level: bool,
+        client_chose_level: bool,
         replicas: &Replicas,
         mut results: Vec<(Replica, ReplicaReplies)>,
     ) -> Result<ReplyBuf, MailboxError> {
@@ -319,7 +321,9 @@ impl RouterHandle {
         let mut done = InOrder { parts };
         if !unanswered.is_empty() {
             rest.now = self.context.clock.monotonic();
-            let replies = self.answer_client(rest, ClientOptions { names_level, ..ClientOptions::default() }).await?;
+            let replies = self
+                .answer_client(rest, ClientOptions { names_level: client_chose_level, ..ClientOptions::default() })
+                .await?;
             done.add(replies, unanswered);
         }
         Ok(done.finish(replicas.len(), wire))

@@ -90,7 +90,7 @@ pub(crate) struct ClientOptions {
     pub(crate) is_strict: bool,
     /// A follower of the main shard may answer the client's reads.
     pub(crate) is_on_replica_port: bool,
-    /// See [`super::RouterHandle::isolate_reads`].
+    /// The owner of the read locks that the requests may pass. See [`super::RouterHandle::isolate_reads`].
     pub(crate) holder: Option<RequestId>,
 }
 

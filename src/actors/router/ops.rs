@@ -39,6 +39,16 @@ impl Ops {
         Self { ops, atomic, ..Self::default() }
     }
 
+    /// Operations that may go to different stores.
+    pub(super) fn non_atomic(ops: Vec<Op>) -> Self {
+        Self { ops, atomic: false, ..Self::default() }
+    }
+
+    /// Operations that one store must execute without interleaving.
+    pub(super) fn atomic(ops: Vec<Op>) -> Self {
+        Self { ops, atomic: true, ..Self::default() }
+    }
+
     /// The ID of the operation at `index`, if it has one.
     pub(super) fn request_id(&self, index: usize) -> Option<RequestId> {
         self.requests.get(index).copied().flatten()
@@ -52,10 +62,11 @@ impl Ops {
     /// The message that makes a store execute them.
     #[inline]
     pub(super) fn into_message(self, options: RequestOptions, quorum: Option<QuorumContext>) -> Execute {
-        let Self { ops, requests, atomic: together, .. } = self;
-        let grounds = quorum.map(Box::new);
+        let Self { ops, requests, atomic, .. } = self;
+        let quorum = quorum.map(Box::new);
         let RequestOptions { wire, level, deadline, start_by, holder, .. } = options;
-        Execute { ops, requests, together, wire, level, deadline, start_by, grounds }.with_holder(holder)
+        Execute { ops, requests, together: atomic, wire, level, deadline, start_by, grounds: quorum }
+            .with_holder(holder)
     }
 
     /// Copies the operations at these indexes.
@@ -93,10 +104,13 @@ pub(crate) struct RequestOptions {
     pub(super) wire: Wire,
     pub(super) level: Level,
     pub(super) deadline: Instant,
+    /// The start deadline. After it, the sender may have tried another coordinator, or a quorum read is too old.
     pub(super) start_by: Option<Instant>,
-    /// The transaction whose locks the operations may pass.
+    /// The lock owner: the transaction whose locks the operations may pass. Unrelated to the holders of a partition.
     pub(super) holder: Option<RequestId>,
+    /// The client chose `level`, so the levels of keyspaces do not override it.
     pub(super) names_level: bool,
+    /// Every request must take effect after the previous one.
     pub(super) is_strict: bool,
     pub(super) is_on_replica_port: bool,
 }

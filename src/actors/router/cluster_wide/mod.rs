@@ -31,7 +31,7 @@ use crate::protocol::resp::encode::{ReplyBuf, header};
 use crate::protocol::strong::listing::KeysTask;
 
 const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
-const FLUSH_SHORT: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few replicas took the flush");
+const FLUSH_UNCONFIRMED: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few replicas took the flush");
 
 /// Appends the reply.
 pub(super) async fn run(router: &RouterContext, op: ClusterOp, options: RequestOptions, out: &mut ReplyBuf) {
@@ -74,9 +74,9 @@ async fn try_run(cluster: Cluster<'_>, op: ClusterOp, out: &mut ReplyBuf) -> Res
             }
         }
         (ClusterOp::Keys { pattern }, _) => array(&keys(cluster, pattern).await?, out),
-        (ClusterOp::Scan { cursor, pattern, count, nothing, replicas }, _) => {
+        (ClusterOp::Scan { cursor, pattern, count, nothing: is_unknown_type, replicas }, _) => {
             let (cursor, keys) = scan(cluster, cursor, pattern.unwrap_or_default(), count, replicas).await?;
-            page(cursor, if nothing { &[] } else { &keys }, out);
+            page(cursor, if is_unknown_type { &[] } else { &keys }, out);
         }
         (ClusterOp::Wait { replicas, timeout_ms }, _) => {
             let count = wait(cluster, replicas, timeout_ms).await?;
@@ -108,13 +108,13 @@ pub(super) fn array(keys: &[Bytes], out: &mut ReplyBuf) {
 
 /// Appends a reply to `SCAN`.
 pub(super) fn page(cursor: u64, keys: &[Bytes], out: &mut ReplyBuf) {
-    let mut parts = ReplyBuf::new(out.wire());
-    parts.reply(ReplyRef::Bulk(cursor.to_string().as_bytes()));
-    array(keys, &mut parts);
+    let mut elements = ReplyBuf::new(out.wire());
+    elements.reply(ReplyRef::Bulk(cursor.to_string().as_bytes()));
+    array(keys, &mut elements);
 
     out.open_array(2);
-    out.element(&parts, 0);
-    out.element(&parts, 1);
+    out.element(&elements, 0);
+    out.element(&elements, 1);
     out.close(ReplyKind::Value);
 }
 
@@ -133,7 +133,8 @@ pub(super) async fn keys(cluster: Cluster<'_>, pattern: Bytes) -> Result<Vec<Byt
 
 /// Flushes the groups first, because the partitions report the flush to watchers and client-side caches.
 async fn flush(cluster: Cluster<'_>, database: Option<u8>) -> Result<ReplyRef<'static>, RequestError<'static>> {
-    // A flush must not fall between the last copy of a conversion and the activation of its groups.
+    // A conversion copies leaderless keys into Raft groups, and then activates the groups. A flush skips inactive
+    // groups, so their copies would survive it. Wait until they are active.
     while cluster.router.view.load().keyspaces.iter().any(|rule| !rule.is_active && rule.shards > 0) {
         if cluster.router.clock.is_past(cluster.options.deadline) {
             return Err(UNREACHABLE);
@@ -144,7 +145,7 @@ async fn flush(cluster: Cluster<'_>, database: Option<u8>) -> Result<ReplyRef<'s
     let kept = Selection::of(cluster, database).flush().await?;
     let results = cluster.ask(PartitionSet::FULL, &Query::Flush(database)).await?;
     if results.iter().any(|result| result.is_unconfirmed) {
-        return Err(FLUSH_SHORT);
+        return Err(FLUSH_UNCONFIRMED);
     }
 
     let error =

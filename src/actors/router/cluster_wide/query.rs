@@ -26,6 +26,8 @@ use crate::search;
 /// A flush that cannot start within this time is dropped, because the client may have received `applied: unknown` and
 /// written new data. Includes the allowed clock skew.
 const FLUSH_BEGINS_WITHIN: Duration = CLOCK_AHEAD_MAX.saturating_add(Duration::from_millis(200));
+/// The round trips to another member that [`FLUSH_BEGINS_WITHIN`] has to cover.
+const FLUSH_ROUND_TRIPS: u64 = 2;
 pub(super) const UNREACHABLE: RequestError<'_> =
     Kind::NoQuorum.not_applied("some keys have no replica that could be reached");
 
@@ -188,8 +190,8 @@ impl Cluster<'_> {
             }
             Query::RandomKey { .. } => Ask::RandomKey(bits),
             Query::Flush(_) => {
-                let begin_by =
-                    router.clock.unix_ms() + router.clock.allow(FLUSH_BEGINS_WITHIN, 2).as_millis() as UnixMs;
+                let begin_by = router.clock.unix_ms()
+                    + router.clock.allow(FLUSH_BEGINS_WITHIN, FLUSH_ROUND_TRIPS).as_millis() as UnixMs;
                 Ask::Flush { partitions: bits, level: options.level, begin_by }
             }
             Query::Wait { replicas, timeout } => Ask::Wait {
@@ -216,7 +218,7 @@ impl Cluster<'_> {
     }
 }
 
-/// Asks this node's stores, once they have dropped their copies of converted keys.
+/// Asks this node's stores, once they have dropped their copies of keys that moved to Raft groups.
 pub(super) async fn search_stores(
     router: &RouterContext,
     request: &Arc<search::Request>,

@@ -190,7 +190,8 @@ async fn scan_slot(cluster: Cluster<'_>, slot: Slot, visit: &mut dyn FnMut(&Byte
     let mut next = Some(0);
     while let Some(from) = next.take() {
         let scan = Scan { from: (partition, from), count: SCAN_COUNT_MAX, pattern: Bytes::new() };
-        for page in pages(cluster, scan, partition.0 + 1, false).await? {
+        let of_replicas = false;
+        for page in pages(cluster, scan, partition.0 + 1, of_replicas).await? {
             next = page.next;
             for key in page.keys.iter().filter(|key| Slot::of(key) == slot) {
                 if !visit(key) {

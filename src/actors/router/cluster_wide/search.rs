@@ -22,13 +22,13 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 /// No attempt starts this close to the deadline.
 const ATTEMPT_MIN: Duration = Duration::from_millis(500);
 
-/// The places of one index's documents.
+/// The stores and Raft groups that have one index's documents.
 pub(crate) struct Sources<'a> {
     cluster: Cluster<'a>,
     definition: &'a Definition,
     groups: Selection<'a>,
     has_leaderless_keys: bool,
-    /// A pending keyspace overlaps the index, so some keys are in neither place.
+    /// A pending keyspace overlaps the index, so some keys are moving from the stores to Raft groups.
     is_moving: bool,
 }
 
@@ -56,7 +56,7 @@ impl<'a> Sources<'a> {
         Ok(Self { cluster, definition, groups, has_leaderless_keys, is_moving })
     }
 
-    /// Returns true if a change of keyspaces has made these the wrong places.
+    /// Returns true if a change of keyspaces has made these the wrong sources.
     fn have_moved(&self) -> Result<bool, ErrorText> {
         let current = Self::new(self.cluster, self.definition)?;
         Ok(current.groups.ids() != self.groups.ids()
@@ -74,7 +74,7 @@ impl<'a> Sources<'a> {
         Ok(total)
     }
 
-    /// Runs a query everywhere. Scores need the statistics of all stores first. Returns `None` if the places have
+    /// Runs a query everywhere. Scores need the statistics of all stores first. Returns `None` if the sources have
     /// changed, or if `is_current` says that the definition has.
     pub(crate) async fn run(
         &self,

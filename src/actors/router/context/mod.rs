@@ -1,4 +1,7 @@
 //! The state that all requests of one router share, and its choice of coordinators.
+//!
+//! An *arbiter* is an actix thread. A node is in *standby* while it catches up on writes that it may have missed
+//! (`cluster::standby`).
 
 mod pauses;
 mod read_sampler;
@@ -41,7 +44,7 @@ pub(super) const NOT_JOINED: RequestError<'_> = Kind::NoQuorum.not_applied("the 
 pub(super) const NO_QUORUM_BEFORE: RequestError<'_> =
     Kind::NoQuorum.not_applied("too few replicas of the key can be reached");
 
-/// The decisions that a router remembers.
+/// The decided values of immutable keys that a router remembers.
 const DECISIONS_MAX: usize = 65_536;
 
 pub(crate) struct RouterContext {

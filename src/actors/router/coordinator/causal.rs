@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::quorum_read::{Reader, queries};
+use super::quorum_read::{ReadMode, Reader, queries};
 use crate::actors::router::context::RouterContext;
 use crate::actors::store::shards::read_store;
 use crate::base::level::Level;
@@ -13,6 +13,8 @@ use crate::protocol::causal::set::Context;
 use crate::storage::Store;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The round trips to another member that [`FETCH_TIMEOUT`] has to cover.
+const FETCH_ROUND_TRIPS: u64 = 2;
 
 /// Failures are ignored, because the store refuses an operation whose key is still behind.
 pub(super) async fn catch_up(router: &Rc<RouterContext>, shard: usize, ops: &[Op]) {
@@ -33,8 +35,8 @@ pub(super) async fn catch_up(router: &Rc<RouterContext>, shard: usize, ops: &[Op
         keys = read_store(&router.local.stores[shard], behind).await.unwrap_or_default();
 
         let view = router.view.load_full();
-        let queries = queries(keys.iter().map(|(key, _)| key.clone()), false);
+        let queries = queries(keys.iter().map(|(key, _)| key.clone()), ReadMode::ReadOnly);
         let read = Reader::new(router, &view, shard, level).run(queries);
-        let _ = tokio::time::timeout(router.clock.allow(FETCH_TIMEOUT, 2), read).await;
+        let _ = tokio::time::timeout(router.clock.allow(FETCH_TIMEOUT, FETCH_ROUND_TRIPS), read).await;
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::quorum_read::{Candidate, QuorumError, QuorumReadResult, ReadRequest, Reader, queries};
+use super::quorum_read::{Candidate, QuorumError, QuorumReadResult, ReadMode, ReadRequest, Reader, queries};
 use crate::actors::router::ops::RequestOptions;
 use crate::actors::store::{Execute, ExecuteDecided, Executed, QuorumContext, Restamp};
 use crate::base::counters::Counter;
@@ -24,6 +24,8 @@ use crate::commands::generic;
 
 /// How long to wait for every replica, before proposing a value again instead.
 const READ_ALL_MAX: Duration = Duration::from_millis(50);
+/// The round trips to another member that [`READ_ALL_MAX`] has to cover.
+const READ_ALL_ROUND_TRIPS: u64 = 2;
 
 /// Raises level `one` to `quorum` if an operation uses a leaderless immutable key.
 #[inline]
@@ -41,22 +43,22 @@ pub(super) async fn read_decided(
     keys: KeyMap<ReadRequest>,
 ) -> Result<QuorumReadResult, QuorumError> {
     let mut read = reader.run(keys).await?;
-    let read_again = |candidates: &[Candidate], lease, level| {
+    let read_again = |candidates: &[Candidate], mode, level| {
         let keys = candidates.iter().map(|candidate| candidate.key.clone());
-        Box::pin(Reader { level, ..reader }.run(queries(keys, lease)))
+        Box::pin(Reader { level, ..reader }.run(queries(keys, mode)))
     };
 
     if !read.undecided.is_empty() {
         // This read records the values that every replica has as decided. Its result is not needed.
-        let timeout = reader.router.clock.allow(READ_ALL_MAX, 2);
-        let _ = tokio::time::timeout(timeout, read_again(&read.undecided, false, Level::All)).await;
+        let timeout = reader.router.clock.allow(READ_ALL_MAX, READ_ALL_ROUND_TRIPS);
+        let _ = tokio::time::timeout(timeout, read_again(&read.undecided, ReadMode::ReadOnly, Level::All)).await;
         read.undecided.retain(|candidate| !candidate.is_decided(reader.router));
     }
     if read.undecided.is_empty() {
         return Ok(read);
     }
 
-    let leased_read = read_again(&read.undecided, true, Level::Quorum).await?;
+    let leased_read = read_again(&read.undecided, ReadMode::Lease, Level::Quorum).await?;
     propose(reader, leased_read).await?;
     Err(QuorumError::Conflict(reader.above))
 }
@@ -66,15 +68,16 @@ async fn propose(Reader { router, view, shard, .. }: Reader<'_>, read: QuorumRea
     let keys: Vec<_> =
         (0u32..).zip(&read.undecided).map(|(index, value)| (index, value.key.clone(), value.version)).collect();
     let routes = keys.iter().map(|(_, key, _)| view.route(Partition::of(key)).mark).collect();
-    let grounds =
+    let context =
         QuorumContext { routes, leased: vec![true; keys.len()], ballot: read.ballot, settled: BTreeMap::new() };
-    let proposed = router.local.stores[shard].send(Restamp { keys, grounds, level: Level::Quorum }).await?;
+    let proposed = router.local.stores[shard].send(Restamp { keys, grounds: context, level: Level::Quorum }).await?;
     router.count(Counter::ImmutableProposals, proposed.written.len() as u64);
 
     let Some(commit) = proposed.commit else { return Ok(()) };
     let commit = commit.await.map_err(|_| QuorumError::NoResponse)?;
     for (index, version) in proposed.written {
         let is_superseded = commit.newer.iter().any(|(superseded, _)| *superseded == index);
+        // `short` writes reached too few replicas. `astray` ones were refused, for example after a route change.
         if !is_superseded && !commit.short.contains(&index) && !commit.astray.contains(&index) {
             router.note_decided(read.undecided[index as usize].id, version);
         }

@@ -33,6 +33,7 @@ pub(super) async fn try_execute(
     // Without a start deadline, another sender's first attempt may arrive after its retry.
     let is_first_attempt =
         !ops.retry && (options.start_by.is_some() || ops.requests.iter().flatten().all(|id| id.router == router.id));
+    // The partition is not being rebalanced, and this node is its first choice of coordinator.
     let is_stable = |route: &&Route| route.holders == route.owners && route.serving.first() == Some(&view.me);
     let is_plain = |op: &Op| view.keyspaces.immutable(&op.key).is_none() && !view.keyspaces.is_causal(&op.key);
     if !(is_first_attempt && routes.iter().all(is_stable) && ops.ops.iter().all(is_plain)) {
@@ -49,6 +50,7 @@ pub(super) async fn try_execute(
     router.local.stores[shard].do_send(ExecuteLeased { batch, to });
     let executed = executed.await.map_err(|_| STOPPING)?;
     if executed.late {
+        // The store executed nothing: the start deadline had passed, or the earlier read was no longer valid.
         return Ok(None);
     }
 

@@ -78,6 +78,7 @@ pub(super) async fn run_on_shard(
 
     sample_reads(router, &ops.ops);
     match router.local.stores[shard].send(ops.into_message(options, None)).await {
+        // The store did not start the batch. `LATE` makes the sender try again.
         Ok(executed) if executed.late => {
             router.count(Counter::OpsLate, count as u64);
             errors(options.wire, count, LATE)
@@ -96,7 +97,8 @@ async fn run_at_quorum(quorum: Quorum<'_>) -> ReplyBuf {
 
     let mut out = ReplyBuf::new(quorum.options.wire);
     let indexes = Vec::from_iter(0..ops.ops.len());
-    for indexes in ops.calls(&indexes, false) {
+    let is_whole = false;
+    for indexes in ops.calls(&indexes, is_whole) {
         let round = Quorum { ops: &ops.select(indexes), ..quorum };
         out.append_all(round.run().await);
     }

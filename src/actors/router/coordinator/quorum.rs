@@ -1,6 +1,10 @@
 //! Executes operations at `quorum` or `all`: performs a quorum read if needed, executes them and waits for
 //! acknowledgements. See `cluster::tally` for the quorum rules and `storage::concurrency::lease` for conflicts between
 //! coordinators.
+//!
+//! A *blind write* does not depend on the key's value. The *start deadline* (`start_by`) is the time after which the
+//! sender may try another coordinator. A partition's *owners* are the members that the ring assigns to it, and its
+//! *holders* are those that have all of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::quorum_read::{QuorumError, QuorumReadResult, ReadRequest, Reader, queries};
+use super::quorum_read::{QuorumError, QuorumReadResult, ReadMode, ReadRequest, Reader, queries};
 use super::{immutable, lease_reuse};
 use crate::actors::replication::{Committed, WATCH_EVERY};
 use crate::actors::router::context::{NO_QUORUM_BEFORE, RouterContext};
@@ -33,8 +37,9 @@ use crate::storage::version_limit_for;
 /// Maximum proposals of a write before its outcome is reported as unknown. Each member that joins changes a route
 /// several times.
 const PROPOSALS_MAX: usize = 16;
-/// Initial and maximum delay between quorum read attempts. The delay doubles each time.
+/// The delay before the first retry of a quorum read. It doubles with each further retry.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(5);
+/// The longest delay between two attempts at a quorum read.
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(40);
 /// How long to retry unresponsive replicas that are not marked down. This is enough to detect and replace a silently
 /// failed link, or to mark the peer down.
@@ -45,6 +50,11 @@ const NO_RESPONSE_MAX: Duration = LINK_STALL_MAX
     .saturating_add(RETRY_DELAY_MAX);
 /// The round trips to another member that [`NO_RESPONSE_MAX`] has to cover.
 const NO_RESPONSE_ROUND_TRIPS: u64 = 7;
+/// The round trips to another member that [`QUORUM_READ_AGE_MAX`] has to cover.
+const READ_AGE_ROUND_TRIPS: u64 = 2;
+
+/// As the version that a ballot must exceed, this sets no bound.
+const ANY_BALLOT: Version = Version::ZERO;
 
 const NO_QUORUM_AFTER: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few replicas took the write");
 const TIMEOUT_BEFORE: RequestError<'_> = Kind::Timeout.not_applied("replicas did not answer in time");
@@ -117,8 +127,9 @@ impl Quorum<'_> {
         Reader { router: self.router, view, shard: self.shard, level: self.options.level, above }
     }
 
-    /// Refuses the operations so that their sender tries again.
-    fn late(&self) -> RequestError<'static> {
+    /// Refuses the operations so that their sender tries again. The error is [`LATE`] whatever the cause: a missed
+    /// start deadline, another coordinator or clock skew.
+    fn refuse_for_resend(&self) -> RequestError<'static> {
         self.router.count(Counter::OpsLate, self.ops.ops.len() as u64);
         LATE
     }
@@ -149,7 +160,7 @@ impl Quorum<'_> {
 
         // Let the sender resend this as a first attempt. Starting now could create two indistinguishable attempts.
         if !ops.retry && options.start_by.is_some_and(|start_by| start_by <= router.clock.monotonic()) {
-            return Err(self.late());
+            return Err(self.refuse_for_resend());
         }
         Ok(())
     }
@@ -160,10 +171,10 @@ impl Quorum<'_> {
         let &Self { router, ops, options, .. } = self;
         if is_behind_sender(router, ops) {
             router.clock.request_check();
-            return Err(self.late());
+            return Err(self.refuse_for_resend());
         }
 
-        let mut above = if ops.retry { above_first_attempt(router, ops) } else { Version::ZERO };
+        let mut above = if ops.retry { above_first_attempt(router, ops) } else { ANY_BALLOT };
         // Blind writes skip the quorum read on the first attempt, unless the replicas must check a transaction's locks.
         let mut reads_all_keys = options.holder.is_some();
         let mut may_reuse = true;
@@ -174,7 +185,7 @@ impl Quorum<'_> {
             let routes: Vec<&Route> = ops.ops.iter().map(|op| view.route(Partition::of(&op.key))).collect();
             if routes.iter().any(|route| !route.serving.contains(&view.me)) || yields_for_disk(&view, ops) {
                 // Another node now coordinates the key, and the local copy may be stale.
-                return Err(self.late());
+                return Err(self.refuse_for_resend());
             }
             if !can_meet(&view, ops, &routes, options.level, View::may_answer) {
                 if !can_meet(&view, ops, &routes, options.level, View::may_answer_soon) {
@@ -211,13 +222,17 @@ impl Quorum<'_> {
                     Err(_) => return Err(self.refusal(&QuorumError::Conflict(above))),
                 };
             if is_retry && !ops.retry && !read.resolved.is_empty() {
-                // This attempt is only late. The sender knows whether it made another, and resends this one if not.
-                return Err(self.late());
+                // This first attempt missed its start deadline, and the read cannot rule out a second one elsewhere.
+                // The sender knows whether it made another, and resends this one if not.
+                return Err(self.refuse_for_resend());
             }
 
             // A quorum read is valid only for a limited time.
-            let read_expires =
-                if has_quorum_read { Some(begun + router.clock.allow(QUORUM_READ_AGE_MAX, 2)) } else { None };
+            let read_expires = if has_quorum_read {
+                Some(begun + router.clock.allow(QUORUM_READ_AGE_MAX, READ_AGE_ROUND_TRIPS))
+            } else {
+                None
+            };
             let start_by =
                 if reads_all_keys { read_expires } else { options.start_by.into_iter().chain(read_expires).min() };
             let context = quorum_context(&routes, ops, &read, reads_all_keys);
@@ -262,7 +277,7 @@ impl Quorum<'_> {
                 query.is_partial |= is_partial(op);
                 query.lease |= op.act.writes() || depends_on_reads;
                 query.begun_ms = is_retry.then_some(ops.begun_ms);
-                query.holder = if query.lease { self.options.holder } else { None };
+                query.lock_owner = if query.lease { self.options.holder } else { None };
             }
         }
 
@@ -314,20 +329,20 @@ impl Quorum<'_> {
     async fn await_writes(&self, executed: &mut Executed, failed: &mut Failures) {
         let router = self.router;
         let mut to_propose: Vec<Write> = Vec::new();
-        let mut above = Version::ZERO;
+        let mut above = ANY_BALLOT;
 
         for proposal in 1..=PROPOSALS_MAX {
             if let Some(commit) = executed.commit.take() {
                 let committed = router.clock.timeout_at(self.options.deadline, commit).await;
-                let Ok(Ok(Committed { short, newer, astray })) = committed else {
+                let Ok(Ok(Committed { short: lacking_quorum, newer, astray: mismatched })) = committed else {
                     failed.extend(executed.written.iter().map(|(index, _)| (*index, TIMEOUT_AFTER)));
                     return;
                 };
-                failed.extend(short.into_iter().map(|index| (index, NO_QUORUM_AFTER)));
+                failed.extend(lacking_quorum.into_iter().map(|index| (index, NO_QUORUM_AFTER)));
 
                 // A write that met another route or a higher version can succeed under a new lease.
                 let superseded = newer.iter().map(|(index, _)| *index);
-                let refused: BTreeSet<u32> = astray.into_iter().chain(superseded).collect();
+                let refused: BTreeSet<u32> = mismatched.into_iter().chain(superseded).collect();
                 to_propose.extend(executed.written.iter().filter(|(index, _)| refused.contains(index)));
                 above = newer.iter().map(|(_, version)| *version).fold(above, Version::max);
             }
@@ -357,7 +372,8 @@ impl Quorum<'_> {
         let mut out = ReplyBuf::new(self.options.wire);
         for index in 0..replies.replies() {
             match failed.get(&(index as u32)) {
-                // A script can write and then reply with an error.
+                // A command's own error is kept only if the failure is an unconfirmed read. A script can write and then
+                // reply with an error, and its client must learn that the write is in doubt.
                 Some(error) if replies.kind(index) != Some(ReplyKind::Error) || *error != NOT_CONFIRMED => {
                     let counter = if error.kind == Kind::Timeout { Counter::Timeout } else { Counter::NoQuorum };
                     self.router.count(counter, 1);
@@ -385,9 +401,10 @@ impl Quorum<'_> {
         let reread = async {
             loop {
                 let view = router.view.load_full();
-                match self.reader(&view, Version::ZERO).run(queries(newer.iter().cloned(), false)).await {
+                match self.reader(&view, ANY_BALLOT).run(queries(newer.iter().cloned(), ReadMode::ReadOnly)).await {
                     Ok(current) if read.is_reused => {
-                        // A coordinator that wrote after the lease ended had to exceed its versions.
+                        // No replica was asked before the execution, so another coordinator may have taken over the
+                        // lease and written. Its versions would be at least `limit`.
                         let limit = version_limit_for(read.ballot, view.assumed_round_trip);
                         return current.newest.entries.iter().all(|(_, newest)| *newest < limit);
                     }
@@ -415,7 +432,7 @@ impl Quorum<'_> {
         let restamp = loop {
             let view = router.view.load_full();
             let keys = by_op(writes).flat_map(|op_writes| self.keys_of(op_writes));
-            let error = match self.reader(&view, above).run(queries(keys, true)).await {
+            let error = match self.reader(&view, above).run(queries(keys, ReadMode::Lease)).await {
                 Ok(read) => break self.restamp(&view, writes, &read),
                 Err(error) => error,
             };
@@ -498,7 +515,7 @@ fn is_behind_sender(router: &RouterContext, ops: &Ops) -> bool {
 fn above_first_attempt(router: &RouterContext, ops: &Ops) -> Version {
     let has_blind_write = ops.ops.iter().any(|op| op.act.writes() && !op.act.reads());
     let latest_ms = router.clock.unix_ms().saturating_add(2 * CLOCK_AHEAD_MAX.as_millis() as u64);
-    if has_blind_write { Version::earliest_at(latest_ms) } else { Version::ZERO }
+    if has_blind_write { Version::earliest_at(latest_ms) } else { ANY_BALLOT }
 }
 
 /// Returns false if the members that are up cannot meet the consistency level.

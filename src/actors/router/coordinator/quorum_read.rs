@@ -3,6 +3,9 @@
 //! The coordinator reads each key from enough replicas and acquires leases on the keys that it will modify. It then
 //! merges newer entries, repairs stale replicas and identifies requests that were already executed. The rules are in
 //! `storage::concurrency::lease` and `cluster::quorum_read`.
+//!
+//! A *lease* reserves a key for one coordinator's writes, and its *ballot* is the version that orders it among
+//! competing leases. [`KeyReplies::full`] is `None` in the usual case, where the replicas agree and need no repair.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -61,14 +64,21 @@ pub(super) struct ReadRequest {
     /// For a retry, the start of the first attempt in Unix milliseconds.
     pub(super) begun_ms: Option<UnixMs>,
     /// The transaction that the write belongs to. A replica on which its lock has expired grants no lease.
-    pub(super) holder: Option<RequestId>,
+    pub(super) lock_owner: Option<RequestId>,
 }
 
-/// Asks for these keys, and for their leases if `lease` is set.
-pub(super) fn queries(keys: impl IntoIterator<Item = Bytes>, lease: bool) -> KeyMap<ReadRequest> {
+/// Whether a quorum read also leases its keys for a write.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum ReadMode {
+    ReadOnly,
+    Lease,
+}
+
+/// Builds the same request for each key.
+pub(super) fn queries(keys: impl IntoIterator<Item = Bytes>, mode: ReadMode) -> KeyMap<ReadRequest> {
     let mut queries = KeyMap::<ReadRequest>::default();
     for key in keys {
-        queries.get_or_default(key).lease = lease;
+        queries.get_or_default(key).lease = mode == ReadMode::Lease;
     }
     queries
 }
@@ -78,7 +88,7 @@ pub(super) fn queries(keys: impl IntoIterator<Item = Bytes>, lease: bool) -> Key
 pub(super) struct QuorumReadResult {
     /// The ballot under which the leases were granted.
     pub(super) ballot: Version,
-    /// Per key, the newest version; enough replicas hold it now.
+    /// Per key, the newest version, or zero if it has no entry. Enough replicas hold it now.
     pub(super) newest: KeyMap<Version>,
     /// No replica was asked: the ballot is that of an earlier read, and `newest` is empty.
     pub(super) is_reused: bool,
@@ -134,7 +144,7 @@ pub(super) enum QuorumError {
 }
 
 impl QuorumError {
-    /// Returns the version that the next ballot must exceed.
+    /// Returns the version that the next ballot must exceed, or zero if any ballot will do.
     pub(super) fn above(&self) -> Version {
         if let Self::Conflict(theirs) = self { *theirs } else { Version::ZERO }
     }
@@ -151,7 +161,7 @@ struct KeyState<'v> {
     key: Bytes,
     query: ReadRequest,
     replies: KeyReplies<'v>,
-    /// The GC watermark of the key's partition.
+    /// The GC watermark of the key's partition: the version up to which tombstones may have been dropped.
     gc_watermark: Version,
 }
 
@@ -232,7 +242,7 @@ pub(super) struct Reader<'a> {
     pub(super) view: &'a View,
     pub(super) shard: usize,
     pub(super) level: Level,
-    /// The ballot must exceed this version.
+    /// The ballot must exceed this version. Zero sets no bound.
     pub(super) above: Version,
 }
 
@@ -327,7 +337,8 @@ impl<'a> Reader<'a> {
         // A whole quorum may have evicted a value that another replica still has.
         let absent: Vec<Bytes> = keys.iter().filter(|key| key.needs_value()).map(|key| key.key.clone()).collect();
         let asks_all = !absent.is_empty() && router.local.stores[self.shard].send(MayHaveEvicted(absent)).await?;
-        // A replica with a full disk may always answer first, and refuse every repair.
+        // A replica with a full disk may always answer first, and refuse every repair. After a failed repair, wait for
+        // the other live replicas too, which may form a quorum without it.
         let avoids_repairs = router.clock.monotonic() < router.avoids_repairs_until.get();
         let needs_more = |key: &KeyState<'_>| asks_all && key.needs_value() || avoids_repairs && key.needs_repair();
         let is_awaited = |peer: &PeerIx| (asks_all || avoids_repairs) && view.is_alive(*peer);
@@ -361,6 +372,7 @@ impl<'a> Reader<'a> {
         }
 
         for read in keys.iter_mut().filter_map(|key| key.replies.full_mut()) {
+            // Treat the newest value as deleted if a replica may have dropped a later write.
             read.apply_horizon();
         }
         check_quorums(view, keys, is_busy, above)
@@ -556,7 +568,7 @@ fn ask(
 
     let requests_of = |(position, index): (u32, &usize)| {
         let query = &keys[*index].query;
-        query.requests.iter().chain(&query.holder).map(move |request| (position, *request))
+        query.requests.iter().chain(&query.lock_owner).map(move |request| (position, *request))
     };
     let mut requests = Vec::with_capacity(queried.len());
     requests.extend((0u32..).zip(&queried).flat_map(requests_of));

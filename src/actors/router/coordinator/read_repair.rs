@@ -6,7 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::quorum_read::{Reader, queries};
+use super::quorum_read::{ReadMode, Reader, queries};
 use crate::actors::router::context::RouterContext;
 use crate::actors::runtime::task::spawn;
 use crate::base::counters::Counter;
@@ -44,7 +44,7 @@ fn check(router: &Rc<RouterContext>, op: &Op) {
     // Read all replicas if they are up, and a quorum otherwise.
     let level = if others().all(|peer| view.is_alive(*peer)) { Level::All } else { Level::Quorum };
     let shard = router.local.shard_of(partition);
-    let queries = queries([op.key.clone()], false);
+    let queries = queries([op.key.clone()], ReadMode::ReadOnly);
 
     router.read_sampler.next_check.set(None);
     router.count(Counter::ReadsChecked, 1);

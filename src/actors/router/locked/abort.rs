@@ -5,7 +5,7 @@ use crate::base::level::Level;
 use crate::commands::ErrorText;
 use crate::protocol::resp::encode::ReplyBuf;
 
-pub(super) const TOO_LATE: RequestError<'_> = Kind::Timeout.not_applied("the transaction timed out before its commit");
+pub(super) const TIMED_OUT: RequestError<'_> = Kind::Timeout.not_applied("the transaction timed out before its commit");
 
 /// Why an attempt has ended before its commit. Nothing was applied.
 pub(super) enum Abort {
@@ -17,8 +17,9 @@ pub(super) enum Abort {
     NeedsLevel(Level),
     OutOfMemory,
     Failed(ErrorText),
-    /// A script of this unit was killed or has used up its time. It must not run again.
+    /// A script was killed or has used up its time. It must not run again.
     Stopped {
+        /// The index of its `MULTI` or pipelined command in the transaction.
         unit: usize,
         reason: ErrorText,
     },

@@ -1,9 +1,13 @@
-//! Makes the attempts of a transaction: takes its locks, checks its conditions, and starts again after a conflict.
+//! Makes the attempts of a transaction: takes its locks, checks watched keys, and starts again after a conflict.
+//!
+//! A *unit* is what a client expects to be atomic: a `MULTI`, or one command of a pipeline. A request is *independent*
+//! if each store can execute its share without the others. Other requests, such as scripts, need a *draft*: a trial run
+//! on copies of the values, whose writes are then committed.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use super::abort::{Abort, TOO_LATE};
+use super::abort::{Abort, TIMED_OUT};
 use super::commit;
 use super::draft::Workspaces;
 use super::locks::Locks;
@@ -41,7 +45,7 @@ impl Driver {
         let mut out = ReplyBuf::new(options.wire);
         let (error, failed_unit) = loop {
             let count = units.requests.len();
-            let replies = match self.attempt(&mut units, slots.clone(), options).await {
+            let replies = match self.run_with_restarts(&mut units, slots.clone(), options).await {
                 Ok(replies) => replies,
                 Err(Abort::Stopped { unit, reason }) => break (reason, Some(unit)),
                 Err(Abort::Failed(error)) => break (error, None),
@@ -54,12 +58,15 @@ impl Driver {
                 return out;
             }
 
-            // A slow draft commits only its first units.
+            // A draft that has run for long commits the units that it has finished, so that other clients get the
+            // locks. The remaining units run as a new transaction.
             units.skip(done);
             // A long pipeline must not time out while it makes progress.
             options.deadline = self.router.clock.monotonic() + REQUEST_TIMEOUT;
         };
 
+        // None of the remaining units was applied. The one that caused the error gets it, if it is known, and each of
+        // the others runs again alone.
         let failed_unit = if units.count() == 1 { Some(0) } else { failed_unit };
         for (index, unit) in units.split().into_iter().enumerate() {
             if failed_unit == Some(index) {
@@ -74,8 +81,11 @@ impl Driver {
         out
     }
 
-    /// Starts again until the transaction reaches its commit, fails or runs out of time.
-    async fn attempt(
+    /// Makes attempts until one reaches its commit or fails, or the deadline passes. Each attempt locks the slots,
+    /// checks the watched keys, runs a draft if it needs one, commits, and releases the locks.
+    ///
+    /// The only errors are [`Abort::Failed`] and [`Abort::Stopped`].
+    async fn run_with_restarts(
         &self,
         units: &mut Units,
         mut slots: SlotSet,
@@ -84,21 +94,25 @@ impl Driver {
         let router = &self.router;
         let keyspaces = router.view.load().keyspaces.clone();
 
-        // The writes of a draft name the versions that they replace, so a stalled driver cannot overwrite a newer
-        // value.
-        let is_conditional = units.requests.first().and_then(as_condition).is_some() && units.mode() == LockMode::Write;
-        let needs_versions = is_conditional && options.level != Level::One && !injected_bug!(ExtraBug::UnfencedCommit);
+        // This router may stall after it has checked the watched keys, until its locks expire and another client
+        // writes. Plain writes could then overwrite the newer value. A draft's commit names the versions that it
+        // replaces, and is refused if they have changed, so even independent requests use one above level `one`.
+        let writes_after_watch =
+            units.requests.first().and_then(as_condition).is_some() && units.mode() == LockMode::Write;
+        let needs_fencing =
+            writes_after_watch && options.level != Level::One && !injected_bug!(ExtraBug::UnfencedCommit);
         let mut needs_draft =
-            needs_versions || !units.requests.iter().all(|request| is_independent(&keyspaces, request));
+            needs_fencing || !units.requests.iter().all(|request| is_independent(&keyspaces, request));
 
-        let mut keys = BTreeSet::new();
+        // The keys that a draft is expected to use: the declared ones, and those that earlier attempts found.
+        let mut known_keys = BTreeSet::new();
         // Every run makes the same random choices, and so tends to find the same keys.
         let seed = router.request_id();
         for restarts in 0.. {
-            if needs_draft && keys.is_empty() {
+            if needs_draft && known_keys.is_empty() {
                 for request in &units.requests {
                     request.for_each_key(|key| {
-                        keys.insert(key.clone());
+                        known_keys.insert(key.clone());
                     });
                 }
             }
@@ -106,15 +120,17 @@ impl Driver {
             let locks = Locks::new(router, units.mode(), options);
             let mut values = Values::new(&locks);
             let attempt = async {
-                let wanted = keys.iter().filter(|key| keyspaces.group_of(key).is_none()).take(PREFETCHED_KEYS_MAX);
+                // The replicas report the state of these keys with the locks. Keys of Raft groups have no locks.
+                let wanted =
+                    known_keys.iter().filter(|key| keyspaces.group_of(key).is_none()).take(PREFETCHED_KEYS_MAX);
                 let observed = locks.acquire(&slots, wanted.cloned().collect()).await?;
-                if let Some(replies) = check_conditions(&locks, &units.requests).await? {
+                if let Some(replies) = check_watched_keys(&locks, &units.requests).await? {
                     return Ok(replies);
                 }
                 if !needs_draft {
-                    return commit::independent(&locks, units).await;
+                    return commit::without_draft(&locks, units).await;
                 }
-                values.learn(observed).await?;
+                values.load_locked(observed).await?;
                 Box::pin(commit::after_draft(&self.workspaces, &mut values, units, seed)).await
             };
 
@@ -124,7 +140,8 @@ impl Driver {
                     router.count(Counter::OutOfMemory, 1);
                     return Err(Abort::Failed(OUT_OF_MEMORY.into()));
                 }
-                // The estimate ignores overwrites and deletes. A draft measures the growth.
+                // Without a draft, the growth is an estimate that ignores the memory freed by overwrites and deletes.
+                // The writes may still fit, so measure them with a draft.
                 Err(Abort::OutOfMemory) => needs_draft = true,
                 Err(_) if router.clock.is_past(options.deadline) => break,
                 Err(Abort::NeedsLevel(level)) => options.level = level,
@@ -133,15 +150,15 @@ impl Driver {
             }
 
             // The next attempt begins by locking the keys that this one has found.
-            keys.extend(values.into_keys());
-            slots.add(&keys.iter().map(|key| Slot::of(key)).collect());
+            known_keys.extend(values.into_keys());
+            slots.add(&known_keys.iter().map(|key| Slot::of(key)).collect());
         }
-        Err(TOO_LATE.into())
+        Err(TIMED_OUT.into())
     }
 }
 
 /// Checks the watched keys. If one has changed, returns the replies of the skipped transaction.
-async fn check_conditions(locks: &Locks<'_>, requests: &[Request]) -> Result<Option<ReplyBuf>, Abort> {
+async fn check_watched_keys(locks: &Locks<'_>, requests: &[Request]) -> Result<Option<ReplyBuf>, Abort> {
     let conditions: Vec<Op> = requests.iter().map_while(as_condition).cloned().collect();
     if conditions.is_empty() {
         return Ok(None);
@@ -151,6 +168,7 @@ async fn check_conditions(locks: &Locks<'_>, requests: &[Request]) -> Result<Opt
     if (0..replies.replies()).any(|index| replies.reason(index) == Some(Reason::LockExpired)) {
         return Err(Abort::Restart);
     }
+    // Each check replies 0 if its key has changed since `WATCH`.
     let has_changed = (0..replies.replies()).any(|index| replies.kind(index) == Some(ReplyKind::Int(0)));
     if !has_changed {
         ErrorText::check(&replies)?;

@@ -1,4 +1,6 @@
 //! Runs one command of a transaction or script on a draft.
+//!
+//! A [`Draft`] is a trial run on copies of the values, which logs its writes for the commit.
 
 use super::abort::Abort;
 use super::draft::Draft;
@@ -30,7 +32,8 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, request: Request, out: &mut R
         return Err(abort);
     }
     match out.error(out.replies() - 1) {
-        // A command must not stay half done.
+        // The command failed after some of its writes were logged. A commit would apply half of it, so the whole
+        // transaction fails.
         Some(error) if draft.log.growth.len() > earlier_writes => {
             Err(ErrorText::from(format!("{} {}, nothing was done", error.kind.word(), error.message)).into())
         }

@@ -1,6 +1,9 @@
 //! Commits a transaction that has its locks.
 //!
 //! After a draft, each partition's writes go to its coordinator, which repeats them (`commands::replay`).
+//!
+//! A [`Draft`] is a trial run on copies of the values, which logs its writes for the commit. A *unit* is what a client
+//! expects to be atomic: a `MULTI`, or one command of a pipeline.
 
 use bytes::Buf;
 
@@ -26,13 +29,13 @@ use crate::protocol::resp::encode::ReplyBuf;
 /// The runs under one set of locks that may read undeclared keys before locking them.
 const SPECULATIVE_RUNS_MAX: usize = 3;
 
-/// Commits independent requests by executing them at their coordinators.
-pub(super) async fn independent(locks: &Locks<'_>, units: &mut Units) -> Result<ReplyBuf, Abort> {
+/// Commits requests in which no store needs data of another, by executing them at their coordinators.
+pub(super) async fn without_draft(locks: &Locks<'_>, units: &mut Units) -> Result<ReplyBuf, Abort> {
     let writes = units.requests.iter().flat_map(Request::plain_ops).filter(|op| op.act.writes());
     locks.check_capacity(writes.map(|op| (&op.key, estimate_growth(op))))?;
     locks.confirm().await?;
 
-    // The caller has checked the conditions, and all of them hold.
+    // The caller has checked the watched keys. Each check replies 1, for an unchanged key.
     let conditions = units.requests.iter().map_while(as_condition).count();
     let is_write: Vec<bool> = units.requests.iter().map(plan::writes).collect();
     let mut replies = ReplyBuf::new(locks.options.wire);
@@ -48,7 +51,8 @@ pub(super) async fn independent(locks: &Locks<'_>, units: &mut Units) -> Result<
 
     let mut rest = units.requests.split_off(conditions).into_iter();
     while rest.len() > 0 {
-        let (_, steps) = planner.plan(&mut rest, false);
+        let is_multi = false;
+        let (_, steps) = planner.plan(&mut rest, is_multi);
         for step in steps {
             // `direct::send` checks the size of the replies itself.
             let is_direct = matches!(step, Step::Direct(_));
@@ -112,7 +116,8 @@ pub(super) async fn after_draft(
         let replies = requests::run_units(&mut draft, units).await;
         let log = draft.finish(workspaces);
 
-        // An outdated value may also be the reason for a failure.
+        // The draft may have failed only because it read a stale value without a lock. A failure is therefore validated
+        // like a success, and the draft runs again if such a value has changed.
         let result = match replies {
             Ok(_) | Err(Abort::Failed(_)) => replies.map(|replies| (replies, log)),
             Err(restart) => return Err(restart),
@@ -132,7 +137,8 @@ pub(super) async fn after_draft(
     let router = locks.router;
     let options = locks.commit_options();
     let mut committed = ReplyBuf::new(options.wire);
-    // Writes that copy a value of another partition commit before that value can change.
+    // A `COPY` or `RENAME` of a huge value logs only the source's key and version. The target's partition commits
+    // first, because the other writes may change or delete that source.
     if let Some(partition) = log.copies_to
         && let Some(writes) = log.steps.remove(&partition)
     {

@@ -1,4 +1,4 @@
-//! A run of a transaction without effects, which logs its writes.
+//! A *draft* is a trial run of a transaction. It changes no store, and logs its writes for the commit.
 //!
 //! Operations run on copies in a workspace. One whose value is too large to copy from another node is tried there, and
 //! undone.
@@ -14,7 +14,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::abort::{Abort, TOO_LATE};
+use super::abort::{Abort, TIMED_OUT};
 use super::values::{KeyMap, ReadValue, Values};
 use crate::actors::router::spanning::{Isolated, Source};
 use crate::base::database::RESERVED_KEY;
@@ -41,6 +41,8 @@ use crate::storage::Workspace;
 const WORKSPACES_MAX: usize = 8;
 /// The cost of one remote operation, in equivalent bytes copied.
 const TRY_COST_BYTES: usize = 16 * 1024;
+/// The further cost of each earlier write that the operation must repeat, apart from its value.
+const REPLAY_COST_BYTES: usize = 4 * ITEM_BYTES;
 /// The writes of a partition must fit one operation.
 const LOG_BYTES_MAX: usize = VALUE_BYTES_MAX - 1024 * 1024;
 /// The memory of a key or a logged write, apart from its bytes.
@@ -99,7 +101,7 @@ pub(super) struct Draft<'d, 'a> {
     copied_bytes: usize,
     pub(super) log: Log,
     pub(super) rng: SmallRng,
-    /// The time of the current unit.
+    /// The time at which the current unit, a `MULTI` or one command of a pipeline, began.
     pub(super) now: UnixMs,
     /// The index of the current unit.
     pub(super) unit: usize,
@@ -119,7 +121,8 @@ pub(super) fn replay(values: &Values<'_>, writes: Vec<Step>, ending: Ending) -> 
     }
 
     let bases = keys.into_iter().map(|key| (key.clone(), values.bases[&key].version)).collect();
-    Replay { bases, writes, ending }.to_op(false)
+    let takes_leases = false;
+    Replay { bases, writes, ending }.to_op(takes_leases)
 }
 
 impl Isolated for Draft<'_, '_> {
@@ -155,9 +158,10 @@ impl Isolated for Draft<'_, '_> {
             }
 
             let (version, bytes) = self.workspace.describe(key, self.now)?;
-            // With two such copies, each might have to commit before the other.
-            let is_usable = self.log.copies_to.is_none() && !self.log.keys.contains(key);
-            Some(Source { bytes, version: is_usable.then_some(version) })
+            // A copy that only names its source must commit before the source changes. With two such copies, each might
+            // have to commit first. If this draft has written the source, no store has that value yet.
+            let may_copy_by_version = self.log.copies_to.is_none() && !self.log.keys.contains(key);
+            Some(Source { bytes, version: may_copy_by_version.then_some(version) })
         })
     }
 }
@@ -168,7 +172,7 @@ impl<'d, 'a> Draft<'d, 'a> {
         let router = values.locks.router;
         let deadline = values.locks.options.deadline;
         let Ok(Ok(permit)) = router.clock.timeout_at(deadline, workspaces.permits.acquire()).await else {
-            return Err(TOO_LATE.into());
+            return Err(TIMED_OUT.into());
         };
 
         let idle = workspaces.idle.borrow_mut().pop();
@@ -279,7 +283,7 @@ impl<'d, 'a> Draft<'d, 'a> {
             new_keys.iter().filter(|key| !self.values.bases.contains_key(**key)).map(|key| (*key).clone()).collect();
         if !unknown.is_empty() {
             if self.values.locks.router.clock.is_past(self.values.locks.options.deadline) {
-                return Err(TOO_LATE.into());
+                return Err(TIMED_OUT.into());
             }
             self.values.load(unknown).await?;
         }
@@ -316,7 +320,7 @@ impl<'d, 'a> Draft<'d, 'a> {
         for key in keys {
             let Location::Remote { bytes, cost } = self.locations[key] else { continue };
             let writes = self.earlier_writes(key);
-            let replay_cost: usize = writes.iter().map(|step| step.op.value.len() + 4 * ITEM_BYTES).sum();
+            let replay_cost: usize = writes.iter().map(|step| step.op.value.len() + REPLAY_COST_BYTES).sum();
             let cost = cost + TRY_COST_BYTES + replay_cost;
             if cost < bytes || bytes > COPIED_BYTES_MAX {
                 self.locations.insert(key.clone(), Location::Remote { bytes, cost });
@@ -354,7 +358,8 @@ impl<'d, 'a> Draft<'d, 'a> {
 
         for key in keys {
             if self.locations[key] == Location::Workspace {
-                // The copy lacks this write.
+                // The write ran only on the coordinator, so the copy is stale. A size of 0 makes the next use of the
+                // key try to copy it again.
                 self.workspace.remove(key);
                 self.locations.insert(key.clone(), Location::Remote { bytes: 0, cost: 0 });
             }

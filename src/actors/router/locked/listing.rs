@@ -52,8 +52,9 @@ async fn list(
     cluster: Cluster<'_>,
     out: &mut ReplyBuf,
 ) -> Result<(), Abort> {
-    if let ClusterOp::Scan { cursor, count, nothing, .. } = *op {
-        let (cursor, mut keys) = cluster_wide::scan(cluster, cursor, query.encode(), count, false).await?;
+    if let ClusterOp::Scan { cursor, count, nothing: is_unknown_type, .. } = *op {
+        let of_replicas = false;
+        let (cursor, mut keys) = cluster_wide::scan(cluster, cursor, query.encode(), count, of_replicas).await?;
         let written = keys.extract_if(.., |key| draft.log.keys.contains(key)).collect();
         keys.extend(matching(draft, written, query).await?);
         if cursor == 0 {
@@ -63,7 +64,7 @@ async fn list(
         }
 
         draft.values.prefetch(&keys).await?;
-        cluster_wide::page(cursor, if nothing { &[] } else { &keys }, out);
+        cluster_wide::page(cursor, if is_unknown_type { &[] } else { &keys }, out);
         return Ok(());
     }
 

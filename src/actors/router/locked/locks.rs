@@ -77,19 +77,20 @@ pub(super) struct Locks<'a> {
     /// The options for operations that pass these locks.
     pub(super) options: RequestOptions,
     pub(super) mode: LockMode,
-    holder: RequestId,
+    /// Identifies this attempt to the replicas.
+    lock_owner: RequestId,
     pub(super) started: Instant,
-    /// The nodes that may have locks or requests of this holder.
+    /// The nodes that may have locks or requests of this attempt.
     nodes: RefCell<VecMap<PeerIx, Held>>,
     slots: RefCell<SlotSet>,
 }
 
 impl<'a> Locks<'a> {
     pub(super) fn new(router: &'a Rc<RouterContext>, mode: LockMode, options: RequestOptions) -> Self {
-        let holder = router.request_id();
-        let options = RequestOptions { holder: Some(holder), ..options };
+        let lock_owner = router.request_id();
+        let options = RequestOptions { holder: Some(lock_owner), ..options };
         let started = router.clock.monotonic();
-        Self { router, options, mode, holder, started, nodes: RefCell::default(), slots: RefCell::default() }
+        Self { router, options, mode, lock_owner, started, nodes: RefCell::default(), slots: RefCell::default() }
     }
 
     pub(super) fn has_all_slots(&self) -> bool {
@@ -110,7 +111,8 @@ impl<'a> Locks<'a> {
         let gives_up_at = no_response_deadline(self.router, self.options.deadline);
         let mut backoff = Backoff::until_deadline(|_| RETRY_DELAY);
         loop {
-            match self.lock(slots, &keys, true).await {
+            let waits = true;
+            match self.lock(slots, &keys, waits).await {
                 Ok(observed) => return Ok(keys.into_iter().zip(observed).collect()),
                 Err(Abort::Restart) if self.router.clock.monotonic() + backoff.next_delay() < gives_up_at => {}
                 Err(Abort::Restart) => return Err(self.refuse(Counter::NoQuorum, NO_QUORUM_BEFORE)),
@@ -125,7 +127,8 @@ impl<'a> Locks<'a> {
     /// Locks further keys. Waiting out of order could deadlock, so a conflict restarts the transaction.
     pub(super) async fn extend(&self, keys: Vec<Bytes>) -> Result<Vec<(Bytes, Observed)>, Abort> {
         let slots = keys.iter().map(|key| Slot::of(key)).collect();
-        let observed = self.lock(&slots, &keys, false).await?;
+        let waits = false;
+        let observed = self.lock(&slots, &keys, waits).await?;
         Ok(keys.into_iter().zip(observed).collect())
     }
 
@@ -172,17 +175,18 @@ impl<'a> Locks<'a> {
         Ok(observed)
     }
 
-    /// Returns `None` if another transaction has one of the slots.
+    /// Returns `None` if another transaction has one of the slots, or if earlier locks on the node may be lost.
     async fn lock_node(&self, share: &NodeShare, keys: &[Bytes], waits: bool) -> Option<Outcome> {
         let router = self.router;
         let peer = share.peer;
         let keys = share.keys.iter().map(|index| keys[*index].clone()).collect();
-        let request = Acquire { holder: self.holder, mode: self.mode, slots: share.slots.clone(), keys, waits };
+        let request = Acquire { holder: self.lock_owner, mode: self.mode, slots: share.slots.clone(), keys, waits };
         // Record the slots before asking, so that they are released even if this future is dropped.
         self.nodes.borrow_mut().entry(peer).or_default().slots.add(&share.slots);
 
         let outcome = if peer == router.me {
-            match router.local.lock(&request, true).await {
+            let is_local = true;
+            match router.local.lock(&request, is_local).await {
                 Some((grant, copies)) => Some(Outcome::Granted(grant, copies)),
                 None if waits => Some(Outcome::Refused(STOPPING)),
                 None => None,
@@ -271,7 +275,8 @@ impl<'a> Locks<'a> {
         let view = self.router.view.load();
         let nodes = self.nodes.borrow();
 
-        // If every store has room for all the writes, there is no need to route them.
+        // If every store has room in the worst case, where no write frees memory and no key can be evicted, there is no
+        // need to route the writes.
         let worst = writes.clone().fold(Growth::default(), |growth, (_, bytes)| growth.with(bytes.max(0), true));
         let mut capacities = nodes.values().flat_map(|held| held.capacities.iter().flatten());
         if capacities.all(|capacity| !capacity.has_failed_disk && capacity.fits(worst)) {
@@ -322,7 +327,7 @@ impl<'a> Locks<'a> {
     fn renewals(&self) -> Vec<(PeerIx, LockRequest)> {
         let nodes = self.nodes.borrow();
         let remote = nodes.iter().filter(|(peer, _)| **peer != self.router.me);
-        remote.map(|(peer, held)| (*peer, LockRequest::Renew(self.holder, held.slots.clone()))).collect()
+        remote.map(|(peer, held)| (*peer, LockRequest::Renew(self.lock_owner, held.slots.clone()))).collect()
     }
 
     /// Checks, before the commit, that no lock has expired or will soon. The replicas check again.
@@ -337,6 +342,7 @@ impl<'a> Locks<'a> {
             }
         }
 
+        // `was_frozen` exempts lock owners, so that a commit can finish. This one has not begun, so omit the owner.
         if self.router.was_frozen(&RequestOptions { holder: None, ..self.options }) {
             return Err(FROZEN.into());
         }
@@ -355,8 +361,8 @@ impl<'a> Locks<'a> {
 
     fn release(&self, peer: PeerIx) {
         match self.nodes.borrow_mut().remove(&peer) {
-            Some(held) if peer == self.router.me => self.router.local.release_locks(self.holder, &held.slots),
-            Some(held) => self.send(peer, &LockRequest::Release(self.holder, held.slots)),
+            Some(held) if peer == self.router.me => self.router.local.release_locks(self.lock_owner, &held.slots),
+            Some(held) => self.send(peer, &LockRequest::Release(self.lock_owner, held.slots)),
             None => {}
         }
     }

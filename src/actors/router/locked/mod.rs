@@ -3,6 +3,9 @@
 //! The driver locks the keys' slots on their replicas and checks the watched keys. Commands that do not depend on each
 //! other then go to their coordinators as they are. Any others run on copies of the values first (`draft`), so that
 //! nothing is written before the whole transaction has succeeded.
+//!
+//! The *driver* is the router that received the requests. A *unit* is what a client expects to be atomic: a `MULTI`, or
+//! one command of a pipeline. Several [`Units`] may share one transaction.
 
 mod abort;
 mod attempts;
@@ -51,7 +54,7 @@ impl Transactions {
         Box::pin(self.groups.run(&self.driver, units, options)).await
     }
 
-    /// Runs `read` under a read lock. It gets the holder with which its operations pass the lock.
+    /// Runs `read` under a read lock. It gets the lock owner's ID, with which its operations pass the lock.
     pub(super) async fn isolate_reads<T>(
         &self,
         slots: SlotSet,

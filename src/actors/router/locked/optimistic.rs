@@ -31,11 +31,12 @@ pub(super) async fn read(router: &Rc<RouterContext>, units: &Units, options: Req
     let LockChecks { local_slots, probes } = LockChecks::new(&view, &ops, is_replicated);
     ops.extend(probes);
 
-    // As a holder, the read takes the write tokens, and so waits for the writes of a previous coordinator.
-    let holder = if is_replicated { Some(router.request_id()) } else { None };
-    let options = RequestOptions { holder, ..options };
+    // The ID locks nothing, but makes each store take the partition's write token, the exclusive right to modify it
+    // (ADR 0028). The read therefore waits for the writes of a previous coordinator.
+    let lock_owner = if is_replicated { Some(router.request_id()) } else { None };
+    let options = RequestOptions { holder: lock_owner, ..options };
     let started_us = router.clock.unix_us();
-    let replies = transport::send(router, &Ops::new(ops, false), options).await;
+    let replies = transport::send(router, &Ops::non_atomic(ops), options).await;
 
     let has_probes = replies.replies() > reads;
     let elapsed_us = if has_probes { router.clock.unix_us().saturating_sub(started_us) } else { 0 };

@@ -1,10 +1,13 @@
 //! Runs the requests of a transaction on a draft.
+//!
+//! A [`Draft`] is a trial run on copies of the values, which logs its writes for the commit. A *unit* is what a client
+//! expects to be atomic: a `MULTI`, or one command of a pipeline.
 
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 
-use super::abort::{Abort, TOO_LATE};
+use super::abort::{Abort, TIMED_OUT};
 use super::draft::{Draft, TOO_LARGE};
 use super::{command, script};
 use crate::base::limits::BATCH_REPLY_BYTES_MAX;
@@ -33,7 +36,7 @@ pub(super) async fn run_units(draft: &mut Draft<'_, '_>, units: &Units) -> Resul
         draft.now = unix_ms;
         draft.unit = unit;
         if monotonic >= locks.router.clock.extend(locks.options.deadline) {
-            return Err(TOO_LATE.into());
+            return Err(TIMED_OUT.into());
         }
         if unit > 0 && monotonic >= started + COMMIT_AFTER {
             break;
@@ -41,7 +44,7 @@ pub(super) async fn run_units(draft: &mut Draft<'_, '_>, units: &Units) -> Resul
 
         for request in &units.requests[range] {
             match request {
-                // The conditions were checked before the draft began.
+                // The watched keys were checked before the draft began.
                 _ if as_condition(request).is_some() => out.reply(ReplyRef::Int(1)),
                 Request::One(op) if is_script(op) => {
                     has_script = true;

@@ -1,5 +1,7 @@
 //! Runs a script as part of a transaction. The interpreter has its own stack, so that it can be suspended while a call
 //! waits for a key, and so that a long script lets the thread serve others and renew its locks.
+//!
+//! A [`Draft`] is a trial run on copies of the values, which logs its writes for the commit.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -11,7 +13,7 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::abort::{Abort, TOO_LATE};
+use super::abort::{Abort, TIMED_OUT};
 use super::command;
 use super::draft::Draft;
 use crate::actors::runtime::clock::Clock;
@@ -61,7 +63,7 @@ struct SuspendingHost<'a> {
 
 impl SuspendingHost<'_> {
     fn suspend(&self, reason: Suspension) -> Result<ReplyBuf, ErrorText> {
-        // The driver has the actual reason.
+        // This error only stops the script. `run` reports the actual reason to the client.
         self.yielder.suspend(reason).ok_or_else(|| TIME_LIMIT.into())
     }
 }
@@ -212,7 +214,7 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
                 let run_time = (now - started).saturating_sub(waited);
                 match timer.check(&control, op, run_time) {
                     Err(reason) => Err(Abort::Stopped { unit: draft.unit, reason }),
-                    Ok(()) if now >= clock.extend(deadline) => Err(TOO_LATE.into()),
+                    Ok(()) if now >= clock.extend(deadline) => Err(TIMED_OUT.into()),
                     Ok(()) => Ok(Some(ReplyBuf::default())),
                 }
             }

@@ -1,5 +1,9 @@
 //! Finds the values that a transaction starts from. It copies them from this node's replica where it can, and asks
 //! the coordinator for small ones otherwise. A large value of another node stays there.
+//!
+//! A key's state before the transaction is its [`Base`]. A script may use keys that it has not declared. Those can be
+//! read *speculatively*: from the local replica and without a lock. [`Values::validate`] locks them after the run,
+//! which is repeated if a value was stale.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -113,7 +117,7 @@ impl<'a> Values<'a> {
     pub(super) async fn load(&mut self, keys: Vec<Bytes>) -> Result<(), Abort> {
         let loaded = self.try_load(keys.clone()).await;
         if let Err(Abort::Failed(_)) = loaded {
-            // Another run must not take these keys for absent.
+            // Remove the placeholders, which another run under these locks would mistake for absent keys.
             for key in &keys {
                 self.bases.swap_remove(key);
             }
@@ -122,14 +126,19 @@ impl<'a> Values<'a> {
         loaded
     }
 
+    /// Loads each key in one of three ways: from its Raft group, speculatively, or under a new lock. After an error,
+    /// `bases` may have placeholders, which look like absent keys.
     async fn try_load(&mut self, keys: Vec<Bytes>) -> Result<(), Abort> {
         let router = self.locks.router;
         let options = self.locks.options;
         let view = router.view.load_full();
-        // Record the keys before anything can fail, so that a restart locks them from the beginning.
+        // Insert placeholders before anything can fail, so that a restart locks these keys from the beginning.
         self.bases.extend(keys.iter().map(|key| (key.clone(), Base::default())));
 
-        if !options.names_level {
+        // A new key's keyspace may require a higher level than the locks and earlier reads have used. The transaction
+        // then restarts at that level.
+        let client_chose_level = options.names_level;
+        if !client_chose_level {
             let highest = keys.iter().filter_map(|key| view.keyspaces.level_of(key)).max_by_key(|level| *level as u8);
             if let Some(level) = highest
                 && level as u8 > options.level as u8
@@ -138,13 +147,17 @@ impl<'a> Values<'a> {
             }
         }
 
+        // Keys of Raft groups have no locks, and are only read.
         let (strong, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| view.keyspaces.group_of(key).is_some());
-        self.read(strong).await?;
+        self.read_from_coordinators(strong).await?;
 
-        // Locking these keys together at the end takes one round trip instead of one per key.
-        let is_here = |key: &Bytes| view.route(Partition::of(key)).holders.contains(&view.me) && is_plain(&view, key);
+        // Speculation saves a round of lock requests per key, but needs a complete local replica. Without replication,
+        // locks are cheap, so it begins only after many keys.
+        let is_readable_here =
+            |key: &Bytes| view.route(Partition::of(key)).holders.contains(&view.me) && is_plain(&view, key);
         let speculates = self.may_speculate && (view.is_replicated() || self.bases.len() > LOCKED_ONE_BY_ONE_MAX);
-        let (local, mut to_lock): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| speculates && is_here(key));
+        let (local, mut to_lock): (Vec<_>, Vec<_>) =
+            keys.into_iter().partition(|key| speculates && is_readable_here(key));
 
         let copies = match self.take_prefetched(&local) {
             Some(copies) => copies,
@@ -153,6 +166,7 @@ impl<'a> Values<'a> {
         for (key, (state, copy)) in local.iter().zip(copies) {
             let base = Base { version: state.version(), copy, ..Base::default() };
             if base.is_remote() {
+                // The key exists, but the store gave no copy of its value, so there is nothing to speculate on.
                 to_lock.push(key.clone());
             } else {
                 self.speculated.push(key.clone());
@@ -164,7 +178,7 @@ impl<'a> Values<'a> {
             return Ok(());
         }
         let observed = self.locks.extend(to_lock).await?;
-        self.learn(observed).await
+        self.load_locked(observed).await
     }
 
     /// Removes and returns the prefetched copies of the keys. Returns `None` at the first key that has none.
@@ -185,16 +199,17 @@ impl<'a> Values<'a> {
 
         let used_versions: Vec<_> = keys.iter().map(|key| self.bases[key].version).collect();
         let observed = self.locks.extend(keys.clone()).await?;
-        self.learn(observed).await?;
+        self.load_locked(observed).await?;
         Ok(keys.iter().map(|key| self.bases[key].version).eq(used_versions))
     }
 
-    /// Sets the bases of locked keys.
-    pub(super) async fn learn(&mut self, observed: Vec<(Bytes, Observed)>) -> Result<(), Abort> {
+    /// Sets the bases of locked keys from what their replicas reported with the locks. Reads a key if those reports do
+    /// not determine its value.
+    pub(super) async fn load_locked(&mut self, observed: Vec<(Bytes, Observed)>) -> Result<(), Abort> {
         let view = self.locks.router.view.load_full();
         let needs_no_quorum = self.locks.options.level == Level::One || view.is_standalone();
 
-        let mut unsure = Vec::new();
+        let mut needs_read = Vec::new();
         let mut replicated_here = Vec::new();
         let mut keys = Vec::new();
         for (key, replicas) in observed {
@@ -203,7 +218,7 @@ impl<'a> Values<'a> {
             let is_current = !replicas.has_value_somewhere || (state.is_live && state.latest == replicas.latest);
             let is_known = replicas.at_coordinator.is_some() && is_current && !state.must_be_read;
             if !(needs_no_quorum && is_plain(&view, &key) && is_known) {
-                unsure.push(key.clone());
+                needs_read.push(key.clone());
             }
 
             let base = Base { version: state.version(), copy: replicas.local_copy, bytes: None, state };
@@ -214,12 +229,12 @@ impl<'a> Values<'a> {
             self.bases.insert(key, base);
         }
 
-        self.read(unsure).await?;
+        self.read_from_coordinators(needs_read).await?;
         self.catch_up(replicated_here).await?;
 
         // Ask the coordinators for the values that are still missing, unless they have been asked already.
         keys.retain(|key| self.bases[key].is_remote() && self.bases[key].bytes.is_none());
-        self.read(keys).await
+        self.read_from_coordinators(keys).await
     }
 
     /// Copies the values that were still on their way to this node's replica.
@@ -254,7 +269,7 @@ impl<'a> Values<'a> {
     }
 
     /// Reads keys through their coordinators. At `quorum`, this also leases the keys for the commit.
-    async fn read(&mut self, keys: Vec<Bytes>) -> Result<(), Abort> {
+    async fn read_from_coordinators(&mut self, keys: Vec<Bytes>) -> Result<(), Abort> {
         if keys.is_empty() {
             return Ok(());
         }

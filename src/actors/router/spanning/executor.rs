@@ -33,7 +33,7 @@ pub(crate) struct Source {
 pub(crate) struct Executor<'a> {
     pub(crate) router: &'a Rc<RouterContext>,
     pub(crate) options: RequestOptions,
-    /// Without a transaction, each operation takes effect at once.
+    /// The transaction's trial run, which logs writes for its commit. Without one, each operation takes effect at once.
     pub(crate) draft: Option<&'a mut dyn Isolated>,
 }
 

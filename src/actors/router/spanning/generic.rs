@@ -3,6 +3,8 @@
 //! Pops, stream reads and `JSON.MGET` go key by key. A command that combines its keys runs in the partition with the
 //! most data, on copies of the other keys. Moves, `MSETEX` and `JSON.MSET` need a transaction, and are refused without
 //! one.
+//!
+//! A [`Scope`] is a partition or a Raft group: the keys that one operation can access atomically.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +58,8 @@ pub(super) async fn run(executor: &mut Executor<'_>, op: &Op, out: &mut ReplyBuf
     let view = executor.router.view.load_full();
     let is_isolated = executor.draft.is_some();
     // Release 0.2.0, which lacks this feature, cannot store the result of a geo command.
-    let is_known = !matches!(command.span, Span::GeoSearch | Span::GeoRadius) || view.supports(Feature::Transactions);
+    let is_supported =
+        !matches!(command.span, Span::GeoSearch | Span::GeoRadius) || view.supports(Feature::Transactions);
     let mut call = Call { executor, keyspaces: &view.keyspaces, database, command, args: &args };
 
     if let Some(split) = PerKey::parse(command, &args)
@@ -78,7 +81,7 @@ pub(super) async fn run(executor: &mut Executor<'_>, op: &Op, out: &mut ReplyBuf
             out.reply(ReplyRef::Ok);
         }
         Span::GetDocuments => call.get_documents(out).await?,
-        span if is_known && span.combines() => {
+        span if is_supported && span.combines() => {
             let declares_all = generic::pattern_prefixes(op).is_empty();
             call.combine(&keys, declares_all, out).await?;
         }
@@ -104,6 +107,12 @@ fn join_elements(aggregate: char, parts: &[(&ReplyBuf, usize)], out: &mut ReplyB
         }
     }
     out.close(ReplyKind::Value);
+}
+
+#[derive(Clone, Copy)]
+enum Access {
+    Read,
+    Write,
 }
 
 /// A spanning command in progress.
@@ -134,7 +143,8 @@ impl Call<'_, '_> {
     }
 
     /// Executes a command whose first argument is its key.
-    async fn on_key(&mut self, writes: bool, words: &[&[u8]]) -> Result<ReplyBuf, ErrorText> {
+    async fn on_key(&mut self, access: Access, words: &[&[u8]]) -> Result<ReplyBuf, ErrorText> {
+        let writes = matches!(access, Access::Write);
         self.executor.try_send(vec![generic::build(self.database, writes, &words[1..2], words)]).await
     }
 
@@ -142,22 +152,22 @@ impl Call<'_, '_> {
         let is_zero = |reply: &ReplyBuf| reply.kind(0) == Some(ReplyKind::Int(0));
         match steps {
             Move::Element { peek, push, pop } => {
-                let reply = self.on_key(false, &peek).await?;
+                let reply = self.on_key(Access::Read, &peek).await?;
                 let Some(element) = bulk(&reply, 0) else { return Ok(reply) };
-                self.on_key(true, &[&push[..], &[&element[..]]].concat()).await?;
-                self.on_key(true, &pop).await
+                self.on_key(Access::Write, &[&push[..], &[&element[..]]].concat()).await?;
+                self.on_key(Access::Write, &pop).await
             }
             Move::Member { from, to, member } => {
-                let size = self.on_key(false, &[b"scard", from]).await?;
+                let size = self.on_key(Access::Read, &[b"scard", from]).await?;
                 if is_zero(&size) {
                     return Ok(size);
                 }
 
                 // The destination must be a set even if nothing moves.
-                self.on_key(false, &[b"scard", to]).await?;
-                let removed = self.on_key(true, &[b"srem", from, member]).await?;
+                self.on_key(Access::Read, &[b"scard", to]).await?;
+                let removed = self.on_key(Access::Write, &[b"srem", from, member]).await?;
                 if !is_zero(&removed) {
-                    self.on_key(true, &[b"sadd", to, member]).await?;
+                    self.on_key(Access::Write, &[b"sadd", to, member]).await?;
                 }
                 Ok(removed)
             }
@@ -275,7 +285,8 @@ impl Call<'_, '_> {
             // Every run must see the same values, or it could keep finding new keys.
             None
         } else if has_destination && inputs.contains(&first) {
-            // A destination that is also an input must not lose concurrent writes.
+            // The destination is also an input. Run where it is, or storing the result could overwrite a write made
+            // after it was copied.
             Some(self.scope(&first))
         } else {
             let largest = self.largest_scope(&mut inputs, &mut sources).await?;

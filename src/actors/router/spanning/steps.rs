@@ -1,5 +1,7 @@
 //! Interprets the steps of `commands::steps` across stores. The router has the value between two steps, in place of a
 //! store's register.
+//!
+//! `Load` reads a value into the register, `Fold` combines another with it for `BITOP`, and `Unload` stores the result.
 
 use bytes::Bytes;
 
@@ -33,7 +35,8 @@ const CONCURRENT_SET: RequestError<'_> =
 /// Executes `MSETNX`: checks that all keys are absent, then sets them.
 pub(super) async fn set_all(executor: &mut Executor<'_>, sets: Vec<Op>, out: &mut ReplyBuf) -> Result<(), ErrorText> {
     let count = sets.len();
-    let are_absent = executor.check_keys(&sets, false).await?;
+    let must_exist = false;
+    let are_absent = executor.check_keys(&sets, must_exist).await?;
     let done = executor.send(if are_absent { sets } else { Vec::new() }).await;
 
     let stored = (0..done.replies()).filter(|index| done.kind(*index) == Some(ReplyKind::Int(1))).count();
@@ -89,7 +92,7 @@ pub(super) async fn run(
             }
             (OpKind::Renaming(RenameStep::Delete), Some(value)) => {
                 let target = &steps[index - 1].key;
-                depart(executor, key, target, value.clone()).await?;
+                delete_source(executor, key, target, value.clone()).await?;
                 1
             }
             // Only two values are in memory at a time.
@@ -238,7 +241,12 @@ async fn put(
 
 /// Deletes the source of a rename. Outside a transaction, it first copies the source again if that has changed, so the
 /// value always exists under at least one key.
-async fn depart(executor: &mut Executor<'_>, from: &Bytes, to: &Bytes, mut copied: Fetched) -> Result<(), ErrorText> {
+async fn delete_source(
+    executor: &mut Executor<'_>,
+    from: &Bytes,
+    to: &Bytes,
+    mut copied: Fetched,
+) -> Result<(), ErrorText> {
     let delete = Op::new(from.clone(), OpKind::Renaming(RenameStep::Depart));
     if executor.draft.is_some() {
         executor.try_send(vec![delete]).await?;
@@ -248,7 +256,7 @@ async fn depart(executor: &mut Executor<'_>, from: &Bytes, to: &Bytes, mut copie
     let partial = |error: ErrorText| partial_error(RequestError::parse(&error.0).kind);
     for _ in 0..RENAMES_MAX {
         let ops = vec![Op::new(from.clone(), OpKind::Unchanged { since: copied.whole.seen }), delete.clone()];
-        let replies = transport::send(executor.router, &Ops::new(ops, true), executor.options).await;
+        let replies = transport::send(executor.router, &Ops::atomic(ops), executor.options).await;
         ErrorText::check(&replies).map_err(partial)?;
         let has_changed = replies.kind(0) == Some(ReplyKind::Int(0));
         if !has_changed {

@@ -28,7 +28,7 @@ use crate::protocol::strong::call::Task;
 const ATOMIC_BYTES_MAX: usize = FRAME_BYTES_MAX - 4 * 1024;
 const ATOMIC_TOO_LARGE: RequestError<'_> =
     Kind::Command("ERR").error("the keys and values exceed the size limit of an atomic batch, nothing was done");
-pub(super) const JOINED: RequestError<'_> =
+pub(super) const KEY_MOVED: RequestError<'_> =
     Kind::Timeout.not_applied("another node took over the key during the request");
 const IN_DOUBT: RequestError<'_> = Kind::NoQuorum.maybe_applied("an attempt through another node was not answered");
 const UNREADABLE: RequestError<'_> = Kind::NoQuorum.maybe_applied("the leader's reply is malformed");
@@ -65,14 +65,15 @@ pub(super) enum Outcome {
     Unknown { until: Instant },
 }
 
-/// The positions of the operations that missed their start deadline. A transaction is late as a whole.
-pub(super) fn late(replies: &ReplyBuf) -> impl Iterator<Item = usize> {
+/// The positions of the operations that the coordinator refused to start, and that can be sent again. An atomic batch
+/// is refused as a whole. [`Reason::Late`] covers a missed start deadline, but also other causes, such as a new route.
+pub(super) fn not_started(replies: &ReplyBuf) -> impl Iterator<Item = usize> {
     (0..replies.replies()).filter(|index| replies.reason(*index) == Some(Reason::Late))
 }
 
 impl Outcome {
     pub(super) fn is_final(&self) -> bool {
-        matches!(self, Self::Replies(replies) if late(replies).next().is_none())
+        matches!(self, Self::Replies(replies) if not_started(replies).next().is_none())
     }
 }
 
@@ -93,10 +94,11 @@ pub(super) async fn make(
             Outcome::Replies(coordinator::run_on_shard(router, view, shard.into(), ops, options).await)
         }
         // Only the store of a single node accepts such an operation.
-        Destination::Peer(_) if ops.ops.iter().any(generic::spans_partitions) => refuse(JOINED),
+        Destination::Peer(_) if ops.ops.iter().any(generic::spans_partitions) => refuse(KEY_MOVED),
         _ if ops.atomic && ops.ops.iter().map(op_bytes).sum::<usize>() > ATOMIC_BYTES_MAX => refuse(ATOMIC_TOO_LARGE),
         Destination::Peer(peer) => forward(router, view, peer, &ops, options).await,
-        // A group knows an earlier attempt only by the ID of the router that sent it.
+        // A group recognises an earlier attempt only by the ID of the router that sent it. That may have been another
+        // router, so the group could apply the write twice.
         Destination::Group(_) if ops.retry && ops.ops.iter().any(|op| op.act.writes()) => refuse(IN_DOUBT),
         Destination::Group(group) => call_group(router, group, ops, options).await,
     }
@@ -137,6 +139,7 @@ pub(super) async fn forward(
     }
 
     let time_left = router.clock.extend(options.deadline).saturating_duration_since(router.clock.monotonic());
+    // On the wire, sequence 0 means that the operation has no request ID.
     let sequence = |request: &Option<RequestId>| request.map_or(0, |request| request.sequence);
     let mut forward = Forward {
         epoch: view.epoch,
@@ -161,9 +164,9 @@ pub(super) async fn forward(
     match router.clock.timeout_at(options.deadline, answer).await {
         Ok(Ok(payload)) => {
             let outcome = read(router, view, peer, &payload, ops.ops.len(), options.wire);
-            let is_late = matches!(&outcome, Outcome::Replies(replies) if late(replies).next().is_some());
+            let was_refused = matches!(&outcome, Outcome::Replies(replies) if not_started(replies).next().is_some());
             let begins_until = sent + router.clock.round_trip.call_begins();
-            if is_late && options.start_by.is_none() && router.clock.monotonic() < begins_until {
+            if was_refused && options.start_by.is_none() && router.clock.monotonic() < begins_until {
                 // The call arrived in time, so the estimate of the peer's clock may be wrong.
                 router.replication.do_send(ClockDrifted(Some(peer)));
             }
@@ -269,6 +272,6 @@ mod tests {
         for reply in [ReplyRef::Bulk(value.as_bytes()), ReplyRef::Error(LATE.into()), ReplyRef::Error(BUSY.into())] {
             replies.reply(reply);
         }
-        assert_eq!(Vec::from_iter(late(&replies)), [1]);
+        assert_eq!(Vec::from_iter(not_started(&replies)), [1]);
     }
 }

@@ -42,7 +42,7 @@ enum Class {
     CollectionRead,
     /// May wait for the disk.
     BlindWrite,
-    /// May also wait for a write token or a quorum read.
+    /// May also wait for a quorum read, or for a write token: the exclusive right to modify a partition (ADR 0028).
     Update,
     /// May wait for a value, the disk, a write token or a quorum read.
     CollectionWrite,
@@ -134,13 +134,13 @@ pub(crate) struct Lanes {
 }
 
 /// The operations of one batch in one lane.
-struct Part {
+struct LaneShare {
     to: Destination,
     lane: Rc<Lane>,
     range: Range<usize>,
 }
 
-impl Part {
+impl LaneShare {
     fn done(&self) -> &(Vec<Op>, ReplyBuf) {
         self.lane.done.get().expect("the batch resumes after its lanes")
     }
@@ -203,42 +203,42 @@ impl Lanes {
         let (waiter, finished) = oneshot::channel();
         let waiter = Rc::new(waiter);
 
-        let mut parts = SmallVec::<[Part; 3]>::new();
-        // For each operation, its index in `parts`.
-        let mut part_of = SmallVec::<[u16; 32]>::with_capacity(ops.len());
+        let mut shares = SmallVec::<[LaneShare; 3]>::new();
+        // For each operation, its index in `shares`.
+        let mut share_of = SmallVec::<[u16; 32]>::with_capacity(ops.len());
         for (op, &to) in ops.into_iter().zip(destinations) {
-            let part_index = match parts.iter().position(|part| part.to == to) {
+            let share_index = match shares.iter().position(|share| share.to == to) {
                 Some(index) => index,
                 None => {
                     let lane = self.lane_for(to, class, options);
                     let start = lane.queued.borrow().len();
                     lane.waiters.borrow_mut().push(waiter.clone());
-                    parts.push(Part { to, lane, range: start..start });
-                    parts.len() - 1
+                    shares.push(LaneShare { to, lane, range: start..start });
+                    shares.len() - 1
                 }
             };
-            let part = &mut parts[part_index];
-            part.lane.queued.borrow_mut().push(op);
-            part.range.end += 1;
-            part_of.push(part_index as u16);
+            let share = &mut shares[share_index];
+            share.lane.queued.borrow_mut().push(op);
+            share.range.end += 1;
+            share_of.push(share_index as u16);
         }
 
         // Nothing is sent on the channel. It closes when the last lane drops its clone of the sender.
         drop(waiter);
         let _ = finished.await;
-        for part in &mut parts {
-            if part.needs_own_lane() {
-                Box::pin(part.repeat_alone(self)).await;
+        for share in &mut shares {
+            if share.needs_own_lane() {
+                Box::pin(share.repeat_alone(self)).await;
             }
         }
 
         // Restore the order of the batch, with one copy for each run of operations that shared a lane.
-        let mut out = ReplyBuf::with_room(options.wire, part_of.len());
-        for run in part_of.chunk_by(u16::eq) {
-            let part = &mut parts[usize::from(run[0])];
-            let (_, replies) = part.done();
-            out.append(replies, part.range.start..part.range.start + run.len());
-            part.range.start += run.len();
+        let mut out = ReplyBuf::with_room(options.wire, share_of.len());
+        for run in share_of.chunk_by(u16::eq) {
+            let share = &mut shares[usize::from(run[0])];
+            let (_, replies) = share.done();
+            out.append(replies, share.range.start..share.range.start + run.len());
+            share.range.start += run.len();
         }
         out
     }

@@ -1,5 +1,5 @@
-//! Decides when a request is sent again: if its destination was unreachable, has changed, did not answer or began too
-//! late. A retry keeps its request ID, so that the operation is applied only once.
+//! Decides when a request is sent again: if its destination was unreachable, has changed, did not answer or refused to
+//! start it. A retry keeps its request ID, so that the operation is applied only once.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::attempt::{self, Destination, JOINED, Outcome, destination, late};
+use super::attempt::{self, Destination, KEY_MOVED, Outcome, destination, not_started};
 use crate::actors::router::context::{NOT_JOINED, RouterContext};
 use crate::actors::router::coordinator;
 use crate::actors::router::ops::{InOrder, Ops, RequestOptions, call_len, errors};
@@ -103,7 +103,7 @@ pub(super) async fn send_to(
     };
 
     let replies = match first {
-        Some(Outcome::Replies(replies)) if late(&replies).next().is_none() => replies,
+        Some(Outcome::Replies(replies)) if not_started(&replies).next().is_none() => replies,
         first => Box::pin(resume(router, &ops, first, options)).await,
     };
     (ops.ops, replies)
@@ -117,11 +117,12 @@ pub(super) async fn send_to_store(
     options: RequestOptions,
 ) -> (Vec<Op>, ReplyBuf) {
     let count = ops.len();
-    let batch = Execute::at_one(ops, false, options.wire, options.deadline);
+    let atomic = false;
+    let batch = Execute::at_one(ops, atomic, options.wire, options.deadline);
 
     match coordinator::send_at_one(router, shard, batch).await {
         None => (Vec::new(), errors(options.wire, count, STOPPING)),
-        Some((ops, replies)) if late(&replies).next().is_none() => (ops, replies),
+        Some((ops, replies)) if not_started(&replies).next().is_none() => (ops, replies),
         Some((ops, replies)) => {
             let ops = Ops { ops, begun_ms: router.clock.unix_ms(), ..Ops::default() };
             let replies = Box::pin(resume(router, &ops, Some(Outcome::Replies(replies)), options)).await;
@@ -144,7 +145,7 @@ fn needs_id(op: &Op, all_writes: bool) -> bool {
 }
 
 /// The indexes of the operations for each destination. `None` has those without an available replica.
-type Parts = VecMap<Option<Destination>, Vec<usize>>;
+type ByDestination = VecMap<Option<Destination>, Vec<usize>>;
 
 /// The attempts to deliver some operations, which are known by their indexes.
 struct Delivery<'a> {
@@ -156,13 +157,13 @@ struct Delivery<'a> {
     /// Whether an attempt of this router may have applied each operation.
     unknown: Vec<bool>,
     /// Whether some key has been in a keyspace.
-    had_rule: bool,
+    had_keyspace: bool,
 }
 
 impl<'a> Delivery<'a> {
     fn new(router: &'a Rc<RouterContext>, ops: &'a Ops, begun_ms: UnixMs, options: RequestOptions) -> Self {
         let requests = (0..ops.ops.len()).map(|index| ops.request_id(index)).collect();
-        Self { router, ops, begun_ms, options, requests, unknown: vec![false; ops.ops.len()], had_rule: false }
+        Self { router, ops, begun_ms, options, requests, unknown: vec![false; ops.ops.len()], had_keyspace: false }
     }
 
     /// Makes attempts until each pending operation has a reply. `first` is the outcome of one that the caller has made.
@@ -182,9 +183,9 @@ impl<'a> Delivery<'a> {
             let mut begins_until = None;
             for (outcome, indexes) in outcomes.into_iter().flatten() {
                 match outcome {
-                    // Late operations stay with their coordinator, because load does not justify a failover.
+                    // Unstarted operations stay with their coordinator, because load does not justify a failover.
                     Outcome::Replies(replies) => {
-                        pending.extend(late(&replies).map(|position| indexes[position]));
+                        pending.extend(not_started(&replies).map(|position| indexes[position]));
                         let replies = mark_unknown(replies, &|position| self.unknown[indexes[position]]);
                         done.add(replies, indexes);
                     }
@@ -201,7 +202,7 @@ impl<'a> Delivery<'a> {
 
             pending.extend(&unanswered);
             if pending.is_empty() || !attempts.wait(router, self.options.deadline).await {
-                // A late operation already has its error in `done`.
+                // An unstarted operation already has its error in `done`.
                 if !unanswered.is_empty() {
                     done.add(self.give_up(&unanswered), unanswered);
                 }
@@ -214,8 +215,8 @@ impl<'a> Delivery<'a> {
             if self.options.level != Level::One
                 && let Some(until) = begins_until
             {
-                // The link may have broken before the attempt's start deadline. After that deadline, its coordinator
-                // must check for other attempts.
+                // The link broke, but the old coordinator may still start the earlier attempt. Wait for its start
+                // deadline, after which it must check for other attempts, so that the two are not both applied.
                 sleep_until(until.min(router.clock.extend(self.options.deadline))).await;
             }
         }
@@ -231,10 +232,10 @@ impl<'a> Delivery<'a> {
 
         // Wait while the keyspace of some key is being created or dropped.
         let mut view = router.view.load_full();
-        self.had_rule |= view.keyspaces.select_any(&ops.ops);
+        self.had_keyspace |= view.keyspaces.select_any(&ops.ops);
         let is_changing =
             |view: &View, index: usize| view.keyspaces.of(&ops.ops[index].key).is_some_and(|rule| !rule.is_active);
-        while self.had_rule && pending.iter().any(|index| is_changing(&view, *index)) {
+        while self.had_keyspace && pending.iter().any(|index| is_changing(&view, *index)) {
             if router.clock.is_due_within(self.options.deadline, PENDING_POLL_INTERVAL) {
                 return refuse(PENDING, pending);
             }
@@ -243,18 +244,18 @@ impl<'a> Delivery<'a> {
         }
 
         self.options = coordinator::raise_level(&view, &ops.ops, self.options);
-        let parts = self.route(&view, &pending);
-        if let Some(error) = self.atomic_refusal(&parts) {
+        let by_destination = self.route(&view, &pending);
+        if let Some(error) = self.atomic_refusal(&by_destination) {
             return refuse(error, pending);
         }
 
-        join_all(parts.into_iter().map(|(to, indexes)| self.send_part(&view, to, indexes))).await
+        join_all(by_destination.into_iter().map(|(to, indexes)| self.send_calls(&view, to, indexes))).await
     }
 
     /// Groups operations by destination, and gives request IDs to the forwarded ones that need them.
-    fn route(&mut self, view: &View, pending: &[usize]) -> Parts {
+    fn route(&mut self, view: &View, pending: &[usize]) -> ByDestination {
         let all_writes = self.options.level != Level::One || self.ops.depends_on_reads();
-        let mut parts = Parts::new();
+        let mut by_destination = ByDestination::new();
         for &index in pending {
             let op = &self.ops.ops[index];
             let to = destination(self.router, view, &op.key);
@@ -262,42 +263,42 @@ impl<'a> Delivery<'a> {
             if is_forwarded && needs_id(op, all_writes) && self.requests[index].is_none() {
                 self.requests[index] = Some(self.router.request_id());
             }
-            parts.entry(to).or_insert_with(|| Vec::with_capacity(pending.len())).push(index);
+            by_destination.entry(to).or_insert_with(|| Vec::with_capacity(pending.len())).push(index);
         }
-        parts
+        by_destination
     }
 
     /// The error for an atomic batch that cannot run at these destinations.
-    fn atomic_refusal(&self, parts: &Parts) -> Option<RequestError<'static>> {
+    fn atomic_refusal(&self, by_destination: &ByDestination) -> Option<RequestError<'static>> {
         if !self.ops.atomic {
             return None;
         }
 
-        let is_split = parts.len() > 1;
-        let has_group = parts.keys().any(|to| matches!(to, Some(Destination::Group(_))));
+        let is_split = by_destination.len() > 1;
+        let has_group = by_destination.keys().any(|to| matches!(to, Some(Destination::Group(_))));
         // Only a Raft group can find a script by its hash.
-        let lacks_script = !has_group && self.had_rule && self.ops.ops.iter().any(lacks_source);
+        let lacks_script = !has_group && self.had_keyspace && self.ops.ops.iter().any(lacks_source);
         if (has_group && is_split) || lacks_script {
             Some(RULES_CHANGED)
         } else if is_split && self.ops.depends_on_reads() {
-            Some(JOINED)
+            Some(KEY_MOVED)
         } else {
             None
         }
     }
 
     /// The receiver handles calls concurrently, so each is answered before the next is sent.
-    async fn send_part(
+    async fn send_calls(
         &self,
         view: &View,
         mut to: Option<Destination>,
-        part: Vec<usize>,
+        op_indexes: Vec<usize>,
     ) -> Vec<(Outcome, Vec<usize>)> {
         let mut outcomes = Vec::with_capacity(1);
         // A local store takes any number of operations at once.
         let is_whole = self.ops.atomic || matches!(to, Some(Destination::Shard(_)));
 
-        for indexes in self.ops.calls(&part, is_whole) {
+        for indexes in self.ops.calls(&op_indexes, is_whole) {
             let call = Ops {
                 ops: indexes.iter().map(|index| self.ops.ops[*index].clone()).collect(),
                 requests: indexes.iter().map(|index| self.requests[*index]).collect(),
@@ -322,9 +323,9 @@ impl<'a> Delivery<'a> {
 
     /// Builds errors for operations that no coordinator answered.
     fn give_up(&self, indexes: &[usize]) -> ReplyBuf {
-        let is_late = self.router.clock.is_due_within(self.options.deadline, RETRY_DELAY);
+        let is_timed_out = self.router.clock.is_due_within(self.options.deadline, RETRY_DELAY);
         let (kind, counter) =
-            if is_late { (Kind::Timeout, Counter::Timeout) } else { (Kind::NoQuorum, Counter::NoQuorum) };
+            if is_timed_out { (Kind::Timeout, Counter::Timeout) } else { (Kind::NoQuorum, Counter::NoQuorum) };
         self.router.count(counter, indexes.len() as u64);
 
         let mut replies = ReplyBuf::new(self.options.wire);
