@@ -1,5 +1,8 @@
 //! The leader executes the queued calls as one batch, proposes their effects as one log entry, and holds the replies
 //! until it commits. A slow call ends its batch on another thread.
+//!
+//! A *call* is one request from a router, such as a pipeline or a transaction. It *aborts* if it fails after some of
+//! its changes. The whole batch is then undone and queued again, and this time that call only gets its error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,10 +10,10 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use tokio::task::yield_now;
 
-use super::state::{Calls, Exit, Group, Groups, Proposed, Queued, Respond};
+use super::state::{Calls, EXPIRE_NOW, Exit, Group, Groups, Proposed, Queued, Respond};
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{ENTRY_BYTES_MAX, LINK_BYTES_PER_SEC_MIN};
-use crate::cluster::raft::Reset;
+use crate::cluster::raft::{BarrierState, Reset};
 use crate::protocol::strong::call::{Call, GroupRequest, GroupResponse, ReadIndex};
 use crate::storage::strong::StateMachine;
 use crate::storage::strong::events::BatchEvents;
@@ -62,10 +65,15 @@ pub(super) fn as_call(request: &GroupRequest) -> Option<&Call> {
 impl Group {
     /// Returns true if a batch should be executed now.
     pub(super) fn has_work(&self) -> bool {
-        (!self.calls.queue.is_empty() || self.expire_at == 0)
+        (!self.calls.queue.is_empty() || self.expire_at == EXPIRE_NOW)
             && self.calls.proposed.len() < BATCHES_MAX
             && self.replica.is_serving()
-            && !(self.replica.is_backlogged() || self.replica.is_rewound() || self.machine.is_lent() || self.is_stopped)
+            // The disk must keep up with the log.
+            && !self.replica.is_backlogged()
+            // The batch must see the effects of all proposed entries, so none may be undone for a snapshot.
+            && !self.replica.is_rewound()
+            && !self.machine.is_busy()
+            && !self.is_stopped
     }
 
     pub(super) fn execute_batch(&mut self) -> Result<(), Exit> {
@@ -90,6 +98,7 @@ impl Group {
             }
 
             let Some(response) = self.machine.execute(call, now) else {
+                // There is no response yet, because the call would block this thread for too long.
                 self.finish_on_other_thread(Queued { request, respond }, term, now);
                 return Ok(());
             };
@@ -123,17 +132,18 @@ impl Group {
         self.machine.begin_batch();
         self.machine.begin_events(&self.listeners.load(), now);
 
-        if self.expire_at == 0 {
+        if self.expire_at == EXPIRE_NOW {
             let next = self.machine.expire(now).unwrap_or(UnixMs::MAX);
             // A backlog of expired keys continues with the next batch.
             let has_backlog = next <= now + 1 && self.machine.batch_bytes() > 0;
-            self.expire_at = if has_backlog { 0 } else { next };
+            self.expire_at = if has_backlog { EXPIRE_NOW } else { next };
         }
     }
 
     /// Lends the data to a slow call. Its batch is then proposed, or undone if the replica no longer serves in `term`.
     fn finish_on_other_thread(&mut self, queued: Queued, term: u64, now: UnixMs) {
         let request = queued.request.clone();
+        // The call's real response replaces this placeholder below.
         self.calls.executing.push((queued, GroupResponse::Unknown));
         self.replica.is_executing = true;
 
@@ -141,6 +151,8 @@ impl Group {
             let groups = groups.clone();
             Box::pin(async move {
                 let mut response = None;
+                // `SWAPDB` replaces many keys, whose memory only this thread can reuse. So it continues here, in
+                // slices, and only the rest of the call moves to another thread.
                 while let Some(call) = as_call(&request)
                     && machine.is_swapping()
                 {
@@ -242,7 +254,8 @@ impl Group {
         }
 
         tracing::warn!(group = ?self.id, "reloading a shard, because a batch with a flush must be undone");
-        // The reload forgets why the call has failed.
+        // Only the last call can have aborted. Answer it now: the reload loses its error, so a retry would abort and
+        // reload again.
         if let Some((Queued { request, respond }, _)) = self.calls.executing.pop()
             && let Some(call) = as_call(&request)
             && let Some(error) = self.machine.take_abort(call)
@@ -254,10 +267,10 @@ impl Group {
 
     /// Answers the batches that have committed, and drops those that another leader decides.
     pub(super) fn release_batches(&mut self) {
-        let is_decided = |batch: &mut Proposed| self.replica.has_passed(batch.barrier) != Some(false);
+        let is_decided = |batch: &mut Proposed| self.replica.barrier_state(batch.barrier) != BarrierState::Pending;
         while let Some(batch) = self.calls.proposed.pop_front_if(is_decided) {
-            let has_lost_leadership = self.replica.has_passed(batch.barrier).is_none();
-            if has_lost_leadership {
+            if self.replica.barrier_state(batch.barrier) == BarrierState::LeadershipLost {
+                // Dropping the batch tells its callers that the outcome is unknown.
                 continue;
             }
 

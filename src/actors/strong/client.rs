@@ -31,6 +31,8 @@ const RETRY_STEP: Duration = Duration::from_millis(2);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(25);
 /// No attempt starts this close to the deadline, where a timeout would leave its outcome unknown.
 const ATTEMPT_MIN: Duration = Duration::from_millis(250);
+/// One to the leader, and one from there to its followers.
+const ATTEMPT_ROUND_TRIPS: u64 = 2;
 
 impl Groups {
     /// Sends a request to this node's replica.
@@ -77,7 +79,8 @@ impl Groups {
         }
 
         let Some(peer) = self.view.load().find(node).map(|(peer, _)| peer) else { return GroupResponse::Refused(None) };
-        // A late attempt is harmless, so the call may fail as soon as the link is silent.
+        // The leader recognizes an attempt that arrives after its retry, so the call may fail as soon as the link is
+        // silent.
         let call = frame::Call::group(&(group, &**request), &request.large_values()).begun_before(Some(Duration::ZERO));
 
         let is_overloaded = |line: &str| RequestError::parse(line.as_bytes()).reason == Reason::Overloaded;
@@ -97,12 +100,12 @@ impl Groups {
     /// Starts a new group and waits until it has all its voters. Call it at most once per group, with a deadline.
     pub(crate) async fn bootstrap(&self, group: GroupId) {
         let wanted = || wanted_nodes(&self.view.load(), group);
-        let mut founder = wanted().into_iter().next();
-        let mut request = Arc::new(if founder.is_some() { GroupRequest::Bootstrap } else { GroupRequest::Status });
+        let mut first_voter = wanted().into_iter().next();
+        let mut request = Arc::new(if first_voter.is_some() { GroupRequest::Bootstrap } else { GroupRequest::Status });
 
         loop {
-            let nodes = match &founder {
-                Some(founder) => vec![founder.clone()],
+            let nodes = match &first_voter {
+                Some(first_voter) => vec![first_voter.clone()],
                 None => wanted(),
             };
             for node in nodes {
@@ -111,7 +114,7 @@ impl Groups {
                     GroupResponse::Refused(_) => {}
                     _ => {
                         // The group may have started, so from now on only its status is requested.
-                        founder = None;
+                        first_voter = None;
                         request = Arc::new(GroupRequest::Status);
                     }
                 }
@@ -211,10 +214,12 @@ impl GroupClient {
     ) -> Result<EncodedReplies, CallError> {
         let (id, _unfinished) = self.begin_call(group);
         let writes = task.writes();
+        // This router retries no call below its oldest unfinished one, so the group may free their replies.
         let finished_below =
             self.unfinished.borrow().range((group, 0)..).next().map_or(id.sequence, |(_, first)| *first);
-        let kept = (writes && matches!(task, Task::Ops { .. })).then(Arc::<Mutex<EncodedReplies>>::default);
-        let call = Call { finished_below, kept_replies: kept.clone(), ..Call::new(id, task) };
+        // A leader in this process leaves the replies here instead of in its log. A retry then gets empty ones.
+        let local_replies = (writes && matches!(task, Task::Ops { .. })).then(Arc::<Mutex<EncodedReplies>>::default);
+        let call = Call { finished_below, kept_replies: local_replies.clone(), ..Call::new(id, task) };
         let mut request = Arc::new(GroupRequest::Call(call));
 
         let mut applied = Applied::No;
@@ -238,8 +243,8 @@ impl GroupClient {
             match self.groups.clock.timeout_at(deadline, response).await {
                 Ok(GroupResponse::Replies(replies)) => {
                     self.leaders.borrow_mut().insert(group, node);
-                    return Ok(match kept {
-                        Some(kept) if replies.is_empty() => lock(&kept).clone(),
+                    return Ok(match local_replies {
+                        Some(local_replies) if replies.is_empty() => lock(&local_replies).clone(),
                         _ => replies,
                     });
                 }
@@ -249,6 +254,7 @@ impl GroupClient {
                     next = Some(node);
                     omits_sources = false;
                 }
+                // The response was lost or has timed out, so the write may have been applied.
                 _ if writes => {
                     applied = Applied::Unknown;
                     if let GroupRequest::Call(call) = Arc::make_mut(&mut request) {
@@ -258,8 +264,9 @@ impl GroupClient {
                 _ => {}
             }
 
-            let is_late = self.groups.clock.is_due_within(deadline, self.groups.clock.allow(ATTEMPT_MIN, 2));
-            if is_late || !backoff.wait().await {
+            let is_near_deadline =
+                self.groups.clock.is_due_within(deadline, self.groups.clock.allow(ATTEMPT_MIN, ATTEMPT_ROUND_TRIPS));
+            if is_near_deadline || !backoff.wait().await {
                 break;
             }
         }

@@ -1,4 +1,6 @@
 //! Releases a group's events through the store actor on its arbiter, and announces its hook jobs to the scheduler.
+//!
+//! A group's *outbox* has the hook jobs that were committed with their writes, until the scheduler has taken them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,7 +63,8 @@ impl Group {
 
         if !is_new_leader {
             let new_due = self.machine.store.system.take_new_due();
-            if new_due == UnixMs::MAX {
+            let has_new_jobs = new_due != UnixMs::MAX;
+            if !has_new_jobs {
                 return;
             }
         }

@@ -1,5 +1,8 @@
 //! Answers reads on a follower. It asks the leader for one read index for all waiting reads, and runs them once it has
 //! applied that far. A read that it refuses goes to the leader.
+//!
+//! A *read index* is the last entry that the leader had executed when it was asked. Data that has reached it includes
+//! every write that was acknowledged before the reads arrived.
 
 use std::sync::Arc;
 
@@ -11,7 +14,7 @@ use crate::base::id::NodeId;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::script::timer::Kind;
-use crate::storage::strong::StateMachine;
+use crate::storage::strong::{StateMachine, Thread};
 
 /// A follower that makes no progress towards a read index for this long refuses its reads.
 const STALLED_TICKS_MAX: u32 = 20;
@@ -37,7 +40,7 @@ impl Group {
 
     pub(super) fn has_runnable_read(&self) -> bool {
         let Some((read_index, _)) = self.reads.confirmed.front() else { return false };
-        !self.machine.is_lent() && self.replica.has_reached(read_index.index)
+        !self.machine.is_busy() && self.replica.has_reached(read_index.index)
     }
 
     /// Call this before the replica advances.
@@ -83,7 +86,8 @@ impl Group {
             debug_assert!(group.reads.is_asking, "only one request for a read index is in flight");
             group.reads.is_asking = false;
             match response {
-                // The leader may have counted this replica as a confirmation of its term.
+                // If the leader and this replica are a majority, the leader asks no other voter whether it still leads.
+                // That is safe only if this replica is still in the leader's term.
                 Ok(GroupResponse::ReadIndex(read_index)) if read_index.term == group.replica.term() => {
                     group.reads.confirmed.extend(reads.into_iter().map(|read| (read_index, read)));
                 }
@@ -112,7 +116,8 @@ impl Group {
             }
 
             debug_assert_eq!(self.replica.executed(), self.replica.applied().index, "a read sees uncommitted data");
-            let Some(response) = self.machine.read(call, read_index.now, now, false) else {
+            let Some(response) = self.machine.read(call, read_index.now, now, Thread::Data) else {
+                // The read would block this thread for too long.
                 self.read_on_other_thread(read, read_index.now, now);
                 return;
             };
@@ -126,7 +131,8 @@ impl Group {
         debug_assert!(self.reads.slow.is_none(), "only one slow read runs at a time");
         self.reads.slow = Some(respond);
 
-        let work = move |machine: &mut StateMachine| machine.read(as_call(&request)?, leader_now, now, true);
+        let work =
+            move |machine: &mut StateMachine| machine.read(as_call(&request)?, leader_now, now, Thread::Blocking);
         self.lend(work, |group, response| {
             if let Some(respond) = group.reads.slow.take()
                 && let Some(response) = response
@@ -165,7 +171,7 @@ impl Group {
             }
         }
 
-        let is_stalled = !self.reads.confirmed.is_empty() && !self.machine.is_lent();
+        let is_stalled = !self.reads.confirmed.is_empty() && !self.machine.is_busy();
         self.reads.stalled_ticks = if is_stalled { self.reads.stalled_ticks + 1 } else { 0 };
         if self.reads.stalled_ticks >= STALLED_TICKS_MAX {
             self.refuse_reads();

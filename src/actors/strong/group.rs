@@ -18,7 +18,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::leased_reads;
 use super::state::{
-    Calls, Exit, FollowerReads, Group, Groups, Input, Machine, Queued, Respond, Sending, Snapshots, Writing,
+    Calls, EXPIRE_NOW, Exit, FollowerReads, Group, Groups, Input, Machine, Queued, Respond, Sending, Snapshots, Writing,
 };
 use crate::actors::runtime::indexing;
 use crate::actors::store::Defrag;
@@ -74,7 +74,7 @@ impl Group {
             announced_roles: (0, 0),
             logged_term: None,
             sending: Sending::default(),
-            expire_at: 0,
+            expire_at: EXPIRE_NOW,
             index_due: None,
         }
     }
@@ -156,7 +156,7 @@ impl Group {
         }
 
         self.index_due = None;
-        if self.machine.is_lent() {
+        if self.machine.is_busy() {
             return;
         }
 
@@ -166,7 +166,7 @@ impl Group {
         }
     }
 
-    /// While the data is lent, other background work waits, because its continuations may use the data.
+    /// While slow work has the data, other background work waits, because its continuations may use the data.
     fn poll_background(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Exit>> {
         if let Some(loan) = &mut self.machine.loan {
             let then = ready!(loan.work.as_mut().poll(cx));
@@ -182,7 +182,7 @@ impl Group {
     /// Answers the remaining calls and waits for the log write.
     pub(super) async fn finish(&mut self) -> io::Result<()> {
         self.release_memory();
-        self.set_leaderless_since(0);
+        self.set_leaderless_since(None);
         self.abandon_calls();
         if let Some(write) = self.writing.write.take() {
             self.files = write.await?;
@@ -199,7 +199,7 @@ impl Group {
             }
             Input::Request(request, respond) => self.handle_request(request, respond)?,
             Input::Read(request, respond) => self.enqueue_read(Queued { request, respond }),
-            Input::Visit(visit) if self.machine.is_lent() => self.machine.defer(visit),
+            Input::Visit(visit) if self.machine.is_busy() => self.machine.defer(visit),
             Input::Visit(visit) => visit(self),
             Input::CountKeys(respond) => {
                 self.report_counters();
@@ -275,7 +275,7 @@ impl Group {
         self.sending.checked_links.clear();
         self.sending.has_readers = false;
 
-        if let Some(since) = self.machine.lent_at() {
+        if let Some(since) = self.machine.busy_since() {
             clock.note_progress(since);
         } else if self.machine.free_flushed() {
             self.replica.wake();
@@ -286,7 +286,7 @@ impl Group {
         if !self.replica.is_leader() {
             self.expire_at = UnixMs::MAX;
         } else if !self.replica.is_idle() || self.expire_at <= now {
-            self.expire_at = 0;
+            self.expire_at = EXPIRE_NOW;
         }
 
         if self.ticked_at >= self.swept_at + SWEEP_EVERY {
@@ -297,7 +297,7 @@ impl Group {
 
     fn sweep(&mut self, now: UnixMs) {
         self.swept_at = self.ticked_at;
-        if !self.machine.is_lent() {
+        if !self.machine.is_busy() {
             self.machine.sweep(now);
             self.sweep_blocked(now);
             self.replica.compare_if_due(|| self.machine.digest());
@@ -323,7 +323,7 @@ impl Group {
 
         self.send_messages();
         self.announce_roles();
-        if !self.machine.is_lent() {
+        if !self.machine.is_busy() {
             self.maintain_data()?;
         }
         self.start_write();

@@ -19,6 +19,8 @@ use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+/// The round trips for which that timeout is lengthened on a slow network.
+const STATUS_ROUND_TRIPS: u64 = 2;
 const TWO_VOTERS: &str = "there are only two voters, and both are needed; add a third, or restart one node at a time \
     and accept that requests wait or fail until it is back";
 
@@ -113,7 +115,7 @@ impl Groups {
         let request = Arc::new(GroupRequest::Status);
         let ask = async |node| {
             view.find(node).filter(|(peer, _)| view.may_answer(*peer))?;
-            timeout(self.clock.allow(STATUS_TIMEOUT, 2), self.ask(node, group, &request)).await.ok()
+            timeout(self.clock.allow(STATUS_TIMEOUT, STATUS_ROUND_TRIPS), self.ask(node, group, &request)).await.ok()
         };
 
         let responses = join_all(nodes.map(async |node| (node.clone(), ask(node).await))).await;

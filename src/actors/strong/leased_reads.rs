@@ -1,5 +1,7 @@
 //! Answers reads under a lease on the task of their connection, if the leader runs on the same thread. Any read that
 //! this declines joins a batch instead. See ADR 0051.
+//!
+//! A *lease* is a short time for which a majority has promised to elect no other leader (`cluster/raft/reads.rs`).
 
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
@@ -47,8 +49,9 @@ impl Groups {
 
 impl Group {
     fn read_leased(&mut self, ops: &[Op], wire: Wire) -> Option<ReplyBuf> {
-        // An idle replica must be woken through its inbox.
-        if self.machine.is_lent() || self.is_stopped || self.replica.is_idle() || !self.replica.has_only_committed() {
+        // An idle replica must be woken through its inbox, so that its event loop resets the timer. Uncommitted changes
+        // may still be undone, so a read that could see them must wait for their commit in a batch.
+        if self.machine.is_busy() || self.is_stopped || self.replica.is_idle() || !self.replica.has_only_committed() {
             return None;
         }
 

@@ -77,7 +77,8 @@ pub(super) async fn run(
             lifecycle.groups.running.disk_errors.fetch_add(1, Ordering::Relaxed);
 
             let is_repeated = lifecycle.disk_error.replace(error.to_string()).is_some();
-            // The pages of a failed sync must be read before the system drops them.
+            // After a failed sync, the entries may exist only in the page cache. So reload at once, before the system
+            // drops those pages. Pause after any other error, and after a repeated one.
             if is_repeated || !lifecycle.files.has_failed_sync() {
                 result = lifecycle.refuse_during(sleep(RETRY_AFTER)).await;
             }
@@ -169,7 +170,7 @@ impl Lifecycle {
         let data_dir = groups.data_dir.clone().unwrap_or_default();
         let shard = groups.shard_name(id);
         // The simulator has no other thread, so it cannot wait for room.
-        let (sender, mut batches) = mpsc::channel(if groups.arbiters.is_empty() { Semaphore::MAX_PERMITS } else { 1 });
+        let (sender, mut batches) = mpsc::channel(if groups.is_simulated() { Semaphore::MAX_PERMITS } else { 1 });
         let read = groups.blocking(move || {
             files.set_aside_lone_logs(&data_dir, &format!("logs of {shard}, because their snapshot is missing"))?;
             Ok((loading::read(&mut files, &sender)?, files))
@@ -210,7 +211,9 @@ impl Lifecycle {
         .await
     }
 
-    /// Members with older disks may abort a keyspace that has become active since. No user has dropped its keys.
+    /// Removes the files of a keyspace that no longer exists. Members that restart from older disks may abort the
+    /// creation of a keyspace that has become active since. No user has asked to delete those keys, so their files are
+    /// kept in `set-aside/`.
     async fn remove_dropped(&mut self) -> Result<(), Exit> {
         let is_kept = self.was_active && self.groups.view.load().rules.has_mark(Mark::Aborted, self.id.keyspace);
         let files = self.files.clone();

@@ -20,8 +20,11 @@ const BATCH_BYTES: usize = 256 << 10;
 
 /// What the files have for the state machine, in order.
 pub(super) enum Piece {
+    /// The snapshot's clock and client sessions.
     Head(Vec<u8>),
+    /// Some of the snapshot's keys.
     Page(Bytes),
+    /// The effects of a committed log entry.
     Entry(Bytes),
 }
 

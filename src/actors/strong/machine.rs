@@ -1,6 +1,9 @@
 //! Lends a replica's data out for slow work, so that its heartbeats and the node's other shards continue.
 //!
 //! Work that replaces many keys runs on this thread in slices, because only this thread can reuse their memory.
+//!
+//! To *lend* the state machine is to move it into that work. The replica still handles Raft messages meanwhile, but
+//! calls, committed entries and everything else that needs the data wait until it is back.
 
 use std::collections::VecDeque;
 use std::io;
@@ -34,7 +37,7 @@ impl Machine {
     pub(super) fn new(mut machine: StateMachine, groups: &Groups) -> Self {
         let clock = groups.clock;
         let simulated_us = Arc::<AtomicU64>::default();
-        let is_simulated = groups.arbiters.is_empty();
+        let is_simulated = groups.is_simulated();
         let worked_us = simulated_us.clone();
         let work_us = move || if is_simulated { worked_us.fetch_add(SIMULATED_US_PER_READING, Relaxed) } else { 0 };
 
@@ -49,11 +52,12 @@ impl Machine {
         self.present
     }
 
-    pub(super) fn is_lent(&self) -> bool {
+    /// Returns true while slow work has the state machine, so that nothing else may use it.
+    pub(super) fn is_busy(&self) -> bool {
         self.present.is_none()
     }
 
-    pub(super) fn lent_at(&self) -> Option<Instant> {
+    pub(super) fn busy_since(&self) -> Option<Instant> {
         self.loan.as_ref().map(|loan| loan.since)
     }
 
@@ -144,7 +148,7 @@ impl Group {
 
     /// Brings the data up to date with the log, unless it is lent.
     pub(super) fn update_data(&mut self) -> Result<(), Reset> {
-        if self.machine.is_lent() {
+        if self.machine.is_busy() {
             return Ok(());
         }
 

@@ -1,6 +1,6 @@
 //! Keeps a replica's data and log within the node's memory limit and disk space, and reports the replicas' statistics.
 
-use super::state::{Group, Groups, Input};
+use super::state::{EXPIRE_NOW, Group, Groups, Input};
 use crate::actors::store::{StoreStats, adjust_purging};
 use crate::base::counters::Counter;
 use crate::base::database::KeyCount;
@@ -51,7 +51,7 @@ impl Group {
         if self.is_main_shard {
             self.machine.set_eviction(self.groups.policy_of(self.id));
             if self.machine.must_evict() && self.replica.is_leader() {
-                self.expire_at = 0;
+                self.expire_at = EXPIRE_NOW;
             }
         }
         // Every shard counts accesses, whether or not it evicts, because `redis-cli --hotkeys` stops at an error.
@@ -118,7 +118,7 @@ impl Group {
     }
 
     pub(super) fn report_counters(&mut self) {
-        if !self.machine.is_lent() {
+        if !self.machine.is_busy() {
             lock(&self.groups.running.totals).merge(&self.machine.take_counters());
         }
     }

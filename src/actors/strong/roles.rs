@@ -33,15 +33,15 @@ impl Groups {
 impl Group {
     pub(super) fn note_if_leaderless(&self, uptime: Duration) {
         if self.replica.leader().is_some() || !self.replica.members().is_voter(self.replica.id()) {
-            self.set_leaderless_since(0);
+            self.set_leaderless_since(None);
         } else if self.groups.running.leaderless_since_ms.load(Relaxed) == 0 {
-            self.set_leaderless_since(uptime.as_millis() as u64);
+            self.set_leaderless_since(Some(uptime.as_millis() as u64));
         }
     }
 
-    pub(super) fn set_leaderless_since(&self, uptime_ms: u64) {
+    pub(super) fn set_leaderless_since(&self, uptime_ms: Option<u64>) {
         if self.is_main_shard {
-            self.groups.running.leaderless_since_ms.store(uptime_ms, Relaxed);
+            self.groups.running.leaderless_since_ms.store(uptime_ms.unwrap_or(0), Relaxed);
         }
     }
 

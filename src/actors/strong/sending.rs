@@ -1,5 +1,7 @@
-//! Sends a replica's messages. The followers that a majority does not need get theirs a little later and together,
-//! which saves them most wake-ups and disk writes. The followers race for that role again at every tick.
+//! Sends a replica's messages.
+//!
+//! In each tick, the first followers to respond form a majority with the leader. The others are *spare*: no commit
+//! waits for them, so their messages are delayed a little and merged, which saves them most wake-ups and disk writes.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Writes a replica's snapshots page by page, which compacts its log.
+//!
+//! Writes continue meanwhile, so a leader's pages may contain uncommitted changes. The snapshot is installed only once
+//! those have committed. If any are undone, it is *invalid* and is discarded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -159,8 +162,8 @@ impl Group {
     /// Returns the snapshot that the next log write must install.
     pub(super) fn snapshot_to_install(&mut self) -> Option<Arc<BlockWriter>> {
         let SnapshotStage::Written { checkpoint, file, executed } = &self.snapshots.stage else { return None };
-        // While the data is lent, an undo that invalidates the snapshot may be waiting.
-        if self.snapshots.is_invalid || self.machine.is_lent() || *executed > self.replica.applied().index {
+        // While slow work has the data, an undo that invalidates the snapshot may be waiting.
+        if self.snapshots.is_invalid || self.machine.is_busy() || *executed > self.replica.applied().index {
             return None;
         }
 

@@ -44,6 +44,8 @@ use crate::storage::strong::StateMachine;
 use crate::storage::strong::events::{BatchEvents, Listeners};
 
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The value of [`Group::expire_at`] that makes the leader run a batch at once, even without calls.
+pub(super) const EXPIRE_NOW: UnixMs = 0;
 
 /// What the replicas of one node share.
 pub(crate) struct Groups {
@@ -98,6 +100,10 @@ impl std::fmt::Debug for Groups {
 }
 
 impl Groups {
+    pub(super) fn is_simulated(&self) -> bool {
+        self.arbiters.is_empty()
+    }
+
     /// The groups that have a replica on this node.
     pub(crate) fn hosted(&self) -> Vec<GroupId> {
         self.running.mailboxes.load().keys().copied().collect()
@@ -126,7 +132,7 @@ impl Groups {
         &self,
         work: F,
     ) -> LocalBoxFuture<'static, io::Result<T>> {
-        if self.arbiters.is_empty() {
+        if self.is_simulated() {
             // The delay lets a simulated crash fall between a write's start and its end.
             return Box::pin(async {
                 sleep(Duration::from_millis(1)).await;
@@ -143,7 +149,7 @@ impl Groups {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> LocalBoxFuture<'static, io::Result<T>> {
-        if self.arbiters.is_empty() {
+        if self.is_simulated() {
             return self.blocking(|| Ok(work()));
         }
 
@@ -167,7 +173,9 @@ impl Groups {
 
 pub(super) type Write = Box<dyn FnOnce() -> io::Result<ReplicaFiles> + Send>;
 pub(super) type Respond = oneshot::Sender<GroupResponse>;
+/// What the event loop does with the result of background work.
 pub(super) type Continuation = Box<dyn FnOnce(&mut Group) -> Result<(), Exit>>;
+/// A closure that another task runs on a replica. It may use the data, so it waits while slow work has that.
 pub(super) type Visit = Box<dyn FnOnce(&mut Group) + Send>;
 
 pub(super) enum Input {
@@ -210,10 +218,11 @@ impl From<io::Error> for Exit {
 pub(super) struct Group {
     pub(super) groups: Arc<Groups>,
     pub(super) id: GroupId,
+    /// This is the group that holds the keys of a cluster in strong mode.
     pub(super) is_main_shard: bool,
     /// The keyspace has been active.
     pub(super) was_active: bool,
-    /// The cluster has stopped for an older one.
+    /// The cluster has met an older one of the same name, and serves no requests.
     pub(super) is_stopped: bool,
 
     pub(super) replica: Replica,
@@ -239,7 +248,7 @@ pub(super) struct Group {
     pub(super) logged_term: Option<u64>,
 
     pub(super) sending: Sending,
-    /// When the leader next looks for keys to expire or evict. 0 asks for a batch at once.
+    /// When the leader next looks for keys to expire or evict: a time, [`EXPIRE_NOW`], or `UnixMs::MAX` for never.
     pub(super) expire_at: UnixMs,
     /// When the search indexes get their next step, if they have work left.
     pub(super) index_due: Option<Instant>,
@@ -257,7 +266,8 @@ impl Group {
     }
 }
 
-/// The state machine. It must not be used while it is lent.
+/// The state machine. Slow work takes it away for a while (`machine.rs`), and dereferencing panics until it is back, so
+/// check [`Self::is_busy`] first.
 pub(super) struct Machine {
     pub(super) present: Option<Box<StateMachine>>,
     pub(super) loan: Option<Loan>,
@@ -272,6 +282,7 @@ pub(super) struct KeyCounts {
     pub(super) all: KeyCount,
 }
 
+/// Slow work that owns the state machine until it ends.
 pub(super) struct Loan {
     pub(super) since: Instant,
     pub(super) counts: KeyCounts,
@@ -375,6 +386,7 @@ pub(super) struct Snapshots {
     pub(super) begun_at: Option<Instant>,
     /// Since when a snapshot has been due, but has waited for the log.
     pub(super) postponed_at: Option<Instant>,
+    /// Counts the unfinished snapshot's bytes against the disk's reserve, until it is dropped.
     pub(super) written: Option<Counted>,
     /// The snapshot that is being written may hold changes that were undone.
     pub(super) is_invalid: bool,

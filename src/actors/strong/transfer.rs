@@ -1,4 +1,6 @@
 //! Copies a snapshot to a follower that is too far behind for the log. The follower requests several blocks ahead.
+//!
+//! A *copy* is the leader's snapshot followed by its log, sent as the blocks of those files.
 
 use std::io;
 use std::sync::Arc;
@@ -148,7 +150,8 @@ async fn send_blocks(
             break;
         }
 
-        // The copy follows the log on disk, so that the log in memory need only outlast the receiver's load.
+        // Writes continue during the transfer, and the log in memory may drop their entries before it ends. So extend
+        // the copy with them from disk. Memory then needs only those written while the receiver loads it.
         copy.last_index = copy.last_index.max(applied);
         if rest.is_empty() {
             (rest, copy) = groups.blocking(move || Ok((Bytes::from(copy.next_block()?), copy))).await?;

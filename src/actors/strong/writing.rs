@@ -37,6 +37,7 @@ impl Group {
         self.writing.write_bytes = bytes;
 
         let sync = write.must_sync || self.groups.fsync == Fsync::Always;
+        // If the periodic sync falls behind, writes wait for it. That bounds what a power failure can lose.
         let awaits_sync = self.sync_lag(now) > SYNC_LAG_MAX;
         if sync {
             self.groups.running.syncs.fetch_add(1, Ordering::Relaxed);
@@ -68,7 +69,7 @@ impl Group {
 
     fn write_short(&self, write: Write) -> LocalBoxFuture<'static, io::Result<ReplicaFiles>> {
         #[cfg(target_os = "linux")]
-        if !self.groups.arbiters.is_empty() {
+        if !self.groups.is_simulated() {
             let is_leader = self.replica.is_leader();
             return Box::pin(async move {
                 if is_leader {
@@ -110,7 +111,7 @@ impl Group {
 
         self.replica.finish_write();
         self.finish_snapshot();
-        self.start_sync(false);
+        self.start_requested_sync();
         Ok(())
     }
 
@@ -139,7 +140,7 @@ impl Group {
         self.replica.store_commit();
         let after_writes = self.writing.finished_writes + self.replica.unfinished_writes();
         self.writing.requested.push((after_writes, respond));
-        self.start_sync(false);
+        self.start_requested_sync();
     }
 
     /// Call this once a second.
@@ -147,6 +148,11 @@ impl Group {
         self.writing.requested.retain(|(_, respond)| !respond.is_closed());
         self.start_sync(self.groups.fsync == Fsync::EverySec && self.files.unsynced_bytes() > 0);
         self.replica.store_commit();
+    }
+
+    /// Starts a background sync only if a request is ready for it.
+    fn start_requested_sync(&mut self) {
+        self.start_sync(false);
     }
 
     /// Starts a background sync if one `is_due` or a request is ready for it, unless one is in flight.
@@ -177,7 +183,7 @@ impl Group {
         for respond in std::mem::take(&mut self.writing.syncing) {
             let _ = respond.send(GroupResponse::Status(Box::new(self.replica.status())));
         }
-        self.start_sync(false);
+        self.start_requested_sync();
         Ok(())
     }
 }

@@ -1,7 +1,9 @@
-//! Compares the digests of the replicas' keys and versions at one log position.
+//! Detects replicas whose data has diverged, by comparing digests (hashes of all keys and versions) at one log index.
 //!
-//! The leader names the position of its own data. No follower can have passed it, because the request precedes every
-//! message that commits more.
+//! The leader computes its digest, and sends the index that its data has reached in `Compare`. Each follower answers
+//! with `Digest` when it has applied exactly that index. It cannot have passed it, because the request precedes every
+//! message that commits more. The leader announces the result in `Compared`, and a replica that differs from a majority
+//! replaces its data with a snapshot.
 
 use super::log::Position;
 use super::{Doubt, Replica, Update};
@@ -22,12 +24,13 @@ struct OpenComparison {
 pub(super) struct Comparisons {
     /// Since the last comparison began.
     seconds: u64,
-    is_due: bool,
+    /// The next comparison need not wait for the end of the interval.
+    is_due_early: bool,
     open: Option<OpenComparison>,
-    /// Where a follower owes its digest.
+    /// On a follower, the position at which the leader has asked for its digest.
     requested: Option<Position>,
     /// The index of this replica's latest digest.
-    digested: u64,
+    digest_index: u64,
     last: Comparison,
 }
 
@@ -41,26 +44,34 @@ impl Replica {
 
     /// Call this when a replica may have been loaded from disk.
     pub(super) fn compare_soon(&mut self) {
-        self.comparisons.is_due = true;
+        self.comparisons.is_due_early = true;
     }
 
-    /// Call this once a second, while the data is up to date with the log.
+    /// On the leader, ends a comparison that has timed out, and begins the next one if it is due. `digest` hashes this
+    /// replica's data. Call this once a second, while the data is up to date with the log.
     pub(crate) fn compare_if_due(&mut self, digest: impl FnOnce() -> u64) {
         self.comparisons.seconds += 1;
-        let is_late = self.comparisons.seconds >= EVERY_SECONDS;
-        if is_late {
+        let has_interval_passed = self.comparisons.seconds >= EVERY_SECONDS;
+        if has_interval_passed {
+            // Decide without the followers that have not answered.
             self.finish_comparison();
         }
 
-        let is_open = self.comparisons.open.as_ref().is_some_and(|open| open.position.term == self.term());
-        let can_compare = self.is_serving()
-            && !(self.is_rewound() || self.is_executing || is_open)
-            && self.updates.is_empty()
-            && self.members().nodes.len() > 1
-            && self.placement.unchecked.is_empty();
-        if can_compare && (is_late || self.comparisons.is_due) {
+        if self.can_begin_comparison() && (has_interval_passed || self.comparisons.is_due_early) {
             self.begin_comparison(digest());
         }
+    }
+
+    fn can_begin_comparison(&self) -> bool {
+        // A comparison from an earlier term gets no more answers, and may be replaced.
+        let is_comparing = self.comparisons.open.as_ref().is_some_and(|open| open.position.term == self.term());
+        // The digest must describe the data at the last proposed entry. So no entry may be undone for a snapshot, no
+        // call may be changing the data on another thread, and no update may be waiting to be applied.
+        let data_matches_log = !self.is_rewound() && !self.is_executing && self.updates.is_empty();
+        let has_followers = self.members().nodes.len() > 1;
+        let all_send_digests = self.placement.legacy_nodes.is_empty();
+
+        self.is_serving() && !is_comparing && data_matches_log && has_followers && all_send_digests
     }
 
     fn begin_comparison(&mut self, own_digest: u64) {
@@ -69,12 +80,13 @@ impl Replica {
         let digests = vec![(self.id(), own_digest)];
 
         self.comparisons.seconds = 0;
-        self.comparisons.is_due = false;
+        self.comparisons.is_due_early = false;
         self.comparisons.open = Some(OpenComparison { position: Position { index, term }, digests });
-        self.comparisons.digested = index;
+        self.comparisons.digest_index = index;
         self.broadcast(&Body::Compare { term, index });
     }
 
+    /// Handles `Compare`. A replica that waits for a snapshot has no data worth comparing.
     pub(super) fn request_digest(&mut self, leader: ReplicaId, term: u64, index: u64) {
         if (leader, term) == (self.node.raft.leader_id, self.term()) && !self.must_copy() && !self.is_empty() {
             self.comparisons.requested = Some(Position { index, term });
@@ -92,7 +104,7 @@ impl Replica {
 
     /// Completes an [`Update::Digest`].
     pub(crate) fn report_digest(&mut self, index: u64, digest: u64) {
-        self.comparisons.digested = index;
+        self.comparisons.digest_index = index;
         if let Some(leader) = self.leader().cloned() {
             self.send(leader, Body::Digest { index, digest });
         }
@@ -125,8 +137,10 @@ impl Replica {
             return;
         }
 
-        // A replica that has been copied since has no digest at that index.
-        if result.has_majority && result.differing.contains(&self.id()) && result.index == self.comparisons.digested {
+        // This replica may have installed a snapshot since it sent its digest. The result then describes data that it
+        // no longer has, and `digest_index` does not match.
+        if result.has_majority && result.differing.contains(&self.id()) && result.index == self.comparisons.digest_index
+        {
             self.trust.doubt.get_or_insert(Doubt::Differs);
             self.wake();
         }

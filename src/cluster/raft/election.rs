@@ -84,6 +84,8 @@ impl Replica {
             self.election.terms_without_entry = 0;
         }
 
+        // No timeout starts an election if the replica's data is in doubt, if `lead_if_only_voter` starts it instead,
+        // or while the replica has promised not to vote during the leader's lease.
         let may_time_out = self.doubt().is_none() && !self.is_only_voter() && !self.has_promised();
         // The library requires a timeout below `max_election_tick`, which is `usize::MAX`.
         let timeout = if may_time_out { self.election_timeout_ticks() } else { usize::MAX - 1 };
@@ -130,7 +132,8 @@ impl Replica {
         }
     }
 
-    /// Takes a response of the current term. A late vote still counts as support of the leader.
+    /// Takes a response of the current term. A vote that arrives after the election is won is still recorded, because
+    /// the leader lists its supporters in its reports (`trust.rs`).
     pub(super) fn receive_vote(&mut self, response: Message) {
         debug_assert_eq!(response.term, self.term(), "a vote counts only in its term");
 
@@ -148,6 +151,7 @@ impl Replica {
         self.count_early_votes();
     }
 
+    /// Passes the received votes to the library, once this replica's own term and vote are on disk.
     pub(super) fn count_early_votes(&mut self) {
         if !self.writes.awaits_sync() {
             for vote in std::mem::take(&mut self.election.early_votes) {

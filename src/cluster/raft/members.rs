@@ -87,7 +87,8 @@ impl Replica {
     /// Returns true if the member is less than an election timeout behind, so that it can be promoted. Under
     /// constant writes, a replica with a longer round trip than the others never has the latest entries.
     fn is_current(&self, id: ReplicaId) -> bool {
-        self.has_log_up_to(id, self.earlier_commits[0])
+        let [older_commit, _] = self.earlier_commits;
+        self.has_log_up_to(id, older_commit)
     }
 
     /// Returns true if the member answers and has the entry.
@@ -127,6 +128,7 @@ impl Replica {
         }
         voters.insert(self.id());
 
+        // Without a majority that has caught up, the new voters could not commit, and writes would stall.
         let current_voters = voters.iter().filter(|id| self.is_current(**id)).count();
         if 2 * current_voters <= voters.len() {
             return None;

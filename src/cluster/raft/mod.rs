@@ -1,5 +1,12 @@
 //! One replica of a Raft group. The `raft` crate provides the consensus algorithm; this module connects it to the ring,
 //! the disk and the peer links, without doing I/O itself. See ADR 0030.
+//!
+//! The leader runs commands before it logs their effects, so its data can be ahead of the commit index:
+//!
+//! - An entry is *executed* once its effects are in the data. Until it commits, it may be undone (`rewind.rs`).
+//! - An entry is *applied* once it has committed, and its effects are in the data or queued as an [`Update`].
+//! - An *epoch* begins with each forced recovery of the group. A replica of an earlier one is *fenced*: it neither
+//!   serves nor votes (`recovery.rs`).
 
 mod comparison;
 mod election;
@@ -119,6 +126,15 @@ pub(crate) struct Barrier {
     index: u64,
     /// The number of the read request that a majority must confirm, or 0 for none.
     read: u64,
+}
+
+/// Whether the replies behind a [`Barrier`] may be sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BarrierState {
+    Pending,
+    Passed,
+    /// Another leader may commit the batch or replace it, so its outcome is unknown.
+    LeadershipLost,
 }
 
 /// One member of a Raft group. Fields whose names end in `_at` hold a value of `ticks`.
@@ -346,10 +362,14 @@ impl Replica {
         barrier.term == self.term() && barrier.index <= self.executed()
     }
 
-    /// Returns whether a batch is committed, or `None` if this replica has lost the leadership meanwhile.
-    pub(crate) fn has_passed(&self, barrier: Barrier) -> Option<bool> {
-        let is_committed = barrier.index <= self.node.raft.raft_log.committed && barrier.read <= self.reads_confirmed;
-        (self.is_leader() && barrier.term == self.term()).then_some(is_committed)
+    pub(crate) fn barrier_state(&self, barrier: Barrier) -> BarrierState {
+        if !self.is_leader() || barrier.term != self.term() {
+            BarrierState::LeadershipLost
+        } else if barrier.index <= self.node.raft.raft_log.committed && barrier.read <= self.reads_confirmed {
+            BarrierState::Passed
+        } else {
+            BarrierState::Pending
+        }
     }
 
     /// Takes the changes that the data needs.
@@ -400,7 +420,8 @@ impl Replica {
                 // It was elected during its own removal. The library would keep it leading, and then panic.
                 self.node.raft.become_follower(self.term(), raft::INVALID_ID);
             }
-            // A restart must not bring back voters that have deleted their data.
+            // A removed voter will delete its data. If this replica forgot the commit in a power failure, it would
+            // restart with the old voters, and could wait for a vote that never comes.
             self.request_sync();
         } else if entry.index > self.executed.index {
             self.update_bytes += entry.data.len();
@@ -428,7 +449,7 @@ impl Replica {
             outgoing: members.outgoing.clone(),
             leader: self.leader().cloned(),
             term: self.term(),
-            // A recovery prefers every other log.
+            // A recovery continues from the log with the highest last term, so 0 makes it prefer every other log.
             last_term: if self.has_wrong_data() { 0 } else { log.last_term() },
             last_index: log.last_index(),
             commit_index: log.committed,

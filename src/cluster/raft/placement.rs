@@ -1,4 +1,7 @@
 //! Chooses the nodes of a Raft group from the ring.
+//!
+//! The *main shard* is the group that holds the keys of a cluster in strong mode. It keeps its voters where it can,
+//! while the groups of other keyspaces follow the owners of a partition.
 
 use crate::base::feature::Feature;
 use crate::base::id::NodeId;
@@ -21,7 +24,7 @@ pub(crate) struct Placement {
     /// Whether each member of the cluster is alive.
     pub(crate) alive: VecMap<NodeId, bool>,
     /// The members that run release 0.4.0 or an earlier one, and so send no reports or digests.
-    pub(crate) unchecked: Vec<NodeId>,
+    pub(crate) legacy_nodes: Vec<NodeId>,
 }
 
 impl Placement {
@@ -40,9 +43,9 @@ impl Placement {
         }
 
         let members = view.peers().map(|(_, peer)| &peer.member.id);
-        let unchecked =
+        let legacy_nodes =
             members.filter(|id| view.features.lacks(id.as_str(), Feature::ReplicaChecks)).cloned().collect();
-        Self { epoch: epoch.copied().unwrap_or_default(), wanted, alive, unchecked }
+        Self { epoch: epoch.copied().unwrap_or_default(), wanted, alive, legacy_nodes }
     }
 
     pub(super) fn is_alive(&self, node: &NodeId) -> bool {

@@ -2,7 +2,7 @@
 //! has reached a read index. See ADR 0051.
 //!
 //! A follower grants a lease by promising not to vote. The leader counts from before its request, on its lease clock.
-//! The follower counts ticks, which can only come late.
+//! The follower counts ticks, which can be delayed but never come early, so its promise outlasts the lease.
 
 use raft::StateRole;
 

@@ -54,6 +54,8 @@ impl Replica {
                 self.release(node, from);
             }
             Body::Idle { term, commit } => {
+                // Stop the timers only if the current leader says so, and this replica has all its commits. A replica
+                // that is being removed keeps ticking, to ask when it may delete its data.
                 let is_current = (from, term, commit) == (self.node.raft.leader_id, self.term(), log.committed);
                 self.is_idle = is_current && self.is_wanted();
             }
@@ -115,6 +117,7 @@ impl Replica {
 
         let log = &self.node.raft.raft_log;
         match message.msg_type {
+            // The library itself rejects or ignores a message of an earlier term.
             _ if message.term < self.term() => {}
             MsgTimeoutNow if !self.may_lead() || self.has_promised() => return None,
             MsgRequestPreVote | MsgRequestVote if self.abstains() || self.has_promised() => return None,
@@ -122,9 +125,11 @@ impl Replica {
                 self.receive_vote(message);
                 return None;
             }
+            // Dropping entries applies backpressure: the leader sends them again.
             MsgAppend if self.is_backlogged() || self.limits.is_disk_exhausted => return None,
             MsgSnapshot if self.needs_snapshot(&message) => return Some(SnapshotOffer::new(node, message)),
-            // This replica has lost entries. Rejecting an append tells the leader.
+            // The leader commits entries that this replica has acknowledged but then lost. The library would panic, so
+            // make it an append that it rejects, which tells the leader to send them again.
             MsgHeartbeat if message.commit > log.last_index() => {
                 message.msg_type = MsgAppend;
                 message.index = message.commit;
@@ -204,7 +209,8 @@ impl Replica {
         }
 
         let state = HardState { commit: 0, ..self.hard_state() };
-        // The replica may have lost its vote in this term.
+        // The replica may have voted in this term and lost the record. Storing a vote for the leader keeps it from
+        // voting a second time.
         let vote = if state.vote == raft::INVALID_ID { offer.message.from } else { state.vote };
         Err(Reset::Install(HardState { vote, ..state }, self.set_aside_cause()))
     }

@@ -1,6 +1,9 @@
 //! Restarts a group that has lost its majority from one survivor, and fences the replicas of earlier epochs.
 //!
 //! A fenced replica keeps its data until the new epoch has a leader, so that a failed recovery can be repeated.
+//!
+//! An *epoch* identifies one such recovery, and every message carries it. A *fenced* replica knows of a later epoch
+//! than its own.
 
 use bytes::Bytes;
 

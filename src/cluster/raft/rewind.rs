@@ -15,8 +15,11 @@ impl Replica {
         }
     }
 
-    /// A snapshot is valid only once the entries in its data have committed. If they can commit only after a follower
-    /// has received a snapshot, they are undone. They stay in the log, and are applied when they commit.
+    /// Breaks a deadlock: the executed entries cannot commit until a follower has received a snapshot, but a snapshot
+    /// that contains their effects is valid only once they have committed.
+    ///
+    /// After an election timeout without a commit, the leader *rewinds*: it undoes those entries in its data, so that
+    /// it can write a snapshot without them. They stay in the log, and are applied when they commit.
     pub(super) fn rewind_for_snapshot(&mut self) {
         let committed = self.node.raft.raft_log.committed;
         let applied = self.applied().index;

@@ -51,6 +51,7 @@ impl Replica {
         let mut kept_bytes = KEPT_BYTES_MAX;
         if self.is_leader() {
             self.tick_leader();
+            // A live member may still need the entries after `replicated`.
             if !self.all_committed(self.replicated + 1) {
                 kept_bytes = CATCH_UP_BYTES_MAX;
             }
@@ -118,16 +119,20 @@ impl Replica {
         }
     }
 
+    /// Returns true if the leader may let the group become idle.
     fn has_nothing_to_do(&self) -> bool {
         let last = self.node.raft.raft_log.last_index();
         let placement = &self.placement;
         self.is_serving()
+// It need not hand its leadership over.
             && self.is_wanted()
             && !self.is_stopping
+            // No read or write is in flight, and the live members know of every commit.
             && !self.node.has_ready()
             && self.node.raft.pending_read_count() == 0
             && self.applied().index == last
             && self.all_committed(last)
+            // No live node waits to become a voter, or to take over as the preferred leader.
             && placement.wanted.iter().all(|node| self.has_voter_on(node) || !placement.is_alive(node))
             && placement.wanted.first().is_none_or(|preferred| *preferred == self.me || !placement.is_alive(preferred))
     }

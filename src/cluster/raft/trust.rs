@@ -3,6 +3,10 @@
 //! A follower gives up committed entries only for a leader that a majority of the latest voters supports. A leader that
 //! learns of later voters, and lacks their support, stops. A replica that gives way keeps its log until it has the
 //! leader's snapshot, and then sets its files aside.
+//!
+//! Histories *contradict* each other if they have different terms at a committed index, as after a disk was restored
+//! from an older copy. Replicas find this out from each other's [`ReplicaReport`]. The *later* voters are those that
+//! [`Lineage::rank`] puts higher. To *set files aside* is to keep them in `set-aside/` for the operator.
 
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
@@ -39,6 +43,13 @@ pub(super) enum Verdict {
     /// Follow the leader, but take only its snapshot.
     Copy,
     Ignore,
+}
+
+/// Whether the receiver of a report must answer with its own.
+#[derive(Clone, Copy)]
+enum Reply {
+    Wanted,
+    NotWanted,
 }
 
 #[derive(Default)]
@@ -142,7 +153,8 @@ impl Replica {
         self.members().nodes.keys().filter(supports).copied().collect()
     }
 
-    fn report(&self, wants_reply: bool) -> Body {
+    fn report(&self, reply: Reply) -> Body {
+        let wants_reply = matches!(reply, Reply::Wanted);
         let applied = self.applied().clone();
         let lineage = self.lineage();
         let supporters = self.supporters();
@@ -153,7 +165,7 @@ impl Replica {
     pub(super) fn report_if_elected(&mut self) {
         if self.is_leader() && self.trust.reported_term != self.term() {
             self.trust.reported_term = self.term();
-            self.broadcast(&self.report(false));
+            self.broadcast(&self.report(Reply::NotWanted));
             self.compare_soon();
         }
     }
@@ -161,7 +173,7 @@ impl Replica {
     /// A sole voter needs no votes, so only another replica can tell it that it is outdated.
     pub(super) fn question_unknown_replica(&mut self, node: &NodeId, id: ReplicaId) {
         if self.is_only_voter() && self.doubt().is_none() && !self.members().nodes.contains_key(&id) {
-            self.send(node.clone(), self.report(true));
+            self.send(node.clone(), self.report(Reply::Wanted));
         }
     }
 
@@ -173,7 +185,7 @@ impl Replica {
         }
 
         if report.wants_reply {
-            self.send(node, self.report(false));
+            self.send(node, self.report(Reply::NotWanted));
         }
 
         let is_from_leader = !report.supporters.is_empty();
@@ -212,9 +224,9 @@ impl Replica {
         }
         let verdict = self.judge(node, message.from, message.term);
 
-        let is_unchecked_offer =
-            message.msg_type == MessageType::MsgSnapshot && self.placement.unchecked.contains(node);
-        if is_unchecked_offer && matches!(verdict, Verdict::Copy) && !self.has_wrong_data() {
+        let is_legacy_offer =
+            message.msg_type == MessageType::MsgSnapshot && self.placement.legacy_nodes.contains(node);
+        if is_legacy_offer && matches!(verdict, Verdict::Copy) && !self.has_wrong_data() {
             // Without a report, only the snapshot shows the leader's voters.
             let voters = &message.get_snapshot().get_metadata().get_conf_state().voters;
             if !is_majority(self.members(), &|id| voters.contains(id)) {
@@ -235,7 +247,7 @@ impl Replica {
         let is_contradicted = self.trust.contradicted_by == Some((leader, term));
         let is_accepted = match report {
             Some((_, report)) => !is_contradicted || self.may_give_way(leader, report),
-            None => self.placement.unchecked.contains(node),
+            None => self.placement.legacy_nodes.contains(node),
         };
         if is_accepted {
             return if is_contradicted || self.doubt().is_some() { Verdict::Copy } else { Verdict::Follow };
@@ -244,7 +256,7 @@ impl Replica {
         if is_contradicted {
             self.trust.refused = Some((node.clone(), self.ticks));
         }
-        self.send(node.clone(), self.report(true));
+        self.send(node.clone(), self.report(Reply::Wanted));
         Verdict::Ignore
     }
 

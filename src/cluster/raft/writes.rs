@@ -171,7 +171,8 @@ impl Replica {
                 MessageType::MsgHeartbeatResponse => self.send_raft(message),
                 // The voters sync while the candidate does. It counts their votes only afterwards.
                 MessageType::MsgRequestVote if is_log_stored => self.send_raft(message),
-                // A grant that waited for the disk would depose this replica as soon as it has won.
+                // Drop the answer to a rival's pre-vote. It would leave after the sync, just as this replica wins, and
+                // let the rival start a higher term.
                 MessageType::MsgRequestPreVoteResponse if is_candidate && self.writes.awaits_sync() => {}
                 _ => self.writes.waiting.messages.push(message),
             }

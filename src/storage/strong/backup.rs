@@ -1,4 +1,7 @@
 //! The leader's side of backup and restore.
+//!
+//! In a keyspace with *history*, system keys record the changes of each key. A backup splits a large collection into
+//! *parts*, each of which is restored by an operation of its own.
 
 use bytes::Bytes;
 

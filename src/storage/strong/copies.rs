@@ -19,7 +19,7 @@ const COPIES_MAX: usize = 4;
 /// A page ends at this size, or after about this many keys were examined, which takes a few milliseconds.
 const PAGE_BYTES: usize = 1 << 20;
 const PAGE_KEYS: usize = 8_192;
-/// The part of a page that one reply carries.
+/// The bytes of a page that one reply carries.
 const CHUNK_BYTES: usize = 4 << 20;
 /// A copy is dropped if its reader falls this far behind, or is silent for this long.
 const UNREAD_BYTES_MAX: usize = 256 << 20;
@@ -37,7 +37,9 @@ pub(super) struct Copies {
 
 #[derive(Default)]
 struct ShardCopy {
+    /// The copy includes exactly the entries whose versions are lower than this.
     below: Version,
+    /// The next partition and key hash to read, or `None` after the last key.
     walk: Option<WalkCursor>,
     /// Entries that have changed ahead of the walk, and their memory without that of the last one.
     overwritten: Vec<Packed>,
@@ -117,6 +119,7 @@ impl ShardCopy {
         while page.len() < PAGE_BYTES && examined < PAGE_KEYS && !self.is_done() {
             if !self.collections.is_done() {
                 let mut part = Vec::new();
+                // A very large collection starts with its outline: a header with its numbers of elements.
                 self.collections.write_outline(&mut part);
                 self.collections.write_part(&mut part);
                 page.append(&mut part);
@@ -173,6 +176,7 @@ impl StateMachine {
     pub(super) fn keep_overwritten(&mut self) {
         let mut offered = HashSet::default();
         match self.store.data.overwritten() {
+            // Some entries were removed without being saved, so no copy can be completed.
             None => self.copies.clear(),
             Some(_) if self.copies.by_id.is_empty() => {}
             Some(entries) => {
@@ -181,7 +185,8 @@ impl StateMachine {
                     if self.store.version(old.key()) == old.version() {
                         continue;
                     }
-                    // A collection that was emptied is saved twice.
+                    // A write that empties a collection saves it before the edit, and again before the delete. Only the
+                    // first record has its elements.
                     let is_first = offered.insert((old.key(), old.version()));
                     if is_first {
                         self.copies.offer(old);

@@ -1,6 +1,7 @@
 //! Eviction in the shard of strong mode. The leader picks the victims and logs their removal, so followers never evict.
 //!
-//! Every replica stamps its keys. A follower sees only writes, so a new leader starts with the order of those.
+//! Every replica gives its keys an access *stamp*, the coarse time of their last use. A follower does not see the
+//! leader's reads, so after an election the keys are ordered mostly by their last writes.
 
 use super::StateMachine;
 use crate::base::eviction::Policy;

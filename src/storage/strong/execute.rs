@@ -1,4 +1,7 @@
 //! Executes calls on the leader's state machine.
+//!
+//! A call starts on the data thread. If it is slow, it stops before an operation, saves its [`Progress`], and continues
+//! on a thread that may block. `SWAPDB` instead pauses between partitions, and resumes on the data thread.
 
 use bytes::Buf;
 
@@ -34,6 +37,15 @@ const SOURCES_BYTES_MAX: usize = 16 << 20;
 const ENTRY_TOO_LARGE: &str =
     "ERR a transaction may change 512 MiB of data and add 64 MiB of history, nothing was done";
 
+/// Where a call runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Thread {
+    /// Other work shares the thread, so a slow call returns without a response.
+    Data,
+    /// The call may block the thread, and runs to its end.
+    Blocking,
+}
+
 /// The state of a call between two of its operations.
 #[derive(Default)]
 pub(super) struct Progress {
@@ -60,7 +72,7 @@ impl StateMachine {
 
     /// Like [`Self::execute`], for a call that began at `began` and [is swapping](Self::is_swapping).
     pub(crate) fn resume(&mut self, call: &Call, began: UnixMs, now: UnixMs) -> Option<GroupResponse> {
-        self.limit_time(true, now + BLOCKING_MS_MAX);
+        self.limit_time(Thread::Data, now + BLOCKING_MS_MAX);
         self.continue_call(call, began)
     }
 
@@ -72,13 +84,13 @@ impl StateMachine {
     pub(super) fn finish_at(&mut self, call: &Call, began: UnixMs, now: UnixMs) -> GroupResponse {
         let limit_ms =
             if injected_bug!(ExtraBug::PartialTransaction) { 500 } else { SCRIPT_TIME_MAX.as_millis() as u64 };
-        self.limit_time(false, now + limit_ms);
+        self.limit_time(Thread::Blocking, now + limit_ms);
         self.continue_call(call, began).expect("the call may not change its thread again")
     }
 
-    pub(super) fn limit_time(&mut self, may_change_thread: bool, deadline: UnixMs) {
+    pub(super) fn limit_time(&mut self, thread: Thread, deadline: UnixMs) {
         let scripts = &mut self.store.scripts;
-        scripts.may_change_thread = may_change_thread;
+        scripts.may_change_thread = thread == Thread::Data;
         scripts.deadline = Some(deadline);
     }
 
@@ -159,7 +171,7 @@ impl StateMachine {
             return Some(GroupResponse::Refused(None));
         }
         if self.progress.is_none() {
-            let has_sources = self.learn_sources(ops);
+            let has_sources = self.cache_script_sources(ops);
             if !has_sources {
                 return Some(GroupResponse::NeedsSources);
             }
@@ -182,6 +194,7 @@ impl StateMachine {
             }
             Ending::Aborted(error) => {
                 self.aborted = Some((call.id, error));
+                // This response is never sent: the caller sees `has_aborted`, and repeats the call for its error.
                 Some(GroupResponse::Unknown)
             }
         }
@@ -216,7 +229,7 @@ impl StateMachine {
     }
 
     /// Returns false if a script has neither its source nor a known hash.
-    fn learn_sources(&mut self, ops: &[Op]) -> bool {
+    fn cache_script_sources(&mut self, ops: &[Op]) -> bool {
         if self.sources_bytes > SOURCES_BYTES_MAX {
             self.sources = Sources::default();
             self.sources_bytes = 0;
@@ -247,8 +260,10 @@ impl StateMachine {
         if earliest <= now {
             let expired = self.store.expired_fields(Cursor::default(), |_| true, now);
             let ops: Vec<Op> = expired.keys.into_iter().map(purge_op).collect();
-            self.limit_time(false, UnixMs::MAX);
-            self.execute_ops(&ops, false, now, &mut Progress::default());
+            // No caller could continue these operations elsewhere, so they must run to their end.
+            self.limit_time(Thread::Blocking, UnixMs::MAX);
+            let is_transaction = false;
+            self.execute_ops(&ops, is_transaction, now, &mut Progress::default());
         }
         Some(earliest)
     }
@@ -273,8 +288,8 @@ impl StateMachine {
             let op = &ops[index];
             let target = Target::at(sequence.locate(&self.store, ops), &op.key, now);
             let checks_clock = index > 0 && index % PREFETCH_BATCH == 0 && !self.is_swapping();
-            let is_late = checks_clock && self.has_blocked_too_long();
-            let has_run = if is_late { false } else { self.execute_op(target, op, is_transaction, replies) };
+            let is_out_of_time = checks_clock && self.has_blocked_too_long();
+            let has_run = if is_out_of_time { false } else { self.execute_op(target, op, is_transaction, replies) };
             if !has_run {
                 sequence.repeat();
                 return Ending::NeedsThread;
@@ -307,6 +322,7 @@ impl StateMachine {
         if !is_transaction && replies.remaining() > BATCH_REPLY_BYTES_MAX {
             replies.reply(ReplyRef::Error(REPLIES_TOO_LARGE.into()));
         } else if !is_transaction && self.blocked.must_queue(&self.store, op) {
+            // Other clients are already blocked on the key, and must be served first.
             replies.push_null_array();
         } else if let Some(op) = database_op::decode(op) {
             if let Some(pair) = self.swap_logged_as_operation(&op) {

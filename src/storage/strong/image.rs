@@ -1,11 +1,19 @@
 //! Rebuilds a shard from the pages of a copy, and converts it to the blocks of a backup. Runs in `trellis-cli`.
+//!
+//! A *copy* is the leader's stream of a shard's entries as of one moment (`copies.rs`). [`ShardImage::add`] replays its
+//! pages into a local store, the *image*, and [`ShardImage::blocks`] encodes that store. To bound its memory, a caller
+//! can take data out before the copy ends:
+//!
+//! - [`ShardImage::take_part`] returns the whole keys received so far, as an image of their own.
+//! - [`ShardImage::take_collection_part`] returns some elements of one large collection (`image_parts.rs`). Everywhere
+//!   else in this file, a *part* means this.
 
 use bytes::Bytes;
 use serde_json::Value as Json;
 
 use super::StateMachine;
 use super::backup::is_history;
-use super::image_parts::PassedParts;
+use super::image_parts::CollectionStream;
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::VALUE_BYTES_MAX;
@@ -25,15 +33,17 @@ use crate::storage::table::{PackedRef, collection_of};
 const BLOCK_BYTES: usize = 1 << 20;
 const BLOCK_ENTRIES: usize = 1_000;
 /// The size from which [`ShardImage::take_part`] returns the keys so far.
-const PART_BYTES: usize = 8 << 20;
+const PARTIAL_IMAGE_BYTES: usize = 8 << 20;
 
 /// One shard of a strong keyspace at one point in time.
 pub struct ShardImage {
     pub(crate) store: Store,
-    snapshot: Vec<u8>,
-    changes: Vec<u8>,
+    /// Received bytes that cannot be replayed yet, because they end in the middle of an entry.
+    pending_bytes: Vec<u8>,
+    /// The writes during the copy, which only releases before 0.4.0 send. They are replayed after the last page.
+    legacy_changes: Vec<u8>,
     /// Present if large collections bypass `store`.
-    passed: Option<PassedParts>,
+    collection_stream: Option<CollectionStream>,
 }
 
 /// Encoded entries of one kind.
@@ -42,6 +52,15 @@ pub enum ImageBlock {
     Entries(Vec<u8>, usize),
     /// The value of a record in [`Section::Shards`].
     Verbatim(Vec<u8>),
+}
+
+/// How entries are encoded in a block.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BlockFormat {
+    /// Converted by [`prepared_for_restore`], for [`ImageBlock::Entries`].
+    Entries,
+    /// With their values as stored, for [`ImageBlock::Verbatim`]. Keyspaces with history use this.
+    Verbatim,
 }
 
 pub(super) type Block = Result<ImageBlock, &'static str>;
@@ -54,20 +73,20 @@ impl ShardImage {
 
     /// The image of a store that was read from a data directory.
     pub(crate) fn of(store: Store) -> Self {
-        Self { store, snapshot: Vec::new(), changes: Vec::new(), passed: None }
+        Self { store, pending_bytes: Vec::new(), legacy_changes: Vec::new(), collection_stream: None }
     }
 
     /// Makes the image return large collections only through [`Self::take_collection_part`].
     #[doc(hidden)]
     #[must_use]
     pub fn passing_parts(self) -> Self {
-        Self { passed: Some(PassedParts::default()), ..self }
+        Self { collection_stream: Some(CollectionStream::default()), ..self }
     }
 
     /// Takes the next part of a large collection. Until its last one, [`Self::take_part`] returns nothing.
     #[doc(hidden)]
     pub fn take_collection_part(&mut self) -> Option<CollectionPart> {
-        self.passed.as_mut()?.take()
+        self.collection_stream.as_mut()?.take()
     }
 
     /// Adds the reply to a read. Returns whether the image is complete, or `None` if the reply is malformed.
@@ -77,13 +96,14 @@ impl ShardImage {
         drop(encoded);
 
         self.store.wall = WallOffset(reply["wall_offset_ms"].as_i64().unwrap_or(0));
-        self.snapshot.extend_from_slice(&page.snapshot);
-        self.changes.extend_from_slice(&page.changes);
+        self.pending_bytes.extend_from_slice(&page.snapshot);
+        self.legacy_changes.extend_from_slice(&page.changes);
 
+        // An aligned page ends with a whole entry.
         if page.is_aligned {
-            let mut changes = std::mem::take(&mut self.snapshot);
-            if let Some(passed) = &mut self.passed {
-                changes = passed.extract(&changes, self.store.wall)?;
+            let mut changes = std::mem::take(&mut self.pending_bytes);
+            if let Some(collection_stream) = &mut self.collection_stream {
+                changes = collection_stream.extract(&changes, self.store.wall)?;
             }
             let changes = Bytes::from(changes);
             shared::within(&changes, || self.store.replay_committed(&changes))?;
@@ -92,7 +112,8 @@ impl ShardImage {
             return Some(false);
         }
 
-        self.store.replay_committed(&std::mem::take(&mut self.changes))?;
+        self.store.replay_committed(&std::mem::take(&mut self.legacy_changes))?;
+        // The replay could not rebuild some keys, so the backup would be incomplete.
         if self.store.lost_keys() > 0 {
             return None;
         }
@@ -104,16 +125,18 @@ impl ShardImage {
     #[doc(hidden)]
     pub fn take_part(&mut self, is_complete: bool, hash_seed: u64) -> Option<Self> {
         let has_entries = self.store.partitions().any(|partition| self.store.is_filled(partition));
-        let is_due = is_complete || self.store.live_bytes() >= PART_BYTES;
-        let is_within_collection =
-            self.store.awaits_parts() || self.passed.as_ref().is_some_and(|passed| passed.is_within_collection);
+        let is_due = is_complete || self.store.live_bytes() >= PARTIAL_IMAGE_BYTES;
+        // The rest of a half-received collection must reach the same store, and other keys must not come between the
+        // parts that the caller takes.
+        let is_within_collection = self.store.awaits_parts()
+            || self.collection_stream.as_ref().is_some_and(|collection_stream| collection_stream.is_within_collection);
         if !has_entries || !is_due || is_within_collection {
             return None;
         }
 
-        let mut part = Self::new(hash_seed);
-        std::mem::swap(&mut part.store, &mut self.store);
-        Some(part)
+        let mut partial_image = Self::new(hash_seed);
+        std::mem::swap(&mut partial_image.store, &mut self.store);
+        Some(partial_image)
     }
 
     /// The selected users' keys, with their entries as a backup has them.
@@ -136,15 +159,19 @@ impl ShardImage {
         self.store.len()
     }
 
-    /// Converts a complete image. Chains precede their keys, which may expire as soon as they are restored.
+    /// Converts a complete image: first the waiting hook events, then the keys' histories, and then the keys.
+    ///
+    /// A restore follows this order. A key may expire as soon as it is restored, which appends to its history, so that
+    /// history must be there already.
     pub fn blocks(&self, has_history: bool) -> impl Iterator<Item = Result<ImageBlock, &'static str>> {
-        let events = self.blocks_of(|key| Section::of(key) == Some(Section::Jobs), false);
-        let histories = self.blocks_of(is_history, true);
-        let keys = self.blocks_of(|key| !is_system(key), has_history);
+        let events = self.blocks_of(|key| Section::of(key) == Some(Section::Jobs), BlockFormat::Entries);
+        let histories = self.blocks_of(is_history, BlockFormat::Verbatim);
+        let key_format = if has_history { BlockFormat::Verbatim } else { BlockFormat::Entries };
+        let keys = self.blocks_of(|key| !is_system(key), key_format);
         events.chain(histories).chain(keys)
     }
 
-    /// A key's entry, with wall times.
+    /// A key's entry, with its times converted from the cluster's clock to the wall clock.
     fn entry(&self, key: &[u8]) -> Option<Entry> {
         let mut entry = self.store.whole_entry(key)?;
         let wall = self.store.wall;
@@ -157,22 +184,23 @@ impl ShardImage {
         Some(entry)
     }
 
+    /// A collection in the form that `RESTORE` takes, or `None` if the value is not a collection.
     fn payload(&self, stored: PackedRef<'_>) -> Result<Option<Bytes>, &'static str> {
         collection_of(stored).map(|collection| dump::pack_for_client(collection, self.store.wall)).transpose()
     }
 
-    fn blocks_of(&self, selects: fn(&[u8]) -> bool, is_verbatim: bool) -> impl Iterator<Item = Block> {
+    fn blocks_of(&self, selects: fn(&[u8]) -> bool, format: BlockFormat) -> impl Iterator<Item = Block> {
         let segments = self.store.data.tables.iter().flat_map(|table| table.segments());
         let entries = segments.flat_map(|segment| segment.iter_all()).map(|(entry, _)| entry);
-        self.encode(Box::new(entries.filter(move |entry| selects(entry.key()))), is_verbatim)
+        self.encode(Box::new(entries.filter(move |entry| selects(entry.key()))), format)
     }
 
     pub(super) fn encode<'a>(
         &'a self,
         entries: Box<dyn Iterator<Item = PackedRef<'a>> + 'a>,
-        is_verbatim: bool,
+        format: BlockFormat,
     ) -> impl Iterator<Item = Block> {
-        let mut encoder = BlockEncoder { image: self, entries, is_verbatim, split: None };
+        let mut encoder = BlockEncoder { image: self, entries, format, split: None };
         std::iter::from_fn(move || encoder.next_block().transpose())
     }
 }
@@ -181,7 +209,7 @@ impl ShardImage {
 struct BlockEncoder<'a> {
     image: &'a ShardImage,
     entries: Box<dyn Iterator<Item = PackedRef<'a>> + 'a>,
-    is_verbatim: bool,
+    format: BlockFormat,
     split: Option<SplitCollection<'a>>,
 }
 
@@ -199,7 +227,7 @@ impl BlockEncoder<'_> {
 
         while block.len() < BLOCK_BYTES && count < BLOCK_ENTRIES {
             if let Some(SplitCollection { stored, payloads }) = &mut self.split {
-                // Each part is a block of its own.
+                // Each part is a block of its own, so first return the entries before it.
                 if count > 0 {
                     break;
                 }
@@ -219,7 +247,7 @@ impl BlockEncoder<'_> {
                 let payloads = Box::new(dump::pack_parts(collection.view(), wall));
                 self.split = Some(SplitCollection { stored, payloads });
             } else if let Some(mut entry) = self.image.entry(stored.key()) {
-                if !self.is_verbatim {
+                if self.format == BlockFormat::Entries {
                     entry = prepared_for_restore(entry, self.image.payload(stored)?);
                 }
                 Change::Entry { key: stored.key(), entry: entry.as_ref() }.encode(&mut block);
@@ -227,7 +255,10 @@ impl BlockEncoder<'_> {
             }
         }
 
-        let block = if self.is_verbatim { ImageBlock::Verbatim(block) } else { ImageBlock::Entries(block, count) };
+        let block = match self.format {
+            BlockFormat::Entries => ImageBlock::Entries(block, count),
+            BlockFormat::Verbatim => ImageBlock::Verbatim(block),
+        };
         Ok((count > 0).then_some(block))
     }
 }

@@ -1,9 +1,11 @@
 //! Converts selected keys of an image to the blocks of a backup. This suits leaderless stores, which also have
 //! offloaded values, siblings and records.
+//!
+//! An *image* is a store that `trellis-cli` has rebuilt (`image.rs`). *Siblings* are the concurrent values of one key.
 
 use bytes::Bytes;
 
-use super::image::{Block, ImageBlock, ShardImage};
+use super::image::{Block, BlockFormat, ImageBlock, ShardImage};
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::UnixMs;
 use crate::base::metadata::ItemMetadata;
@@ -46,6 +48,6 @@ impl ShardImage {
         }
 
         let siblings = (count > 0).then_some(Ok(ImageBlock::Entries(block, count)));
-        self.encode(Box::new(others.into_iter()), false).chain(siblings)
+        self.encode(Box::new(others.into_iter()), BlockFormat::Entries).chain(siblings)
     }
 }

@@ -1,4 +1,9 @@
-//! Passes the large collections in a copy of a shard on part by part, so that `trellis-cli` never holds one whole.
+//! Streams large collections from a leader into a backup, so that `trellis-cli` never holds one whole.
+//!
+//! In the pages of a shard's copy (`copies.rs`), such a collection arrives as a header ([`DeltaChange::Outline`]) and
+//! then as *fragments* ([`Change::Part`]), each with the encoded edits that insert some of its elements. This module
+//! joins consecutive fragments into the *parts* that a backup stores ([`CollectionPart`]). A smaller collection has no
+//! header, and its fragments stay in the page.
 
 use std::collections::VecDeque;
 
@@ -13,40 +18,49 @@ use crate::protocol::journal::Change;
 use crate::types::collection::SECTIONS_MAX;
 
 #[derive(Default)]
-pub(super) struct PassedParts {
-    /// The section lengths of the collection whose parts are arriving.
-    outline: Option<[usize; SECTIONS_MAX]>,
-    is_first: bool,
+pub(super) struct CollectionStream {
+    /// From the current collection's header: the number of pairs in each of its sections (its internal maps). `None`
+    /// between collections.
+    section_lens: Option<[usize; SECTIONS_MAX]>,
+    /// No part of the current collection has been queued yet.
+    is_first_part: bool,
+    /// The fragments that will form the next part.
     edits: Vec<u8>,
+    /// Complete parts that wait for [`Self::take`].
     ready: VecDeque<CollectionPart>,
     /// Some parts of a collection have been taken, but not the last.
     pub(super) is_within_collection: bool,
 }
 
-impl PassedParts {
-    /// Takes the parts of outlined collections out of a page, and returns the other changes.
+impl CollectionStream {
+    /// Consumes the headers in a page and the fragments that follow them. Returns the other changes, still encoded, or
+    /// `None` if the page is malformed.
     pub(super) fn extract(&mut self, mut page: &[u8], wall: WallOffset) -> Option<Vec<u8>> {
         let mut others = Vec::new();
         while !page.is_empty() {
             let before = page;
-            match (Change::take(&mut page)?, self.outline) {
+            match (Change::take(&mut page)?, self.section_lens) {
                 (Change::Entry { entry, .. }, _)
                     if let Some(Delta { change: DeltaChange::Outline(lens), .. }) = Delta::of(entry) =>
                 {
-                    self.outline = Some(lens);
-                    self.is_first = true;
+                    self.section_lens = Some(lens);
+                    self.is_first_part = true;
                 }
                 (Change::Part { key, entry, checksum }, Some(lens)) => {
-                    self.add_part(key, entry, checksum, lens, wall)?
+                    self.add_fragment(key, entry, checksum, lens, wall)?
                 }
-                _ => others.extend_from_slice(&before[..before.len() - page.len()]),
+                _ => {
+                    let change_bytes = before.len() - page.len();
+                    others.extend_from_slice(&before[..change_bytes]);
+                }
             }
         }
         Some(others)
     }
 
-    /// Collects a part's edits, and queues them once they fill a part of a backup. Only the last part has a checksum.
-    fn add_part(
+    /// Buffers a fragment, and queues a part once the buffer has [`PART_BYTES`] or the collection ends. Only the last
+    /// fragment has a checksum. Returns `None` if the entry is not a collection.
+    fn add_fragment(
         &mut self,
         key: &[u8],
         entry: EntryRef<'_>,
@@ -63,7 +77,7 @@ impl PassedParts {
             return Some(());
         }
 
-        let is_first = std::mem::take(&mut self.is_first);
+        let is_first = std::mem::take(&mut self.is_first_part);
         let edits = std::mem::take(&mut self.edits);
         self.ready.push_back(CollectionPart {
             key: Bytes::copy_from_slice(key),
@@ -74,7 +88,7 @@ impl PassedParts {
             is_last,
         });
         if is_last {
-            self.outline = None;
+            self.section_lens = None;
         }
         Some(())
     }

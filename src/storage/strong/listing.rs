@@ -72,9 +72,11 @@ impl StateMachine {
         self.swap_at.is_some()
     }
 
-    /// Begins or continues a swap that is logged as an operation. Returns false if its time is up.
+    /// Begins or continues a `SWAPDB` that is logged as one record per partition, not key by key. Returns false if its
+    /// time is up.
     pub(super) fn continue_swap(&mut self, pair: [u8; 2], now: UnixMs) -> bool {
-        // The journal must read its deferred values before their keys move.
+        // For a large value, the journal has noted only the key, and reads the value when it is drained. Drain it now,
+        // or it would look under a key that has moved to the other database.
         self.has_collected |= self.collect_changes();
 
         let first = self.swap_at.take().unwrap_or(Partition(0));

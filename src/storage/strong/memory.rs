@@ -45,7 +45,8 @@ impl StateMachine {
             return false;
         }
 
-        // A script on its own can be undone, so one that frees memory still runs. History grows after that check.
+        // A single script is not refused in advance, because it may free memory. It runs, and is undone if it grows
+        // beyond the limit. That does not work with history, which is recorded after the script's check.
         let is_undoable = matches!(ops, [op] if is_script(op) && !self.records_history(op));
         self.store.memory.shard_limit = self.memory_bytes_max;
         let evictable = self.store.memory_bytes().saturating_sub(self.unevictable_bytes());

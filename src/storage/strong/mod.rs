@@ -1,6 +1,9 @@
 //! The state machine of a Raft group: a store of its own, and the replies to recent calls.
 //!
 //! The leader executes commands and logs their effects. Followers apply the effects and never read the clock.
+//!
+//! A *call* is one request from a router. A *batch* is the calls that share a log entry. Its *effects* are the changes
+//! of keys, in the journal's encoding, and the replies that a retry must get.
 
 mod backup;
 mod copies;
@@ -24,6 +27,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use self::execute::Thread;
 use self::sessions::Sessions;
 use super::concurrency::waiters::WaitQueues;
 use super::execute::slow;
@@ -131,6 +135,7 @@ impl StateMachine {
 
     /// Returns true even if everything that was written has been deleted since.
     pub(crate) fn has_stored_write(&self) -> bool {
+        // With a time of 0, the next version depends only on the versions that the store has seen.
         self.store.next_stamp(0) >= Version::earliest_at(1)
     }
 

@@ -3,7 +3,7 @@
 use bytes::Buf;
 
 use super::StateMachine;
-use super::execute::BLOCKING_MS_MAX;
+use super::execute::{BLOCKING_MS_MAX, Thread};
 use crate::base::counters::Counter;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::BATCH_REPLY_BYTES_MAX;
@@ -18,13 +18,23 @@ use crate::storage::store::Target;
 use crate::storage::table::{KeyLocation, PREFETCH_BATCH};
 
 impl StateMachine {
-    /// Answers a read on a follower, as of the leader's time `at`. Returns `None` if the call is slow: it must then be
-    /// repeated on a thread that `may_block`.
-    pub(crate) fn read(&mut self, call: &Call, at: UnixMs, now: UnixMs, may_block: bool) -> Option<GroupResponse> {
+    /// Answers a read on a follower, as of the leader's time. Returns `None` if the call is slow: it must then be
+    /// repeated with [`Thread::Blocking`].
+    pub(crate) fn read(
+        &mut self,
+        call: &Call,
+        leader_now: UnixMs,
+        now: UnixMs,
+        thread: Thread,
+    ) -> Option<GroupResponse> {
         self.store.reads.set_on_follower(true);
-        let mut response = if may_block { Some(self.finish_at(call, at, now)) } else { self.resume(call, at, now) };
+        let mut response = match thread {
+            Thread::Data => self.resume(call, leader_now, now),
+            Thread::Blocking => Some(self.finish_at(call, leader_now, now)),
+        };
         if self.has_aborted(call) {
-            response = self.continue_call(call, at);
+            // A read leaves nothing to undo, so fetch its error replies at once.
+            response = self.continue_call(call, leader_now);
         }
         self.store.reads.set_on_follower(false);
 
@@ -52,7 +62,7 @@ impl StateMachine {
     pub(crate) fn read_committed(&mut self, ops: &[Op], wire: Wire, now: UnixMs) -> Option<ReplyBuf> {
         let counts = [Counter::Hits, Counter::Misses].map(|counter| (counter, self.store.counters.count(counter)));
 
-        self.limit_time(true, now + BLOCKING_MS_MAX);
+        self.limit_time(Thread::Data, now + BLOCKING_MS_MAX);
         self.store.reads.expired = ExpiredKeys::Keep;
         let replies = self.execute_reads(ops, wire, now);
         self.store.reads.expired = ExpiredKeys::Remove;

@@ -177,7 +177,7 @@ fn a_read_on_a_follower_hides_an_expired_key_and_keeps_it() {
     let digest = follower.digest();
     let get = call(&follower, &[(0, "GET k".into())], now + 1);
     for (at, expected) in [(now + 20, "$-1\r\n"), (now + 5, "$1\r\nv\r\n")] {
-        let Some(GroupResponse::Replies(replies)) = follower.read(&get, at, now + 20, false) else {
+        let Some(GroupResponse::Replies(replies)) = follower.read(&get, at, now + 20, Thread::Data) else {
             panic!("no reply")
         };
         assert_eq!((replies.bytes, follower.digest(), follower.take_effects()), (expected.into(), digest, None));

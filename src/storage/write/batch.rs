@@ -1,4 +1,7 @@
 //! The writes of a Raft leader's batch. Their undo log also gives the replaced entries to backups (`strong/copies.rs`).
+//!
+//! A *copy* is a backup's read of the shard as of one moment. An *operation* is a change of many keys, such as a swap
+//! of databases, that is logged as one record and repeated by the replay.
 
 use super::Data;
 use super::journal::Mode;
@@ -46,6 +49,7 @@ impl Data {
 
         self.forbid_undo();
         self.interrupt_copies();
+        // Nothing is replayed here: this mode only suspends logging and eviction.
         self.journal.mode = Mode::Replaying;
         OpenOperation { undo_since: self.undo.since.take() }
     }

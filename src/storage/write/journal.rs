@@ -1,6 +1,9 @@
 //! Records a store's changes for the log.
 //!
 //! Expiry and tombstone collection are not logged, since they follow from expiry times and the GC watermark.
+//!
+//! The store *drains* the journal to pass its changes to the log. For a *deferred* key, the journal has only the name,
+//! and the value is read during the drain.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +43,9 @@ pub(super) struct Journal {
     pub(super) operations: Option<Operations>,
 }
 
-/// The changes since a snapshot's last page that were logged as operations. Their sources may be missing from it.
+/// The copies of keys and swaps of databases since a snapshot's last page that were logged without their values. A
+/// replay needs their sources, which may change before the snapshot reaches them, so the snapshot must have the targets
+/// instead.
 #[derive(Default)]
 pub(in crate::storage) struct Operations {
     pub(crate) copied_to: Vec<Box<[u8]>>,

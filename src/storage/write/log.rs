@@ -1,4 +1,7 @@
 //! What the rest of the store may do with the journal, and with the formats in use.
+//!
+//! `journal.rs` explains draining and deferred keys. [`Formats`] are the versions of the data format that the stored
+//! entries and log records need.
 
 use super::Data;
 use super::journal::{Deferred, Mode, Operations, gc_state};

@@ -48,6 +48,7 @@ pub(super) struct Write<'a> {
     pub(super) table: usize,
     pub(super) key: Key<'a>,
     is_system: bool,
+    /// What to log and replicate in place of the new value, such as a delta.
     record: Option<&'a BodyRef<'a>>,
     mutated: Option<Mutated<'a>>,
 }
@@ -223,10 +224,12 @@ impl Data {
             return;
         }
 
-        // An emptied collection keeps its undo record, because the delete that follows saves only what is left of it.
+        // If the edit has changed nothing, drop the undo record that `before` has added. An emptied collection keeps
+        // it, because the delete that follows would save only the empty collection.
         if !is_empty {
             self.undo.split_off(undo_position);
         }
+        // `before` has taken the key out of the indexes.
         self.index_new(&write);
     }
 

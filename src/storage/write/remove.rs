@@ -1,4 +1,7 @@
 //! Removes entries without a new version: by expiry, eviction, a flush, or because nothing needs them.
+//!
+//! Every replica has all writes up to a partition's *GC watermark*. Above it, a replica may still have an older value
+//! of a removed key, so a tombstone must keep that from coming back.
 
 use super::undo::Origin;
 use super::{Data, Write};
@@ -15,7 +18,8 @@ use crate::storage::table::{At, Filter, Packed, Usage};
 impl Data {
     /// Removes a value or tombstone.
     pub(crate) fn remove(&mut self, write: Write<'_>) {
-        self.remove_value(write, false);
+        let is_replicated = false;
+        self.remove_value(write, is_replicated);
     }
 
     /// Like [`Self::remove`]. If `is_replicated`, a value above the GC watermark leaves a tombstone.
@@ -109,7 +113,8 @@ impl Data {
         self.update_index(table, keys == Keys::System, &mut |index, _| index.clear(table, keys));
     }
 
-    /// Tells the observers of entries that have left their table.
+    /// Updates the undo log, the indexes, the digest and the journal for entries that have left their table. Only if
+    /// `is_replicated` may they leave tombstones.
     fn removed(&mut self, cause: Cause, table: usize, entries: &[Packed], is_replicated: bool) {
         self.tables.usage.debug_check();
 

@@ -76,7 +76,10 @@ impl Data {
             let write = Write::new(Cause::Undo, table, key);
 
             match &saved {
-                Saved::Entry(old) if old.get().is_tombstone() => self.delete(write, old.get().version(), true),
+                Saved::Entry(old) if old.get().is_tombstone() => {
+                    let keeps_tombstone = true;
+                    self.delete(write, old.get().version(), keeps_tombstone);
+                }
                 Saved::Entry(old) => _ = self.insert(write, old.get().content()),
                 Saved::Absent(_) => self.remove(write),
                 Saved::Patched(old) => {

@@ -73,7 +73,7 @@ pub(super) struct UndoLog {
     pub(super) bytes: usize,
     /// Set after a change that was not saved: a flush, or a new hook table.
     pub(super) is_incomplete: bool,
-    /// Backups need the whole of each entry below this version.
+    /// Backups need the whole of each entry below this version. `Version::ZERO` if no backup is reading.
     pub(super) copied_below: Version,
     /// Such an entry was removed without being saved.
     pub(super) interrupts_copies: bool,
@@ -160,6 +160,7 @@ impl UndoLog {
     fn push(&mut self, origin: Origin, key: &[u8], old: Option<PackedRef<'_>>, patch: Patch<'_>) {
         let (saved, bytes) = match old {
             None => (Saved::Absent(key.into()), 0),
+            // A large string is saved as an inverse patch, unless a backup needs its whole old value.
             Some(old)
                 if old.shared().is_some()
                     && old.version() >= self.copied_below
