@@ -505,7 +505,8 @@ table! {
 }
 
 /// The rows in the order of validation, which decides the error that a user sees first. `mode` must follow
-/// `require-join`, which it overrides, and `sentinel-port` the ports that it checks. A new row needs no entry here.
+/// `require-join`, which it overrides, and `sentinel-port` the ports that it checks. Unlisted rows come last, so of new
+/// settings only a port needs an entry here.
 pub(super) fn in_validation_order() -> Vec<&'static Setting> {
     #[rustfmt::skip]
     const FIRST: &[&str] = &[

@@ -59,7 +59,7 @@ pub(super) fn locate(config_file: &Path, file: &mut Unparsed) {
         return;
     }
 
-    // This file is usually missing, so it only follows the others.
+    // This file usually does not exist, so it has no part in choosing the directory.
     if let Some(path) = file.text("previous-password-file")
         && !path.starts_with(['~', '$'])
     {

@@ -129,7 +129,7 @@ pub(super) async fn exchange(
         let mut client = dialer.client(to).await?.with_frame_limit(MEMBERSHIP_BYTES_MAX);
         let id: NodeId = client.welcomed.node.parse().map_err(|_| ClientError::Protocol("invalid node ID".into()))?;
 
-        // A node of an unknown release is asked for its features before it receives the membership.
+        // Unless the node is known to have the required features, ask for them before sending the membership.
         let is_admitted = features.admits(&id, client.welcomed.incarnation);
         if !is_admitted && feature_table(&mut client).await?.is_none() {
             return Err(ClientError::Refused(format!("`{id}`: {UPGRADE_PATH}")));

@@ -61,7 +61,7 @@ pub(crate) struct Backups {
 /// Settings that can change at runtime. Each is updated independently.
 #[derive(Debug)]
 pub struct RuntimeSettings {
-    /// The values with which the node was started.
+    /// The values with which the node was started, without `previous_password`.
     pub(crate) services: Services,
     /// All settings for `CONFIG GET`, including the fixed ones.
     shown: ArcSwap<Vec<(String, String)>>,

@@ -205,7 +205,7 @@ impl Download {
                 _ => return Ok((DownloadEnd::Interrupted, copy.files)),
             };
 
-            // The window grows by one with each response, as far as blocks of this size fit its bytes.
+            // Each response grows the window by one, up to the number of such blocks that fit in its bytes.
             window = (window + 1).min(window_bytes / bytes.len().max(1)).clamp(1, window_max);
 
             if !ends_block {

@@ -66,7 +66,7 @@ struct Stage {
 
 #[derive(Debug)]
 enum Step {
-    /// With the position of the result in the row.
+    /// An expression, and the position of its result in the row.
     Apply(Expression, usize),
     Filter(Expression),
 }
@@ -74,7 +74,7 @@ enum Step {
 #[derive(Debug)]
 enum End {
     Arrange(Arrangement),
-    /// With the positions of the values to group by.
+    /// The positions of the values to group by, and the reducers.
     Group(Vec<usize>, Vec<Reducer>),
 }
 

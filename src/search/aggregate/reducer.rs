@@ -77,8 +77,8 @@ impl Reducer {
                 if is_new { value.bytes() } else { 0 }
             }
             (State::Sample(sample), Function::Sample(size)) if !value.is_absent() => {
-                let (time, key_hash) = row.order;
-                let hash = xxh3_64_with_seed(&key_hash.to_le_bytes(), time);
+                let (major, minor) = row.order;
+                let hash = xxh3_64_with_seed(&minor.to_le_bytes(), major);
                 let bytes = if sample.len() < size { SET_ENTRY_BYTES + value.bytes() } else { 0 };
                 self.merge(state, State::Sample([(hash, value.clone())].into()));
                 bytes
@@ -142,7 +142,7 @@ impl Reducer {
                 _ => sum,
             }),
             State::Numbers(mut numbers) => {
-                // The deviation needs this too: the order of a sum must not depend on the stores.
+                // A quantile needs sorted numbers. Sorting also makes the deviation's sums independent of the stores.
                 numbers.sort_unstable_by(f64::total_cmp);
                 Datum::Number(match self.function {
                     Function::Quantile(share) => quantile(&numbers, share),

@@ -88,7 +88,7 @@ impl<'a, 'b> Compiler<'a, 'b> {
             if let Some(id) = dictionary.find(&stem_term(&stem)) {
                 terms.push(id);
             }
-            // A word that equals its stem is indexed only as a word.
+            // A document may contain the stem itself, which is indexed without the stem marker.
             if *stem != word.text
                 && let Some(id) = dictionary.find(&stem)
             {

@@ -202,7 +202,7 @@ impl Finder<'_> {
         unfiltered_visits.saturating_mul(self.vectors.len) >= matches * matches || self.vectors.waiting() > matches / 2
     }
 
-    /// Doubles `ef` until the farthest node found is not needed. Returns `None` if a scan is cheaper.
+    /// Doubles `ef` until the farthest node found is not needed. Returns `None` if the caller should scan instead.
     fn search_graph(&self, linked: &Linked) -> Result<Option<Shortlist>, ErrorText> {
         let (Some(target), Some(ef)) = (&self.target, self.query.ef) else { return Ok(None) };
         let (mut ef, explored_radius) = match self.query.goal {

@@ -13,7 +13,7 @@ use crate::storage::table::{Packed, PackedRef};
 /// What undoes a batch that has ended.
 pub(in crate::storage) struct BatchUndo(UndoLog);
 
-/// An operation whose single writes are neither logged nor saved. Pass it to [`Data::end_operation`].
+/// An operation whose individual writes are neither logged nor saved. Pass it to [`Data::end_operation`].
 #[must_use]
 pub(in crate::storage) struct OpenOperation {
     undo_since: Option<Version>,
@@ -43,7 +43,7 @@ impl Data {
         self.undo.mark_incomplete();
     }
 
-    /// Starts a change that is too large to log key by key, to undo or to keep from backups.
+    /// Starts a change that is too large to log key by key, to undo, or to save for backups in progress.
     pub(crate) fn begin_operation(&mut self) -> OpenOperation {
         debug_assert!(self.journal.deferred.is_empty(), "a deferred write would be logged after the operation");
 

@@ -12,7 +12,7 @@ use crate::base::slot::Partition;
 use crate::protocol::journal::Change;
 
 impl Data {
-    /// Stops recording changes, and evicting, until [`Self::enable_journal`].
+    /// Until [`Self::enable_journal`], writes are not recorded and cause no eviction.
     pub(crate) fn begin_replay(&mut self) {
         self.journal.mode = Mode::Replaying;
     }

@@ -71,7 +71,7 @@ pub(super) struct UndoLog {
     patched: BTreeSet<Bytes>,
     /// The memory of the records, counting shared strings too.
     pub(super) bytes: usize,
-    /// Set after a change that was not saved: a flush, or a new hook table.
+    /// Set after a change that was not saved: a flush, a large swap of databases, or a new hook table.
     pub(super) is_incomplete: bool,
     /// Backups need the whole of each entry below this version. `Version::ZERO` if no backup is reading.
     pub(super) copied_below: Version,
