@@ -65,6 +65,7 @@ fn merge_hits(listing: &Listing, nearest: Option<usize>, replies: Vec<Reply>) ->
     for reply in replies {
         if let Reply::Hits { total, skipped, mut hits } = reply {
             matches += total;
+            // A store applies the offset itself only if no other store is queried. Otherwise `skipped` is zero.
             offset = offset.saturating_sub(skipped);
             top.items.append(&mut hits);
         }
@@ -74,6 +75,7 @@ fn merge_hits(listing: &Listing, nearest: Option<usize>, replies: Vec<Reply>) ->
     if let Some(k) = nearest
         && matches > k as u64
     {
+        // A hit has one distance for each vector clause, and `KNN` is always the last clause.
         let knn_rank = |hit: &Hit| (hit.rank.distances.last().cloned(), hit.rank.time, hit.key.clone());
         matches = k as u64;
         top.items = std::mem::take(&mut top).into_sorted(k, &|a, b| knn_rank(a).cmp(&knn_rank(b)));

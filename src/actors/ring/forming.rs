@@ -54,6 +54,7 @@ impl RingActor {
 
     /// Returns true if this node needs the member's bit, and does not have it. Release 0.4.0 never sets it.
     pub(super) fn awaits_seeds_of(&self, member: &Member) -> bool {
+        // `ReplicaChecks` serves only to identify a release later than 0.4.0.
         let is_waiting = |features: Features| features.contains(Feature::ReplicaChecks) && !features.has_met_seeds();
         self.forming.mode == Mode::Strong && self.features.get(member).is_none_or(is_waiting) && self.knows_no_cluster()
     }

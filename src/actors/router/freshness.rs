@@ -63,6 +63,7 @@ impl Freshness {
             return None;
         }
 
+        // A process that was suspended may have missed writes. This detects that and begins a standby.
         router.refresh(&view, now);
         let is_running = self.rounds_left.get() > 0;
         self.rounds_left.set(IDLE_ROUNDS_MAX);
@@ -77,6 +78,7 @@ impl Freshness {
             return None;
         }
 
+        // A connection must see its own writes, so exclude the partitions with any that this round does not cover.
         let readable = own_writes.readable(&round.confirmed, round.number);
         (!readable.is_empty()).then_some(readable)
     }

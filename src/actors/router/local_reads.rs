@@ -165,6 +165,7 @@ impl RouterHandle {
     pub(crate) async fn answer_zone(&self, request: &[u8]) -> Option<Vec<u8>> {
         let router = &self.context;
         let view = self.context.view.load_full();
+        // A process that was suspended may have missed writes. This detects that and begins a standby.
         router.refresh(&view, router.clock.monotonic());
 
         match decode_payload(request).ok()? {

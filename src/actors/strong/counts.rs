@@ -33,6 +33,7 @@ impl Groups {
     pub(crate) async fn add_to_info(&self, facts: &mut InfoFacts, sizes: &mut [KeyCount]) {
         let keyspaces = self.view.load().keyspaces.clone();
         let main = OptionFuture::from(keyspaces.main_shard().map(|group| self.statistics(group))).await.flatten();
+        // The main shard holds the built-in keyspace, whose keys must not be counted twice.
         let is_counted = |group: &GroupId| {
             keyspaces.get(group.keyspace).is_some_and(|rule| rule.is_active && !(rule.is_built_in() && main.is_some()))
         };

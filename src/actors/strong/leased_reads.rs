@@ -65,6 +65,7 @@ impl Group {
         }
 
         debug_assert!(self.calls.executing.is_empty(), "a leased read must not see an open batch");
+        // The replica is already awake. This counts the read as activity, which keeps it from becoming idle.
         self.replica.wake();
         self.prepare_reads();
         let replies = self.machine.read_committed(ops, wire, now);

@@ -25,8 +25,9 @@ pub(crate) struct Listeners {
 pub(crate) struct BatchEvents {
     pub(crate) notifications: Vec<KeyspaceEvent>,
     pub(crate) messages: Vec<PubSubCommand>,
-    /// For watch streams. The gap follows the changes.
+    /// For watch streams.
     pub(crate) changes: Vec<Change>,
+    /// Tells watch streams that events may be missing after `changes`, and why.
     pub(crate) gap: Option<Gap>,
     /// For `CLIENT TRACKING`.
     pub(crate) invalidated: Vec<Bytes>,
@@ -81,6 +82,7 @@ impl StateMachine {
 
     /// Returns the events of the batch. Call it before [`Self::take_effects`], because it may add hook jobs.
     pub(crate) fn take_events(&mut self, now: UnixMs) -> BatchEvents {
+        // Reporting an expiry may store hook jobs, which must be part of this batch's log entry.
         if self.store.has_expiries(now) {
             self.store.report_new_expiries(now);
             self.collect_changes();

@@ -20,6 +20,7 @@ use crate::storage::search::Searched;
 impl StateMachine {
     /// `database` is that of the group's rule unless it is given. Only a flush may cover all databases.
     pub(super) fn execute_on_all_keys(&mut self, database: Option<u8>, task: &KeysTask, now: UnixMs) -> ReplyBuf {
+        // A *rule* is a keyspace's definition. The built-in keyspace spans all databases, and any other has one.
         let rule = self.store.policy.keyspaces().get(self.group.keyspace).cloned();
         let rule_database = rule.as_ref().filter(|rule| !rule.is_built_in()).map(|rule| rule.database);
         let only_database = database.or(rule_database);
@@ -34,6 +35,7 @@ impl StateMachine {
             KeysTask::Random(draw) => encode_payload(&self.store.random_key_in(database, |_| true, *draw, now)),
             KeysTask::Query(_) => unreachable!("`search_index` answers this"),
             KeysTask::Flush => {
+                // A protected keyspace keeps its keys. The router sees that in the count, so there is no error here.
                 let may_flush =
                     rule.is_some_and(|rule| rule.history == 0 && rule.signers.is_empty() && !rule.is_immutable());
                 if may_flush {

@@ -363,6 +363,7 @@ impl<'a> Reader<'a> {
                     record_requests(keys, peer, &queried, known, answered);
                 }
                 failure => {
+                    // Count the replica as failed for each key, so that the wait ends if a quorum is now impossible.
                     is_busy |= is_overloaded(&failure);
                     for &index in &queried {
                         keys[index].replies.evaluate().is_lost(peer);
@@ -372,7 +373,8 @@ impl<'a> Reader<'a> {
         }
 
         for read in keys.iter_mut().filter_map(|key| key.replies.full_mut()) {
-            // Treat the newest value as deleted if a replica may have dropped a later write.
+            // A replica that lacks the key reports its *horizon*, one version that stands in for the tombstones it has
+            // dropped. An older value may have been overwritten or deleted, so it is treated as deleted.
             read.apply_horizon();
         }
         check_quorums(view, keys, is_busy, above)
