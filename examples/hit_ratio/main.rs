@@ -56,7 +56,7 @@ impl Cache for Store {
 /// Returns the hit ratio in percent, using the first third of the requests as warm-up.
 fn hits(cache: &mut impl Cache, keys: &[u64]) -> f64 {
     let (warm, counted) = keys.split_at(keys.len() / 3);
-    for key in warm.iter() {
+    for key in warm {
         cache.hit(*key);
     }
     let hits = counted.iter().filter(|key| cache.hit(**key)).count();

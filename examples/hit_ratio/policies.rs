@@ -130,7 +130,7 @@ impl TinyLfu {
         self.counted += 1;
         if self.counted >= 10 * self.main_max {
             self.counted /= 2;
-            for count in self.sketch.iter_mut() {
+            for count in &mut self.sketch {
                 *count /= 2;
             }
         }
