@@ -264,6 +264,7 @@ handlers!(
         ctx: &mut Context<Self>,
     ) -> ResponseFuture<Vec<u32>> {
         let all_indexes: Vec<u32> = push.records.iter().map(|record| record.op).collect();
+        // In the outcome, `short` has the entries that failed, and `astray` those that failed but may pass on a retry.
         let committed = self.push(&push, ctx);
         Box::pin(async move {
             match committed.await {

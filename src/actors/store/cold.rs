@@ -181,6 +181,7 @@ impl StoreActor {
         message.dispatch(self, ctx).deliver(respond);
         self.has_fetched_values = false;
 
+        // Some fetched values stay cached, unless the disk is behind on writing offloaded values.
         let may_stay = self.cold_store().is_some_and(ColdStore::keeps_up);
         for (key, version) in &loaded {
             self.core.unload_value(key, *version, may_stay);

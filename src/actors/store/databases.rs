@@ -26,6 +26,7 @@ handlers!(
     fn handle(self: &mut StoreActor, KeysFrom { keys, from, started }: KeysFrom) -> MessageResult<KeysFrom> {
         let (monotonic, now) = self.clock.both();
         let started = started.unwrap_or(monotonic);
+        // Keeps a long `KEYS`, and the requests that wait for it, from timing out.
         self.clock.note_progress(started);
 
         let (found, next) = self.core.keys_from(|p| keys.partitions.contains(p), &keys.pattern, from, now);
@@ -64,6 +65,7 @@ impl StoreActor {
     fn flush(&mut self, database: Option<u8>, flush: Flush) -> Option<Executed> {
         let now = self.clock.unix_ms();
         let has_disk_failed = || self.persistence.as_ref().is_some_and(Persistence::is_failed);
+        // `lost_bootstrap` means that this node's data comes from a cluster bootstrap that another has superseded.
         if now > flush.begin_by || self.lost_bootstrap.is_some() || has_disk_failed() {
             return None;
         }

@@ -72,6 +72,7 @@ pub(super) fn read(files: &mut ReplicaFiles, to: &mpsc::Sender<Vec<Piece>>) -> i
 
 /// Call this once the machine has all pieces. Returns whether the replica must copy a leader because it was repaired.
 pub(super) fn finish(files: &mut ReplicaFiles, log: &mut Log, machine: &mut StateMachine) -> io::Result<bool> {
+    // After a failed sync, Linux keeps the pages readable but never writes them, so the files must be written again.
     if files.has_marker(Marker::Unsynced)? {
         replace_files(files, log, machine)?;
         log.snapshot = log.applied.clone();

@@ -84,6 +84,7 @@ impl Group {
     fn postpone(&mut self) -> bool {
         let unsynced = self.files.unsynced_bytes();
         let now = self.groups.clock.monotonic();
+        // A follower is waiting for the snapshot, or the disk is running out of space.
         let is_urgent = self.replica.wants_snapshot()
             || self.groups.space.as_ref().is_some_and(|space| space.room() >= Room::NoUploads);
         if is_urgent || unsynced + self.replica.unapplied_bytes() <= SWITCH_BYTES_MAX {

@@ -179,6 +179,7 @@ impl Storage for Log {
     }
 
     fn snapshot(&self, _: u64, to: u64) -> raft::Result<Snapshot> {
+        // The follower can use the snapshot only if it is a member in it, and all later entries are still in memory.
         if self.snapshot.index >= self.base.index && self.snapshot.members.nodes.contains_key(&to) {
             return Ok(self.snapshot.to_snapshot());
         }

@@ -36,6 +36,7 @@ impl Replica {
         if self.is_idle {
             return Ok(());
         }
+        // The replica has no snapshot yet, and the placement does not assign the group to this node.
         if self.is_empty() && !self.is_wanted() {
             return Err(Reset::Removed(None));
         }
@@ -44,6 +45,7 @@ impl Replica {
         self.tick_election();
         self.mark_blocked_peers_active(is_blocked);
         // A candidate's log must be on disk.
+        // A *fenced* replica knows that its group has a later epoch, and takes no part in elections.
         if self.is_leader() || (self.writes.is_empty() && !self.is_fenced()) {
             self.node.tick();
         }
@@ -124,7 +126,7 @@ impl Replica {
         let last = self.node.raft.raft_log.last_index();
         let placement = &self.placement;
         self.is_serving()
-// It need not hand its leadership over.
+            // It need not hand its leadership over.
             && self.is_wanted()
             && !self.is_stopping
             // No read or write is in flight, and the live members know of every commit.

@@ -303,6 +303,7 @@ impl Pipeline {
                 stage.push(row, &mut partial, budget)?;
             }
 
+            // A stage without steps would count only the rows that the previous limit kept, so the earlier total stays.
             let follows_limit = position > 0 && matches!(self.stages[position - 1].end, End::Arrange(_));
             if !follows_limit || !stage.steps.is_empty() {
                 total = partial.count;

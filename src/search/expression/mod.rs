@@ -214,9 +214,11 @@ impl<'a> Parser<'a> {
             self.expect(")")?;
             Ok(inner)
         } else if self.take("!") {
+            // `!` negates a whole comparison: `!@a == 1` means `!(@a == 1)`.
             Ok(Expression::Not(Box::new(self.chain(COMPARISONS)?)))
         } else if self.take("-") {
             let zero = Expression::Literal(Datum::Number(0.0));
+            // The sign binds more tightly than any binary operator: `-2^2` is 4.
             let operand = self.chain(LEVELS.len())?;
             Ok(Expression::Chain(Box::new(zero), vec![(Operator::Subtract, operand)]))
         } else if self.take("@") {

@@ -174,6 +174,7 @@ impl Quorum<'_> {
             return Err(self.refuse_for_resend());
         }
 
+        // The *ballot*, the version that identifies the leases of the quorum read, must exceed this.
         let mut above = if ops.retry { above_first_attempt(router, ops) } else { ANY_BALLOT };
         // Blind writes skip the quorum read on the first attempt, unless the replicas must check a transaction's locks.
         let mut reads_all_keys = options.holder.is_some();
@@ -295,6 +296,7 @@ impl Quorum<'_> {
         let &Self { router, ops, .. } = self;
         let replies = std::mem::take(&mut executed.replies);
         let mut failed = Failures::new();
+        // A read that saw a new write to an immutable key is valid only if this batch made that write and it succeeds.
         let dependent = immutable::dependent_reads(&router.view.load(), &ops.ops, &executed, &read);
 
         if !self.confirm_reads(&executed, &read).await {

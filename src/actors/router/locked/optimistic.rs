@@ -72,6 +72,7 @@ struct LockChecks {
 
 impl LockChecks {
     fn new(view: &View, ops: &[Op], is_replicated: bool) -> Self {
+        // A node in *standby* is catching up on writes that it may have missed.
         let is_current = view.standby.current().is_none();
         let mut checks = Self { local_slots: Vec::with_capacity(ops.len()), probes: Vec::new() };
 

@@ -136,10 +136,12 @@ impl StoreActor {
         let partial_ops = batch.ops.iter().filter(|op| is_partial(op));
         for key in partial_ops.flat_map(stored_keys) {
             let partition = Partition::of(&key);
+            // A node in *standby* is catching up on writes that it may have missed. *Holders* have the whole partition.
             let is_behind = view.standby.current().is_some() || !view.route(partition).holders.contains(&view.me);
             let may_lack = self.core.has_partition(partition) && (is_behind || self.core.has_evicted(partition));
             let has_lookups_left = || lookups.get(&key).is_none_or(|count| *count < LOOKUPS_MAX);
 
+            // A key is *unknown* if it has no value here, and no tombstone that this store wrote.
             if may_lack && self.core.is_unknown(&key) && has_lookups_left() {
                 self.transfers.fetch(&key, self.clock.unix_ms()).for_command = true;
                 keys.push(key);
