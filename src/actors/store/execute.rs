@@ -41,6 +41,7 @@ impl StoreActor {
             return replies.reply(ReplyRef::Error(RERUN.into()));
         }
         if is_idle_op(op) {
+            // This internal operation asks how long ago the key's slot was last locked for writing.
             return self.reply_idle(&op.key, replies);
         }
 
@@ -87,6 +88,7 @@ impl StoreActor {
         }
 
         let is_observed = self.core.may_be_observed(op);
+        // Find out whether the key exists before the write. This fails if there is no memory for a hook's event.
         let observation = if is_observed { self.core.begin_observed(op, now) } else { Ok(false) };
         let existed = match observation {
             Ok(existed) => existed,

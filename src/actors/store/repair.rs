@@ -20,6 +20,7 @@ handlers!(
     fn handle(self: &mut StoreActor, request: Digests) -> MessageResult<Digests> {
         let partitions: Vec<Partition> = self.core.partitions().filter(|p| request.partitions.contains(*p)).collect();
         let digest = |partition: Partition| {
+            // A requester that evicts keys sets `recent`, to compare only partitions with writes above the watermark.
             let is_quiet = request.recent && !self.core.is_unsettled(partition);
             let digest = if is_quiet { 0 } else { self.core.partition_digest(partition).sum };
             let flush_version = self.core.flush_version(partition);
@@ -80,6 +81,7 @@ handlers!(
     }
 
     fn handle(self: &mut StoreActor, purge: PurgeStale, ctx: &mut Context<Self>) -> DeferredReply<PurgeStale> {
+        // If some of the values are on disk, the message waits until they have been read.
         let PurgeStale { keys, news: unshared } = match self.with_values(purge, ctx) {
             Ok(purge) => purge,
             Err(deferred) => return deferred,
@@ -92,6 +94,7 @@ handlers!(
             let is_live = self.core.peek(key).is_some_and(|entry| entry.as_of(now).body != BodyRef::Tombstone);
             // The peers lack this entry. If they cannot have seen it, it is sent to them. Otherwise they deleted it.
             if is_live && unshared == UnsharedWrites::Everything {
+                // The data comes from a cluster that was started separately. See `bootstrap.rs`.
                 if let Some(entry) = self.core.adopt_demoted(key, *version, now) {
                     out.entry(0, key, entry.as_ref(), None, None);
                 }

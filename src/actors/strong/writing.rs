@@ -51,6 +51,7 @@ impl Group {
                 files.await_sync()?;
             }
             if let Some(space) = &space {
+                // If the disk is nearly full, this releases reserved space for the write.
                 space.prepare_write(bytes);
             }
 

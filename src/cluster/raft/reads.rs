@@ -59,6 +59,7 @@ impl Replica {
 
     /// Returns true if this replica serves, and its data has no uncommitted change.
     pub(crate) fn has_only_committed(&self) -> bool {
+        // The state machine has yet to apply `updates`. Rewound data lacks entries that this leader has proposed.
         self.is_serving() && self.executed() == self.applied().index && self.updates.is_empty() && !self.is_rewound()
     }
 
@@ -81,6 +82,7 @@ impl Replica {
     pub(super) fn grant_lease(&mut self, node: NodeId, from: ReplicaId, id: LeaseId) {
         let raft = &self.node.raft;
         let follows_sender = raft.state == StateRole::Follower && raft.term == id.term && raft.leader_id == from;
+        // `must_copy` means that only the leader's snapshot can bring this replica up to date.
         if follows_sender && !self.must_copy() {
             self.leases.granted = self.leases.granted.max(id);
             self.leases.promised_until = self.ticks + PROMISE_TICKS;

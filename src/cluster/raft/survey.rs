@@ -1,4 +1,7 @@
 //! Judges the health of a group from the status of its replicas.
+//!
+//! Each recovery from a lost majority starts a new *epoch*. A *fenced* replica does not vote, because it knows of a
+//! later epoch or has lost entries. During a change of members, the old (*outgoing*) voters need a majority too.
 
 use super::trust::is_joint_majority;
 use crate::base::error::OwnedError;

@@ -173,6 +173,7 @@ impl<'a> Builder<'a> {
             return Ok(position);
         }
 
+        // The value without a name is that of `LOAD *`.
         let loads_all = names.contains(&None);
         let input = match self.definition.field(&name) {
             _ if self.ungrouped.is_some() => return Err(format!("No such property `{}`", shown(&name)).into()),

@@ -219,6 +219,7 @@ impl Finder<'_> {
         let graph = linked.graph.read();
         let waiting = Vec::from_iter(lock(&linked.inbox).waiting.keys().copied());
 
+        // Give up, and let the caller scan, after half as many visits as a scan would measure vectors.
         let visits_left = Cell::new(matches / 2);
         let entries = &self.vectors.entries;
         let control = SearchControl {

@@ -218,6 +218,7 @@ impl StateMachine {
         // A retry is logged even without changes, because the first attempt may still arrive and make some.
         if is_write && (has_earlier_changes || has_new_changes || call.is_retry) {
             let mut replies = shortened.unwrap_or_else(|| encoded.clone());
+            // A caller in this process keeps the replies itself, so the log gets empty ones.
             if let Some(kept) = &call.kept_replies {
                 *lock(kept) = std::mem::take(&mut replies);
             }
@@ -295,6 +296,7 @@ impl StateMachine {
                 return Ending::NeedsThread;
             }
 
+            // A stopped script has been undone. The rest of its transaction must not commit without it.
             if let Some(error) = self.store.scripts.stopped.take()
                 && may_abort
                 && !injected_bug!(ExtraBug::PartialTransaction)

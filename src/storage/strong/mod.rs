@@ -191,6 +191,7 @@ impl StateMachine {
     /// Applies a committed log entry. Returns `None` if it is malformed.
     pub(crate) fn apply(&mut self, entry: &Bytes) -> Option<()> {
         let start = self.begin_apply(entry)?;
+        // `within` lets a huge value share the memory of the log entry instead of being copied.
         shared::within(entry, || self.store.replay_committed(&entry[start..]))
     }
 

@@ -49,6 +49,7 @@ impl<'a> Sources<'a> {
         let overlaps = |prefix: &[u8]| {
             definition.prefixes.iter().any(|indexed| indexed.starts_with(prefix) || prefix.starts_with(indexed))
         };
+        // A rule defines a keyspace, and its shards are Raft groups. Only database 0 is searched.
         let is_moving = view
             .keyspaces
             .iter()
@@ -189,6 +190,7 @@ pub(in crate::actors::router) async fn answer_peer(
     router.refresh(&view, router.clock.monotonic());
 
     // The sender's view may be older, and name a node that has dropped a partition.
+    // A node on standby may have missed writes, so it yields to other replicas until it has caught up.
     let is_served = |route: &Route| route.serving.contains(&view.me) && !view.standby.yields(view.me, route);
     if !partitions.iter().all(|partition| is_served(view.route(partition))) {
         return Err(CATCHING_UP);

@@ -70,6 +70,7 @@ pub(super) async fn run_on_shard(
         Box::pin(causal::catch_up(router, shard, &ops.ops)).await;
     }
 
+    // Immutable keys need a quorum, even if the client asked for `one`.
     let options = raise_level(view, &ops.ops, options);
     if options.level != Level::One && !view.is_standalone() {
         // Box the large quorum future to keep this one small.

@@ -115,6 +115,7 @@ async fn matching(draft: &mut Draft<'_, '_>, keys: Vec<Bytes>, query: KeyQuery<'
 
 /// Deletes the keys one by one, so that the flush is part of the commit.
 async fn flush(draft: &mut Draft<'_, '_>, op: &ClusterOp, cluster: Cluster<'_>) -> Result<(), Abort> {
+    // A flush of one database is encoded as a `Keys` query.
     let only = if let ClusterOp::Keys { pattern } = op { Some(KeyQuery::decode(pattern).database) } else { None };
     for database in 0..DATABASES {
         if only.is_some_and(|only| only != database) {

@@ -206,6 +206,7 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
             CoroutineResult::Yield(Suspension::Check) => {
                 let now = clock.monotonic();
                 if now >= slice_ends {
+                    // Keep this request, and those that wait for it, from timing out.
                     clock.note_progress(draft.values.locks.started);
                     tokio::task::yield_now().await;
                     slice_ends = clock.monotonic() + TIME_SLICE;

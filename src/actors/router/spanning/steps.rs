@@ -77,6 +77,7 @@ pub(super) async fn run(
     for (index, Op { key, act, .. }) in steps.iter().enumerate() {
         let result = match (*act, &loaded) {
             (OpKind::Load { .. } | OpKind::Renaming(RenameStep::Load { .. }), _) => {
+                // `skip` counts the later steps. Renaming a key to itself has none, and moves nothing.
                 let moves = matches!(act, OpKind::Renaming(RenameStep::Load { skip: 1.. }));
                 loaded = fetch(executor, key, moves).await?;
                 loaded.is_some().into()

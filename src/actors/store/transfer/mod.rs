@@ -223,6 +223,7 @@ impl StoreActor {
             self.transfers.backlog_bytes -= bytes;
             let Some(fetch) = self.transfers.fetches.get_mut(key) else { return false };
             fetch.backlog.pop_first();
+            // A key is unknown if it has no value here, unless this store deleted it.
             let command_waits = || fetch.for_command && self.core.is_unknown(key);
             if fetch.backlog.is_empty() && !command_waits() {
                 self.transfers.remove(key);
