@@ -15,6 +15,7 @@ impl GossipActor {
     }
 
     pub(super) fn announce_if_busy(&mut self) {
+        // A long gap between these calls reveals that the process was frozen, as by `SIGSTOP`.
         self.clock.freezes().note_running(self.clock.uptime());
         let Some(view) = self.view.as_ref().map(|view| view.load_full()) else { return };
 

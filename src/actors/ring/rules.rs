@@ -85,6 +85,7 @@ impl RingActor {
     fn must_stay_separate(&self, theirs: &RemoteState) -> bool {
         let our_ids = bootstrap_ids(&self.membership);
         let their_ids = bootstrap_ids(&theirs.membership);
+        // This node has left that cluster to join an older one.
         if self.forming.abandoned.is_some_and(|id| their_ids.contains(&id)) {
             return true;
         }
@@ -114,6 +115,7 @@ impl RingActor {
             return false;
         }
 
+        // Record that the data now needs a release that knows keyspaces.
         self.view.load().formats().insert(Formats::V4);
         self.rules = Arc::new(merged);
         true

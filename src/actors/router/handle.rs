@@ -94,6 +94,7 @@ impl RouterHandle {
             Some(shard) if batch.together || (shard == self.context.shard && !self.is_on_io_thread()) => {
                 let ops = into_ops(batch.requests);
                 let (to, replies) = oneshot::channel();
+                // This counts the operations, and may start a background read repair.
                 coordinator::note_at_one(&self.context, &ops);
                 let batch = Execute::at_one(ops, batch.together, batch.wire, batch.deadline);
                 // Admission control bounds these messages. A stopped store drops `to`, which fails the receiver.
@@ -319,6 +320,7 @@ impl RouterHandle {
             return Some(Destination::Shard(0));
         }
 
+        // A scope is a partition or Raft group. That of a script without declared keys is unknown until it runs.
         let spans_scopes = is_generic && (view.keyspaces.spans_scopes(op) || is_keyless(op));
         if spans_scopes || view.keyspaces.uses_immutable(op) {
             return None;

@@ -26,6 +26,7 @@ impl StoreActor {
         }
 
         if self.core.is_disk_full {
+            // For a transaction with locks, the router checks the disk before the commit, which must not fail halfway.
             if batch.lock_holder().is_none() && batch.ops.iter().any(adds_data) {
                 for _ in &batch.ops {
                     replies.reply(ReplyRef::Error(DISK_FULL.into()));
@@ -40,6 +41,7 @@ impl StoreActor {
             return;
         }
 
+        // If a script needs undeclared keys, nothing is applied, and the replies ask the router to run the batch again.
         if self.postpone_transaction(batch, now, replies) {
             return;
         }

@@ -24,6 +24,7 @@ type ColdKey = (Bytes, Version);
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Activity {
     keys: usize,
+    /// The number of superseded versions that are kept for replaying the log.
     bases: usize,
     /// Advances with every write.
     newest: Version,
@@ -86,6 +87,7 @@ handlers!(
         let mut garbage = std::mem::take(&mut self.cold_gc.garbage);
         self.cold_gc.garbage_bytes = 0;
 
+        // Values that are still being reloaded from the cold store look like garbage.
         let is_reloading = self.reloading.as_ref().is_some_and(|task| !task.is_finished());
         let cold = match self.cold_store() {
             Some(cold) if result.is_ok() && !is_reloading && !cold.is_failed() => cold,

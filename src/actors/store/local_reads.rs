@@ -42,6 +42,7 @@ handlers!(
         let is_atomic = false;
         let batch = Execute::at_one(ops, is_atomic, wire, deadline);
 
+        // `CLIENT TRACKING` must not mistake a read of another coordinator's key for a failover.
         self.watchers.invalidations.is_local_read = true;
         let executed = self.fetch_and_execute(batch, ctx);
         self.watchers.invalidations.is_local_read = false;

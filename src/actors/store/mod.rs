@@ -374,6 +374,7 @@ impl StoreActor {
         self.update_limits();
         self.core.wall = self.clock.wall_offset();
         if self.core.is_disk_full {
+            // If other replicas take over all of its partitions, this clears `is_disk_full` so that the batch can run.
             self.yield_for_full_disk(&batch.ops);
         }
 
@@ -389,6 +390,7 @@ impl StoreActor {
         self.send_pending_events();
         let executed = self.replicate(out, batch.level, replies);
         self.publish_script_messages();
+        // Tell the replicas which keys were read, so that they do not evict them as unused.
         self.share_due_reads();
 
         let answer = self.after_persist(executed).on_stall(OnStall::UseReplicas(batch.level));

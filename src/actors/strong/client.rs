@@ -225,6 +225,7 @@ impl GroupClient {
         let mut applied = Applied::No;
         let mut next = self.leaders.borrow().get(&group).cloned();
         let mut untried = Vec::new();
+        // Scripts are sent as hashes until a member asks for their source code.
         let mut omits_sources = true;
         let mut backoff = Backoff::until_deadline(|retries| RETRY_DELAY_MAX.min(RETRY_STEP * retries));
         for attempt in 0.. {

@@ -155,6 +155,7 @@ impl Group {
         let updates = self.replica.take_updates();
         let applied = self.replica.applied().index;
         if updates.iter().any(|update| matches!(update, Update::UndoAfter(_))) {
+            // A snapshot in progress may already contain the changes that will be undone.
             self.snapshots.is_invalid = true;
         }
 
@@ -168,6 +169,7 @@ impl Group {
                 Box::pin(async move {
                     let result = apply_in_slices(&mut machine, updates).await;
                     if result.is_ok() {
+                        // These entries are committed, so their undo records can be freed.
                         machine.confirm(applied);
                     }
                     Ok((result, machine))

@@ -51,6 +51,7 @@ impl Group {
         if self.is_main_shard {
             self.machine.set_eviction(self.groups.policy_of(self.id));
             if self.machine.must_evict() && self.replica.is_leader() {
+                // The expiry pass also evicts. Run it at once, even if no calls are waiting.
                 self.expire_at = EXPIRE_NOW;
             }
         }

@@ -20,6 +20,7 @@ const REBALANCE_TICKS: u64 = 60;
 /// Applies one entry's changes. Several changes enter a joint configuration, and an empty list leaves it.
 pub(super) fn apply(members: &mut Members, changes: &[MemberChange]) {
     let outgoing = if changes.len() > 1 { members.voters.clone() } else { Vec::new() };
+    // `outgoing` holds the old voters during a joint configuration, and is empty otherwise.
     let mut removed = std::mem::replace(&mut members.outgoing, outgoing);
 
     for change in changes {
@@ -61,6 +62,7 @@ impl Replica {
 
         for node in self.placement.wanted.clone() {
             if self.replica_on(&node).is_none() && self.placement.is_alive(&node) {
+                // Ask for the node's replica ID, which is needed to add it as a learner.
                 self.send(node, Body::Identify);
             }
         }

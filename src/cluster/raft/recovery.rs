@@ -29,6 +29,7 @@ impl Replica {
         }
 
         self.latest_epoch = envelope.epoch;
+        // A new replica has no data or vote from an earlier epoch, so it can adopt the sender's.
         if self.is_empty() && self.term() == 0 {
             self.epoch = envelope.epoch;
         } else if self.is_fenced() && matches!(envelope.body, Body::Identify) {

@@ -200,6 +200,7 @@ impl Cluster<'_> {
                 timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
             },
             Query::Search(request) => {
+                // Despite its name, `Ask::Rules` also carries other peer requests.
                 payload = PeerRequest::Search(&encode_payload(&(partitions, &**request))).encode();
                 Ask::Rules(&payload)
             }

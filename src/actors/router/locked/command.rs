@@ -18,6 +18,7 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, request: Request, out: &mut R
     let options = RequestOptions { wire: out.wire(), ..locks.options };
 
     match request {
+        // A scope is a partition or Raft group. The workspace holds the draft's copies, whatever their scopes.
         Request::One(op) if !draft.keyspaces.spans_scopes(&op) || draft.can_read_in_workspace(&op).await? => {
             return draft.apply(op, out).await;
         }

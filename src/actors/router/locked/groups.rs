@@ -59,6 +59,7 @@ impl Groups {
     pub(super) async fn run(&self, driver: &Driver, units: Units, options: RequestOptions) -> ReplyBuf {
         let router = &driver.router;
         let slots = slots_of(&router.view.load().keyspaces, &units.requests);
+        // Conditions check the keys of `WATCH`. A failed one would skip the whole group.
         let has_conditions = units.requests.first().and_then(as_condition).is_some();
         if slots.len() > SLOTS_MAX || has_conditions || units.mode() != LockMode::Write {
             return driver.run(units, slots, options).await;
