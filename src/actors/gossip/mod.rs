@@ -164,6 +164,7 @@ impl GossipActor {
         }
 
         if self.core.take_rejoined() {
+            // If the process has just been frozen, this closes the client connections from before the freeze.
             self.clock.freezes().note_replaced(self.clock.uptime(), "the other members marked this node down");
         }
 

@@ -26,6 +26,7 @@ impl Replication {
     ) -> impl Future<Output = Option<PeerIx>> + use<> {
         // A peer without a channel has no outstanding writes.
         let drained = self.entry(peer).drained();
+        // Also wait for the delivery of its hints, the keys whose writes it has missed.
         let handed_over = self.handed_over(peer, ctx);
         let replication = ctx.address();
 

@@ -69,6 +69,7 @@ impl Replication {
             return;
         }
 
+        // `barrier` is a ping on the old connection. Waiting for it keeps new frames from overtaking earlier ones.
         let Some((barrier, task)) = channel.switch(now) else { return };
         channel.set_path(&dial);
         spawn(async move {

@@ -149,6 +149,7 @@ impl Dispatcher {
         let locked = locked.unwrap_or_else(|_| errors(options.wire, indexes.len(), INTERRUPTED));
 
         let total = replies.replies();
+        // The replies from the transaction replace those of the first attempt at the same indexes.
         let parts = vec![(replies, (0..total).collect()), (locked, indexes)];
         InOrder { parts }.finish(total, options.wire)
     }

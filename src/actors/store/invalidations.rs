@@ -24,6 +24,7 @@ pub(super) struct Invalidations {
 
 fn coordinates(view: &View, partition: Partition) -> bool {
     let route = view.route(partition);
+    // A node in standby is catching up on writes that it may have missed, and usually lets another replica serve.
     route.serving.first() == Some(&view.me) && !view.standby.yields(view.me, route)
 }
 
@@ -59,6 +60,7 @@ impl StoreActor {
         let coordinated: Vec<_> = self.core.partitions().filter(|partition| coordinates(&view, *partition)).collect();
         if coordinated != state.coordinated {
             state.coordinated = coordinated;
+            // Nothing was flushed. This reports a gap, which tells every reader that any key may have changed.
             state.log.record_flush();
         }
     }

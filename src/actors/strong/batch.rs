@@ -196,6 +196,7 @@ impl Group {
             return self.discard_batch(now);
         }
         if bytes > LARGE_ENTRY_BYTES {
+            // Report this node as blocked while it sends the entry, so that late heartbeats do not look like a failure.
             let sent_bytes = bytes * self.replica.members().nodes.len();
             let transfer = Duration::from_secs_f64(sent_bytes as f64 / LINK_BYTES_PER_SEC_MIN as f64);
             self.groups.clock.busy.report_blocked_until(self.groups.clock.uptime() + transfer);
@@ -228,6 +229,7 @@ impl Group {
     /// Returns true if the batch needs no round trip to confirm the leadership. Call this after it has read its data.
     fn is_confirmed(&mut self) -> bool {
         let requests = || self.calls.executing.iter().map(|(queued, _)| &*queued.request);
+        // A follower that asks for a read index confirms the leader itself, if the two form a majority.
         let confirms = |request: &GroupRequest| match *request {
             GroupRequest::ReadIndex(follower) => self.replica.is_majority_with(follower),
             _ => false,

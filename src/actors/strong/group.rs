@@ -276,6 +276,7 @@ impl Group {
         self.sending.has_readers = false;
 
         if let Some(since) = self.machine.busy_since() {
+            // Slow work has the data. Keep the requests that wait for it from timing out.
             clock.note_progress(since);
         } else if self.machine.free_flushed() {
             self.replica.wake();
@@ -335,6 +336,7 @@ impl Group {
             self.groups.view.load().formats().insert(self.machine.store.formats());
         }
 
+        // If recovery has chosen this replica, it applies its whole log and restarts as the only voter.
         if let Some(start) = self.replica.begin_epoch(|effects| self.machine.apply(effects))? {
             tracing::warn!(group = %self.id, index = start.index, "recovering the Raft group from this replica");
             return Err(Exit::Bootstrap(start));

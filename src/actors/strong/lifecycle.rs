@@ -139,6 +139,7 @@ impl Lifecycle {
         // A replica without files has no ID yet.
         let has_restarted = self.is_first_load && log.state.replica != 0;
         self.is_first_load = false;
+        // After a restart, the disk may be an older copy. The draw makes an election skip a random number of terms.
         let start = Start { restart_draw: if has_restarted { Some(self.rng.random()) } else { None }, was_repaired };
         if log.state.replica == 0 {
             log.state.replica = self.rng.random_range(1..=u64::MAX);
@@ -147,6 +148,7 @@ impl Lifecycle {
         let placement = Placement::new(&groups.view.load(), id);
         let mut replica = Replica::new(groups.node.clone(), log, placement, start).map_err(io::Error::other)?;
         if let Some(offer) = self.installed.take() {
+            // The snapshot is installed by now, so this acknowledges it to the leader.
             replica.accept_snapshot(offer)?;
         }
         self.disk_error = None;
@@ -255,6 +257,7 @@ impl Lifecycle {
 
             match exit {
                 Exit::Disk(error) => return Err(error),
+                // The next `run_once` removes the files.
                 Exit::Dropped => return Ok(()),
                 Exit::Closed | Exit::Reset(Reset::Reload) => {
                     // The log is synced even if the last block cannot be written.

@@ -78,6 +78,7 @@ impl Group {
         let transfers = &mut self.snapshots.transfers;
         let space = self.groups.space.as_deref();
         let free = space.map_or(u64::MAX, Space::free_bytes);
+        // Files that may hold writes that the leader lacks are kept for the operator, so the copy must fit beside them.
         let keeps_old_files = self.replica.set_aside_cause().is_some();
 
         if transfers.is_downloading {
@@ -113,6 +114,7 @@ impl Group {
         debug_assert!(self.snapshots.transfers.is_downloading, "only one download runs at a time");
         match end {
             DownloadEnd::Complete => {
+                // `Err` asks for a restart that installs the copy. `Ok` means that the copy is no longer needed.
                 if let Err(install) = self.replica.accept_snapshot(offer.clone()) {
                     self.snapshots.transfers.downloaded = Some((offer, new));
                     return Err(install.into());

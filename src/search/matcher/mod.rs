@@ -113,6 +113,7 @@ impl Expansion {
 impl NumberMatcher<'_> {
     /// The position of the first entry that is not below the range.
     fn start_of(&self, range: &RangeInclusive<f64>) -> Position {
+        // An entry is the two halves of a number, encoded to sort as the numbers do, and then its document.
         let min = ordered(*range.start());
         self.list.find(|[high, low, _]| [high, low] < min)
     }
@@ -236,6 +237,7 @@ impl Matcher<'_> {
     ) -> Result<(), ErrorText> {
         let mut visit_if_match = |id| {
             let is_match = self.matches(id, scope);
+            // `matches` counts its work but cannot fail, so check for a timeout here.
             scope.budget.spend(0)?;
             if is_match { visit(id) } else { Ok(()) }
         };

@@ -399,6 +399,7 @@ impl<'a> Reader<'a> {
         }
 
         if holdings.iter().any(|holding| matches!(holding, Holding::OtherRoute)) {
+            // The replica routes a key differently, so fetch its membership, which may be newer.
             self.router.pull_from(peer);
         }
         highest_lease
@@ -409,6 +410,7 @@ impl<'a> Reader<'a> {
         let record = |(index, state): (u32, &KeyState<'_>)| {
             let read = state.replies.full()?;
             let entry = read.newer()?.clone();
+            // Store the reply of the request that wrote this entry too, so that a retry finds it.
             let writer = read.behind_newest();
             let answered = writer.map(|(request, outcome)| Box::new((request, outcome.kind, outcome.reply.clone())));
 
@@ -519,6 +521,7 @@ fn repair_batches(keys: &[KeyState<'_>], ballot: Version) -> VecMap<PeerIx, Repa
 
         for peer in read.heard().filter(|peer| read.lacks(*peer)) {
             let peer_version = read.version_of(peer).unwrap_or_default();
+            // Only a reference is sent if the value is large, or is probably on its way to the replica already.
             let entry = abbreviate(key, newest, peer_version);
             let writer = read.behind_newest();
             let answered =

@@ -45,6 +45,7 @@ pub(super) async fn run(executor: &mut Executor<'_>, op: &Op, out: &mut ReplyBuf
     let mut args = ArgRefs::new();
     let (mut command, _) = dispatch::resolve(op, &mut args)?;
     if command.span == Span::Resume {
+        // `trellis.resume` wraps the real command in its arguments.
         args.remove(0);
         (command, _) = dispatch::find(&args)?;
     }
@@ -277,6 +278,7 @@ impl Call<'_, '_> {
         let input_keys = if has_destination { &keys[1..] } else { keys };
         let mut inputs: BTreeSet<Bytes> = input_keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
         if self.command.span == Span::CombineStrings {
+            // `STORE` takes only collections. Treating the destination as an input makes the command run there.
             inputs.insert(first.clone());
         }
 

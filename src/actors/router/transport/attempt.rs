@@ -134,6 +134,7 @@ pub(super) async fn forward(
     ops: &Ops,
     options: RequestOptions,
 ) -> Outcome {
+    // The client may have given up while this process was suspended, so its request must not take effect now.
     if router.was_frozen(&options) {
         return Outcome::Replies(errors(options.wire, ops.ops.len(), FROZEN));
     }
