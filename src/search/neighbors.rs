@@ -35,6 +35,7 @@ impl Context<'_> {
         let accepts = |id| self.is_wanted(plan, self.index.record(id));
 
         for query in &plan.vectors {
+            // The only other kind of clause is `KNN`, which comes last.
             let Goal::Within(radius) = query.goal else { break };
             let filter = Filter { estimate: None, accepts: &accepts, slots: &|| Ok(Vec::new()) };
 
@@ -61,6 +62,7 @@ impl Context<'_> {
         let query = &plan.vectors[plan.vectors.len() - 1];
         let record = |id| self.index.record(id);
 
+        // A slot is a vector's ID in the index. A record stores them in place of terms for a vector field.
         let slots = || {
             let mut slots = Vec::new();
             let mut add = |id| {

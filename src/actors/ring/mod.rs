@@ -336,6 +336,7 @@ impl RingActor {
 
         let leads = |view: &View| view.roles().is_some_and(|roles| roles.leader == self.config.identity.node);
         if leads(&before) && !leads(&view) {
+            // If this process has just resumed from a freeze, this closes the client connections from before it.
             self.config.clock.freezes().note_replaced(now, "another member leads");
         }
 

@@ -69,6 +69,7 @@ pub(super) async fn run_atomic(
     options: RequestOptions,
     out: &mut ReplyBuf,
 ) {
+    // Refuse an oversized `BITOP` before it starts. For other commands, this sends nothing.
     if let [Request::Several(command)] = &requests[..] {
         let lengths = send_all(router, bitop_lengths(command, router.value_bytes_max.get()), options).await;
         if exceeds_bitop_limit(&lengths) {

@@ -52,6 +52,7 @@ pub(super) async fn reply(
         return;
     }
 
+    // A router runs one comparison at a time, to bound the memory for tables.
     let Ok(Ok(_permit)) = router.clock.timeout_at(deadline, router.lcs_permit.acquire()).await else {
         router.count(Counter::Timeout, 1);
         out.reply(ReplyRef::Error(TIMED_OUT.into()));

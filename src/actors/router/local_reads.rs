@@ -309,6 +309,7 @@ impl RouterHandle {
             };
 
             let (_, result) = &mut results[source];
+            // `declined` has `None` for each read that the replica answered, and is empty if it answered all.
             if let Some(declined) = result.declined.pop_front().flatten() {
                 unanswered.push(index);
                 rest.requests.push(Request::One(declined));

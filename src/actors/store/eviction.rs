@@ -96,6 +96,7 @@ impl StoreActor {
         let horizon = self.core.horizon_for(key);
         let view = self.view.load();
         let flush_version = self.core.flush_version_for(key);
+        // A replica that is still copying the partition is usually no witness: it may never have received the key.
         let horizon_counts = horizon > flush_version && is_witness(&view, partition, view.me);
 
         // A volatile policy evicts only values with a TTL, so its evictions say nothing about other values.
@@ -108,6 +109,7 @@ impl StoreActor {
         };
 
         if horizon_counts && horizon > general_horizon && view.supports(Feature::VolatileHorizons) {
+            // The reply carries both bounds: `horizon` for values with a TTL, and `version` for all values.
             return Some(encode_horizon(horizon, version));
         }
         (version > Version::ZERO).then_some(Entry { version, body: Body::Tombstone })

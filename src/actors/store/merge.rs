@@ -65,6 +65,7 @@ impl StoreActor {
             return MergeResult::Newer(newest);
         }
 
+        // A fetched value can arrive before the writes that led to it. It includes them, so they are no conflict.
         let is_included = matches!(applied, Applied::Stale(_)) && self.was_overtaken(key, entry, quorum_meta);
         let result = if is_included { MergeResult::Accepted } else { MergeResult::of(applied) };
         if let (MergeResult::Accepted, Some(CachedReply { request, kind, reply })) = (&result, answered) {
@@ -118,6 +119,7 @@ impl StoreActor {
 
 handlers!(
     fn handle(self: &mut StoreActor, merge: Merge, ctx: &mut Context<Self>) -> DeferredReply<Merge> {
+        // A base is the value that a delta applies to. The merge waits if one must first be read from disk.
         let Merge(records) = match self.with_bases(merge, ctx) {
             Ok(merge) => merge,
             Err(deferred) => return deferred,

@@ -136,6 +136,7 @@ impl Persistence {
         let cold = self.cold.clone();
         let then: PersistCallback = Box::new(move |result| {
             let notify = move || me.do_send(BatchPersisted(batch, result));
+            // Backpressure: the replies also wait while too many offloaded values are queued for the disk.
             match cold {
                 Some(cold) => cold.when_caught_up(Box::new(notify)),
                 None => notify(),

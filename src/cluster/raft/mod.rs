@@ -193,6 +193,7 @@ pub(crate) struct Replica {
 
 impl Replica {
     pub(crate) fn new(me: NodeId, log: Log, placement: Placement, start: Start) -> raft::Result<Self> {
+        // The replica chooses its own election timeouts. `max_election_tick` allows one that never ends.
         let config = Config {
             id: log.state.replica,
             applied: log.applied.index,

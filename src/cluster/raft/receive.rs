@@ -51,6 +51,7 @@ impl Replica {
                 self.is_idle = false;
                 self.active_at = self.ticks;
                 self.compare_soon();
+                // If the sender is a former member, the leader may now tell it to delete its data.
                 self.release(node, from);
             }
             Body::Idle { term, commit } => {
@@ -119,6 +120,7 @@ impl Replica {
         match message.msg_type {
             // The library itself rejects or ignores a message of an earlier term.
             _ if message.term < self.term() => {}
+            // A replica that grants the leader a read lease promises not to vote or campaign until the lease ends.
             MsgTimeoutNow if !self.may_lead() || self.has_promised() => return None,
             MsgRequestPreVote | MsgRequestVote if self.abstains() || self.has_promised() => return None,
             MsgRequestVoteResponse if message.term == self.term() => {

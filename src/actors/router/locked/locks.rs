@@ -137,6 +137,7 @@ impl<'a> Locks<'a> {
         let view = self.router.view.load_full();
         let shares = split(&view, slots, keys);
         let lock = async |share: &NodeShare, waits| self.lock_node(share, keys, waits).await;
+        // Tries all nodes at once. Before it waits for one, it releases the later ones, which prevents deadlocks.
         let locked = lock_in_order(&shares, waits, lock, |share| self.release(share.peer));
         let locked = self.router.clock.timeout_at(self.options.deadline, locked);
         let outcomes = match locked.await {

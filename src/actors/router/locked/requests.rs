@@ -49,6 +49,7 @@ pub(super) async fn run_units(draft: &mut Draft<'_, '_>, units: &Units) -> Resul
                 Request::One(op) if is_script(op) => {
                     has_script = true;
                     script::run(draft, &sources.complete(op), &mut out).await?;
+                    // Keeps a long transaction, and the requests that wait for it, from timing out.
                     locks.router.clock.note_progress(locks.started);
                 }
                 Request::One(op) if !units.is_multi(unit) && must_queue(draft, op) => out.push_null_array(),

@@ -74,6 +74,7 @@ struct Parser<'a> {
     definition: &'a Definition,
     syntax: &'a Syntax,
     nesting: usize,
+    /// One more than the highest position in the definition of any field that the query searches.
     fields_named: usize,
     vectors: Vec<VectorQuery>,
 }
