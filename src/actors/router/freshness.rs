@@ -64,7 +64,7 @@ impl Freshness {
         }
 
         // A process that was suspended may have missed writes. This detects that and begins a standby.
-        router.refresh(&view, now);
+        router.prepare_routing(&view, now);
         let is_running = self.rounds_left.get() > 0;
         self.rounds_left.set(IDLE_ROUNDS_MAX);
         if !is_running {

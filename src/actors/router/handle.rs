@@ -248,7 +248,7 @@ impl RouterHandle {
     ) -> Result<ReplyBuf, Misdirected> {
         let router = &self.context;
         let view = router.view.load_full();
-        router.refresh(&view, router.clock.monotonic());
+        router.prepare_routing(&view, router.clock.monotonic());
 
         // `anywhere` means that the sender could not reach the coordinator, and lets this node relay the batch.
         let refuses = |partition| {
@@ -287,7 +287,7 @@ impl RouterHandle {
     /// Returns true if this node is catching up and must not answer for one of these partitions.
     pub(crate) fn yields_any(&self, partitions: &PartitionSet) -> bool {
         let view = self.context.view.load();
-        self.context.refresh(&view, self.context.clock.monotonic());
+        self.context.prepare_routing(&view, self.context.clock.monotonic());
         partitions.iter().any(|partition| view.standby.yields(view.me, view.route(partition)))
     }
 
@@ -295,7 +295,7 @@ impl RouterHandle {
     fn destinations(&self, batch: &Batch, client: &ClientOptions) -> Option<Destinations> {
         let router = &self.context;
         let view = router.view.load();
-        router.refresh(&view, batch.now);
+        router.prepare_routing(&view, batch.now);
 
         // One key without a quorum fails its whole lane, so lanes are used only while all members are alive.
         let may_lack_quorum = batch.level != Level::One && !view.others().all(|(peer, _)| view.is_alive(peer));

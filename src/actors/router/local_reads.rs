@@ -166,7 +166,7 @@ impl RouterHandle {
         let router = &self.context;
         let view = self.context.view.load_full();
         // A process that was suspended may have missed writes. This detects that and begins a standby.
-        router.refresh(&view, router.clock.monotonic());
+        router.prepare_routing(&view, router.clock.monotonic());
 
         match decode_payload(request).ok()? {
             ZoneRequest::Confirm => Some(encode_payload(&freshness::confirmed(router, &view).await?)),

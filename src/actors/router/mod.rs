@@ -117,7 +117,7 @@ handlers!(
     }
 
     fn handle(self: &mut Router, ClientBatch(batch, client): ClientBatch) -> ResponseFuture<ReplyBuf> {
-        self.router.refresh(&self.router.view.load(), self.router.clock.monotonic());
+        self.router.prepare_routing(&self.router.view.load(), self.router.clock.monotonic());
         Box::pin(self.dispatcher.clone().run(batch, client))
     }
 

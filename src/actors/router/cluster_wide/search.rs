@@ -36,7 +36,7 @@ impl<'a> Sources<'a> {
     pub(in crate::actors::router) fn new(cluster: Cluster<'a>, definition: &'a Definition) -> Result<Self, ErrorText> {
         let router = cluster.router;
         let view = router.view.load();
-        router.refresh(&view, router.clock.monotonic());
+        router.prepare_routing(&view, router.clock.monotonic());
         view.require(Feature::Search).map_err(|error| format!("ERR search is not available: {error}"))?;
         if router.awaits_join() {
             return Err(OwnedError::from(NOT_JOINED).into());
@@ -187,7 +187,7 @@ pub(in crate::actors::router) async fn answer_peer(
     let (partitions, request): (PartitionSet, Request) =
         decode_payload(body).map_err(|_| "ERR invalid search request")?;
     let view = router.view.load_full();
-    router.refresh(&view, router.clock.monotonic());
+    router.prepare_routing(&view, router.clock.monotonic());
 
     // The sender's view may be older, and name a node that has dropped a partition.
     // A node on standby may have missed writes, so it yields to other replicas until it has caught up.

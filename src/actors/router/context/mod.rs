@@ -217,7 +217,7 @@ impl RouterContext {
     }
 
     /// Checks for a pause and expires avoided members. Call this before routing.
-    pub(super) fn refresh(&self, view: &View, now: Instant) {
+    pub(super) fn prepare_routing(&self, view: &View, now: Instant) {
         self.detect_pause(view, now);
         let mut avoided = self.avoided.borrow_mut();
         if !avoided.is_empty() {
