@@ -16,6 +16,7 @@ mod address;
 pub(crate) mod address_policy;
 mod backups;
 mod deprecated;
+mod file;
 mod memcached;
 #[cfg_attr(not(feature = "sim"), doc(hidden))]
 pub mod quantity;
@@ -25,18 +26,19 @@ pub mod secrets;
 mod sentinel;
 mod services;
 mod settings;
+pub(crate) mod table;
 #[cfg(test)]
 mod tests;
+mod unparsed;
 
 #[doc(hidden)]
 pub use self::backups::split_s3_url;
-pub(crate) use backups::{BackupConfig, BackupSettings};
+pub(crate) use backups::BackupConfig;
 pub use memcached::Memcached;
-pub(crate) use sentinel::{Sentinel, SentinelSettings};
-pub(crate) use services::{Commands, ServiceSettings};
-pub use services::{PipelineOrder, ReadFrom, Services, StrongReads};
-pub(crate) use settings::FileSettings;
+pub(crate) use sentinel::Sentinel;
 pub use settings::Settings;
+pub use table::{PipelineOrder, ReadFrom, Services, StrongReads};
+pub(crate) use unparsed::{Commands, Unparsed};
 
 use address::{advertise, host};
 use quantity::{DURATION_SYNTAX as DURATION, parse_duration, parse_duration_or_ms, parse_size};
@@ -136,7 +138,7 @@ pub struct Config {
     pub eviction: Eviction,
     /// Memory limit for hints, split evenly among threads; 0 disables them. Default: 64 MiB, about 500,000 keys.
     pub hints_bytes_max: u64,
-    /// Maximum value size, from 64 KiB to 512 MiB. Default: 64 MiB.
+    /// Maximum value size, from 64 KiB to 512 MiB. Default: 512 MiB.
     pub value_bytes_max: usize,
     /// Maximum client connections, excluding peers. Default: 20,000, which needs up to 1 GiB of socket buffers.
     pub connections_max: usize,
@@ -343,7 +345,8 @@ impl Config {
 
     /// Checks constraints between settings.
     fn check_constraints(&self) -> Result<(), ConfigError> {
-        let (heartbeat, failure) = (self.heartbeat_interval, self.failure_timeout);
+        let heartbeat = self.heartbeat_interval;
+        let failure = self.failure_timeout;
         if self.host.is_unspecified() && self.advertise.is_none() {
             return Err(ConfigError::AdvertiseNeeded { host: self.host });
         }
@@ -436,6 +439,18 @@ where
     text.as_deref().map_or(Ok(default), |text| number(name, text, range))
 }
 
+fn switch(name: &'static str, text: &str) -> Result<bool, ConfigError> {
+    text.to_ascii_lowercase().parse().map_err(|_| bad(name, text, "true or false"))
+}
+
+/// Parses a nonzero duration of at most `max`.
+fn duration(name: &'static str, text: &str, max: Duration, expected: &'static str) -> Result<Duration, ConfigError> {
+    match parse_duration(text) {
+        Some(duration) if !duration.is_zero() && duration <= max => Ok(duration),
+        _ => Err(bad(name, text, expected)),
+    }
+}
+
 fn milliseconds(
     name: &'static str,
     text: &Option<String>,
@@ -445,7 +460,8 @@ fn milliseconds(
     let expected = "milliseconds, or a duration such as 500ms or 2s";
     let duration = parse_or(name, text, Duration::from_millis(default_ms), expected, parse_duration_or_ms)?;
     let value = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let (min, max) = (*range_ms.start(), *range_ms.end());
+    let min = *range_ms.start();
+    let max = *range_ms.end();
     if range_ms.contains(&value) { Ok(duration) } else { Err(ConfigError::OutOfRange { name, value, min, max }) }
 }
 
@@ -467,7 +483,10 @@ fn admin(text: Option<&str>, port: u16) -> Result<AdminPort, ConfigError> {
 fn refuse_unexpanded_paths(settings: &Settings) -> Result<(), ConfigError> {
     const PATHS: [&str; 8] =
         ["data-dir", "unix", "password-file", "users-file", "cluster-key-file", "tls-cert", "tls-key", "tls-ca"];
-    settings.given().filter(|(name, _)| PATHS.contains(name)).try_for_each(|(name, text)| path(name, text).map(drop))
+    for (name, text) in settings.given().filter(|(name, _)| PATHS.contains(name)) {
+        path(name, text).map(drop)?;
+    }
+    Ok(())
 }
 
 fn path(name: &'static str, text: &str) -> Result<PathBuf, ConfigError> {
@@ -497,14 +516,16 @@ fn value_bytes_max(text: Option<&str>) -> Result<usize, ConfigError> {
     let name = "max-value-size";
     let Some(text) = text else { return Ok(limits::VALUE_BYTES_DEFAULT) };
     let value = parse_size(text).ok_or_else(|| bad(name, text, SIZE))?;
-    let (min, max) = (VALUE_BYTES_LEAST, limits::VALUE_BYTES_MAX as u64);
+    let min = VALUE_BYTES_LEAST;
+    let max = limits::VALUE_BYTES_MAX as u64;
     let fits = usize::try_from(value).ok().filter(|_| (min..=max).contains(&value));
     fits.ok_or(ConfigError::OutOfRange { name, value, min, max })
 }
 
 fn seeds(texts: &[String]) -> Result<Vec<String>, ConfigError> {
     if texts.len() > SEEDS_MAX {
-        let (value, max) = (texts.len() as u64, SEEDS_MAX as u64);
+        let value = texts.len() as u64;
+        let max = SEEDS_MAX as u64;
         return Err(ConfigError::OutOfRange { name: "seeds", value, min: 0, max });
     }
     let whole = |text: &String| advertise(text).is_some_and(|seed| seed.port.is_some());

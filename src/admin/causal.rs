@@ -39,15 +39,19 @@ async fn serve(
     http: HttpRequest,
     body: web::Payload,
 ) -> Result<HttpResponse, ApiError> {
-    let (key, context, is_put) = (keys::key(&http)?, context(&http)?, http.method() == Method::PUT);
+    let key = keys::key(&http)?;
+    let context = context(&http)?;
+    let is_put = http.method() == Method::PUT;
     if !is_causal(&handles, http.uri().path()) {
         return Err(ApiError::malformed("`trellis-context` is valid only in a causal keyspace"));
     } else if [IF_MATCH, IF_NONE_MATCH].iter().any(|name| http.headers().contains_key(name)) {
         return Err(ApiError::malformed("a causal key takes `trellis-context`, not `if-match` or `if-none-match`"));
     }
+
     let names = ["ttl", "consistency"];
     let query = Query::parse(http.query_string(), if is_put { &names[..] } else { &names[1..] })?;
     let level = keys::level(&query)?;
+
     let (name, request, _share) = if is_put {
         let ttl_ms = keys::ttl(&query, &handles)?.map(i64::unsigned_abs);
         let announced = keys::content_length(http.headers())?;
@@ -61,8 +65,10 @@ async fn serve(
         budget.check()?;
         ("http_get", Request::Get { context }, None)
     };
+
     let reply = KeyRequest { name, op: request.op(0, &key), level }.send_for_bulk(&handles).await?;
     let reply = Reply::decode(&reply).ok_or_else(unexpected)?;
+
     let mut response = match (request, reply.count + reply.replaced) {
         (Request::Put { .. }, 1) => HttpResponse::Created().finish(),
         (Request::Get { .. } | Request::Delete { .. }, 0) => ApiError::NoKey.error_response(),
@@ -94,7 +100,8 @@ fn values(handles: &Handles, siblings: &[Sibling]) -> HttpResponse {
         return response.content_type("application/octet-stream").body(ResponseBody::new(handles, only.value.clone()));
     }
     let describe = |sibling: &Sibling| {
-        let (value, version) = (base64::encode(&sibling.value), sibling.version.to_text());
+        let value = base64::encode(&sibling.value);
+        let version = sibling.version.to_text();
         json!({ "value_base64": value, "version": version, "ttl_ms": ttl_ms(sibling) })
     };
     let body = json!({ "siblings": siblings.iter().map(describe).collect::<Value>() }).to_string();

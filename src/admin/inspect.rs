@@ -57,7 +57,11 @@ fn element_json(bytes: &[u8]) -> Json {
 /// Appends the scalars of a reply to a row.
 fn flatten(reply: &Value, row: &mut Vec<Json>) {
     match reply {
-        Value::Array(values) => values.iter().for_each(|value| flatten(value, row)),
+        Value::Array(values) => {
+            for value in values {
+                flatten(value, row);
+            }
+        }
         Value::Bulk(bytes) | Value::Simple(bytes) => row.push(element_json(bytes)),
         Value::Int(number) => row.push(number.to_string().into()),
         _ => {}
@@ -68,7 +72,9 @@ fn flatten(reply: &Value, row: &mut Vec<Json>) {
 fn rows(values: &[Value], width: usize) -> Vec<Json> {
     let row = |values: &[Value]| {
         let mut row = Vec::new();
-        values.iter().for_each(|value| flatten(value, &mut row));
+        for value in values {
+            flatten(value, &mut row);
+        }
         row.into()
     };
     values.chunks(width).map(row).collect()
@@ -129,8 +135,10 @@ impl KeyReader<'_> {
 
     /// Returns the rows from `cursor` onwards, and the next cursor.
     async fn page(&self, kind: &str, length: u64, cursor: &str) -> Result<(Vec<Json>, Option<String>), ApiError> {
-        let (count, bad_cursor) = (PAGE_ELEMENTS.to_string(), || ApiError::malformed("`cursor` is invalid"));
+        let count = PAGE_ELEMENTS.to_string();
+        let bad_cursor = || ApiError::malformed("`cursor` is invalid");
         let is_cursor = |number: &str| number.parse::<u64>().is_ok();
+
         let range = match kind {
             "stream" if cursor.splitn(2, '-').all(is_cursor) => Some(("XRANGE", "+".to_owned(), "COUNT")),
             "array" if parse_index(cursor.as_bytes()).is_some() => Some(("ARSCAN", INDEX_MAX.to_string(), "LIMIT")),
@@ -142,9 +150,11 @@ impl KeyReader<'_> {
             let next = rows.drain(rows.len().min(PAGE_ELEMENTS as usize)..).next();
             return Ok((rows, next.and_then(|row| Some(row[0].as_str()?.to_owned()))));
         }
+
         if kind == "MBbloom--" {
             return Ok((rows(&self.array("BF.INFO", &[]).await?, 2), None));
         }
+
         let start = u64::from(cursor.parse::<u32>().map_err(|_| bad_cursor())?);
         let last = |len: u64| (start + len - 1).to_string();
         let (rows, len) = match kind {
@@ -171,6 +181,7 @@ impl KeyReader<'_> {
                 (vec![json!([bytes_json(bytes)])], bytes.len().max(1) as u64)
             }
         };
+
         Ok((rows, if start + len < length { Some((start + len).to_string()) } else { None }))
     }
 }
@@ -181,14 +192,17 @@ pub(super) async fn inspect(
     request: HttpRequest,
 ) -> Result<HttpResponse, ApiError> {
     let query = Query::parse(request.query_string(), PARAMETERS)?;
-    let (key, database) = (Bytes::copy_from_slice(query.value("key").unwrap_or_default()), query.database()?);
+    let key = Bytes::copy_from_slice(query.value("key").unwrap_or_default());
+    let database = query.database()?;
     if key.len() > KEY_BYTES_MAX {
         return Err(ApiError::LongKey);
     }
     budget.check()?;
+
     let keyspace = handles.view.load().keyspaces.of(&stored_key(database, &key)).cloned();
     let level = level(&query)?.or_else(|| keyspace.as_ref()?.consistency);
     let reader = KeyReader { handles: &handles, database, key, level: level.unwrap_or(handles.settings.consistency) };
+
     let Value::Simple(kind) = reader.call("TYPE", &[]).await? else { return Err(unexpected()) };
     let kind = String::from_utf8_lossy(&kind);
     let length_command = match &*kind {
@@ -206,9 +220,11 @@ pub(super) async fn inspect(
         JSON => reader.bulk("JSON.GET", &[]).await?.len() as u64,
         _ => reader.integer(length_command).await?.unsigned_abs(),
     };
+
     let ttl_ms = Some(reader.integer("PTTL").await?).filter(|ttl| *ttl >= 0);
     let (rows, cursor) =
         reader.page(&kind, length, &String::from_utf8_lossy(query.value("cursor").unwrap_or(b"0"))).await?;
+
     let is_causal = keyspace.as_ref().is_some_and(|rule| rule.mode == Mode::Causal);
     let body = json!({
         "type": kind,

@@ -111,7 +111,9 @@ impl KeyRequest {
 pub(super) async fn ask_resp(handles: &Handles, key: &[u8], request: HttpKeyRequest) -> Result<Value, ApiError> {
     let reply = handles.ask(key, request).await.map_err(|_| ApiError::Gone)?;
     let mut encoded = BytesMut::new();
-    reply.slices(0..reply.replies()).for_each(|piece| encoded.extend_from_slice(piece));
+    for piece in reply.slices(0..reply.replies()) {
+        encoded.extend_from_slice(piece);
+    }
     match ReplyReader::new(COMMAND_BYTES_MAX).next(&mut encoded).ok().flatten().ok_or_else(unexpected)? {
         Value::Error(text) => Err(ApiError::from_reply(&text)),
         reply => Ok(reply),
@@ -136,11 +138,14 @@ pub(super) async fn read(
 ) -> Result<HttpResponse, ApiError> {
     let key = key(&request)?;
     let query = Query::parse(request.query_string(), &["consistency"])?;
-    let (level, preconditions) = (level(&query)?, ReadPreconditions::from_headers(request.headers())?);
+    let level = level(&query)?;
+    let preconditions = ReadPreconditions::from_headers(request.headers())?;
     budget.check()?;
+
     let op = Op::new(key, OpKind::Item(ItemOpKind::Read));
     let reply = KeyRequest { name: "http_get", op, level }.send(&handles).await?;
     let Some(found) = item(&reply)? else { return Err(ApiError::NoKey) };
+
     let mut response = match preconditions.evaluate(found.version) {
         Verdict::Send => HttpResponse::Ok(),
         Verdict::NotModified => HttpResponse::NotModified(),
@@ -153,6 +158,7 @@ pub(super) async fn read(
     if preconditions.evaluate(found.version) == Verdict::NotModified {
         return Ok(response.finish());
     }
+
     let value = found.value.map(|value| value.into_bytes()).unwrap_or_default();
     // A value may contain HTML with scripts, which a browser must not run under this origin.
     response.insert_header((X_CONTENT_TYPE_OPTIONS, "nosniff")).content_type("application/octet-stream");
@@ -173,12 +179,14 @@ pub(super) async fn store(
     let ttl = ttl(&query, &handles)?;
     let precondition = write_precondition(request.headers())?;
     let announced = content_length(request.headers())?;
+
     let (data, share) = budget.read(body, announced, handles.settings.value_bytes_max, since).await?;
     let expiry = ttl.map_or(Expiry::Clear, |ms| Expiry::Until(ExpiryTime::In(ms)));
     let options = ItemOptions { expiry, ..ItemOptions::default() };
     let change = Change { name: "http_put", act: ItemOpKind::Store, key, data, options, level };
     let (outcome, version) = change.send(precondition, &handles).await?;
     drop(share);
+
     match outcome {
         ItemOutcome::Created => Ok(HttpResponse::Created().insert_header((ETAG, etag(version))).finish()),
         ItemOutcome::Done => Ok(HttpResponse::NoContent().insert_header((ETAG, etag(version))).finish()),
@@ -208,7 +216,8 @@ pub(super) async fn delete(handles: web::Data<Handles>, request: HttpRequest) ->
         WritePrecondition::Mode(_) => return Err(ApiError::malformed("`if-none-match` is not valid on DELETE")),
         precondition => precondition,
     };
-    let (act, options) = (ItemOpKind::Remove, ItemOptions::default());
+    let act = ItemOpKind::Remove;
+    let options = ItemOptions::default();
     let change = Change { name: "http_delete", act, key, data: Vec::new(), options, level };
     match change.send(precondition, &handles).await?.0 {
         ItemOutcome::Done => Ok(HttpResponse::NoContent().finish()),
@@ -250,6 +259,7 @@ impl Change {
         self.options.only = versions.pop().map(Precondition::Version);
         let length = self.data.len();
         let mut value = std::mem::take(&mut self.data);
+
         loop {
             self.options.append_to(&mut value);
             // Avoid storing the spare capacity left over from reading the body.
@@ -258,6 +268,7 @@ impl Change {
             let op = Op { key: self.key.clone(), act: OpKind::Item(self.act), value: value_sent.clone() };
             let reply = KeyRequest { name: self.name, op, level: self.level }.send(handles).await?;
             let Some(found) = item(&reply)? else { return Err(ApiError::NoKey) };
+
             let named = versions.iter().position(|version| *version == found.version);
             match (found.outcome, named) {
                 (ItemOutcome::Differs, Some(at)) => {

@@ -161,8 +161,10 @@ impl<'a> RequestError<'a> {
         };
         let outcomes = [Applied::No, Applied::Unknown, Applied::Yes];
         let (text, outcome) = outcomes.into_iter().find_map(split).unwrap_or((line, None));
+
         let text = text.utf8_chunks().next().map_or("", |chunk| chunk.valid());
         let (word, message) = text.split_once(' ').unwrap_or((text, ""));
+
         let reason = match str::from_utf8(line).unwrap_or_default() {
             reply::BUSY => Reason::Overloaded,
             reply::STOPPING => Reason::Stopping,
@@ -244,7 +246,8 @@ impl OwnedError {
 
     pub(crate) fn get(&self) -> RequestError<'_> {
         let text = |at, len| self.line.get(at..at + len).and_then(|text| str::from_utf8(text).ok()).unwrap_or_default();
-        let (kind, message) = (Kind::from_word(text(0, self.word_len)), text(self.word_len + 1, self.message_len));
+        let kind = Kind::from_word(text(0, self.word_len));
+        let message = text(self.word_len + 1, self.message_len);
         RequestError { kind, reason: self.reason, message, outcome: self.outcome }
     }
 }

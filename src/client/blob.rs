@@ -111,9 +111,12 @@ impl Client {
         mut progress: impl FnMut(u64),
     ) -> Result<Blob, TransferError> {
         let is_member = self.inner.table().members().contains(&upload.node);
-        let (mut node, id) = (if is_member { upload.node.clone() } else { self.upload_node()? }, upload.id);
+        let mut node = if is_member { upload.node.clone() } else { self.upload_node()? };
+        let id = upload.id;
         let mut received: u64 = self.upload_request(&mut node, Request::Offset { upload: id }).await?;
-        let (mut digest, mut start) = (Context::new(&SHA256), 0);
+
+        let mut digest = Context::new(&SHA256);
+        let mut start = 0;
         loop {
             let mut part = Vec::with_capacity(PART_BYTES_MAX);
             let length = (&mut content).take(PART_BYTES_MAX as u64).read_to_end(&mut part).await? as u64;
@@ -122,6 +125,7 @@ impl Client {
             }
             digest.update(&part);
             let part = Bytes::from(part);
+
             while (start..start + length).contains(&received) {
                 let data = part.slice((received - start) as usize..);
                 received =
@@ -130,6 +134,7 @@ impl Client {
             start += length;
             progress(length);
         }
+
         let hash = Hex(digest.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"));
         Ok(self.upload_request(&mut node, Request::Finish { upload: id, hash }).await?)
     }

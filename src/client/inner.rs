@@ -291,13 +291,15 @@ impl Inner {
         read: impl Fn(Answer<'_>) -> Option<Result<T, Error>>,
     ) -> Result<T, Error> {
         let call = Call::ask(ask);
-        let (mut busy, mut last) = (0, None);
+        let mut busy = 0;
+        let mut last = None;
         for attempt in 0..retry::ATTEMPTS_MAX {
             let node = only.map(|only| self.node(only)).or_else(|| self.any_node());
             let answer = match &node {
                 Some(node) => self.ask_node(node, &call, deadline).await,
                 None => Err(Lost::Unsent),
             };
+
             match answer {
                 Ok(payload) => {
                     let error = match frame::decode(&payload) {
@@ -323,12 +325,14 @@ impl Inner {
                 }
                 Err(_) => {}
             }
+
             let next = clock::now() + retry::pause(attempt, only.is_none(), rand::random());
             if next >= deadline {
                 break;
             }
             tokio::time::sleep_until(next).await;
         }
+
         Err(last.unwrap_or_else(|| match self.is_linked() {
             true => Error::new(ErrorKind::Timeout, Applied::No, "no answer in time, applied: no"),
             false => self.unreachable(Applied::No),

@@ -44,7 +44,8 @@ impl Client {
     /// Streams the stored keys of all databases whose user's key matches, reading as many replicas as `level` requires.
     #[doc(hidden)]
     pub fn scan_databases(&self, pattern: &[u8], level: Level) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
-        let (client, pattern) = (self.clone(), Bytes::copy_from_slice(pattern));
+        let client = self.clone();
+        let pattern = Bytes::copy_from_slice(pattern);
         let level = Some(level).filter(|level| *level != Level::One);
         let counted = async move {
             let databases = stream::iter(0..client.databases().await?);
@@ -103,6 +104,7 @@ impl Client {
         if replica_level.is_some() {
             args.extend([fixed("FROM"), fixed("REPLICAS")]);
         }
+
         let overrides = RequestOverrides { level: replica_level, timeout: None };
         let deadline = self.deadline(overrides);
         let page = loop {
@@ -116,6 +118,7 @@ impl Client {
                 page => break page?,
             }
         };
+
         let Value::Array(parts) = &page else { return Err(Error::unexpected(page)) };
         let [Value::Bulk(cursor), Value::Array(keys)] = &parts[..] else { return Err(Error::unexpected(page)) };
         let key = |key: &Value| {

@@ -77,6 +77,7 @@ impl<'a> Replicas<'a> {
             in_zone: vec![0; P * input.zone_count],
             loads: vec![0; members],
         };
+
         let mut walk: Vec<usize> = (0..members).collect();
         for partition in 0..P {
             walk.sort_unstable_by_key(|&member| (input.distance(partition, member), member));
@@ -185,7 +186,9 @@ impl Assignments for Coordinators<'_> {
 
     fn each_from(&self, from: usize, mut visit: impl FnMut(Transfer)) {
         for (partition, row) in self.rows().filter(|(_, row)| row[0] == from) {
-            row[1..].iter().for_each(|&to| visit(self.input.pass(partition, from, to)));
+            for &to in &row[1..] {
+                visit(self.input.pass(partition, from, to));
+            }
         }
     }
 

@@ -77,15 +77,19 @@ fn shift<B: Assignments>(board: &mut B, start: usize, direction: Direction, fits
             Direction::Away => board.each_from(at, &mut note),
             Direction::Towards => board.each_to(at, &mut note),
         }
+
         let fitting = next
             .iter()
             .flatten()
             .filter(|pass| fits(far_end(**pass, direction), board.loads()[far_end(**pass, direction)]));
         if let Some(&last) = fitting.min_by_key(|pass| (pass.cost, pass.partition, far_end(**pass, direction))) {
             board.pass(last);
-            chain.into_iter().for_each(|pass| board.pass(pass));
+            for pass in chain {
+                board.pass(pass);
+            }
             return true;
         }
+
         for pass in next.into_iter().flatten() {
             reached_by[far_end(pass, direction)] = Some(pass);
             queue.push_back(far_end(pass, direction));

@@ -82,11 +82,19 @@ pub(super) fn fair_shares(weights: &[u64], zones: &[usize], zone_count: usize, c
     };
     let per_zone = |values: &[u64]| {
         let mut sums = vec![0u64; zone_count];
-        zones.iter().zip(values).for_each(|(&zone, value)| sums[zone] += value);
+        for (&zone, value) in zones.iter().zip(values) {
+            sums[zone] += value;
+        }
         sums
     };
+
     let mut shares = vec![0; weights.len()];
-    let mut add = |part: Vec<u64>| shares.iter_mut().zip(part).for_each(|(share, part)| *share += part);
+    let mut add = |part: Vec<u64>| {
+        for (share, part) in shares.iter_mut().zip(part) {
+            *share += part;
+        }
+    };
+
     let total = copies as u64 * ONE_COPY;
     if zone_count >= copies {
         // At most one copy in a zone.
@@ -96,6 +104,7 @@ pub(super) fn fair_shares(weights: &[u64], zones: &[usize], zone_count: usize, c
         }
         return shares;
     }
+
     // At least one copy in a zone: zones too light for that get one, the others share the rest.
     let mut light = vec![false; zone_count];
     let mut left = total;
@@ -107,6 +116,7 @@ pub(super) fn fair_shares(weights: &[u64], zones: &[usize], zone_count: usize, c
             add(part);
             return shares;
         }
+
         for zone in short {
             light[zone] = true;
             left -= ONE_COPY;

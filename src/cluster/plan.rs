@@ -123,6 +123,7 @@ pub fn ring_after(view: &View, change: &Change) -> Result<Ring, PlanError> {
             membership.leave(&peer.member.id)?;
         }
     }
+
     let named = |id: &NodeId| membership.member(id).cloned().ok_or(PlanError::NoMember);
     match change {
         Change::Join { id, .. } if membership.member(id).is_some() => return Err(PlanError::IsMember(id.clone())),
@@ -143,6 +144,7 @@ pub fn ring_after(view: &View, change: &Change) -> Result<Ring, PlanError> {
             membership.join(member)?;
         }
     }
+
     Ok(Ring::build(&membership))
 }
 
@@ -162,7 +164,8 @@ pub fn pending(view: &View, sizes: &Sizes) -> Plan {
     for partition in Partition::all() {
         let route = view.route(partition);
         let names = |peers: &[PeerIx]| peers.iter().filter_map(|ix| Some(view.peer(*ix)?.member.id.clone())).collect();
-        let (holders, owners): (Vec<NodeId>, Vec<NodeId>) = (names(&route.holders), names(&route.owners));
+        let holders: Vec<NodeId> = names(&route.holders);
+        let owners: Vec<NodeId> = names(&route.owners);
         put(&mut plan, &holders, &owners, sizes.of(partition));
     }
     plan

@@ -85,7 +85,8 @@ pub(crate) fn problems(view: &View, now: Moment) -> Vec<String> {
 pub(crate) fn warnings(view: &View) -> Vec<String> {
     let own = view.round_trip_of(view.me).unwrap_or_default();
     let describe = |(ix, peer): (PeerIx, &Peer)| {
-        let (id, state) = (&peer.member.id, view.path_to(ix));
+        let id = &peer.member.id;
+        let state = view.path_to(ix);
         let path = if view.is_public(ix) { state.as_ref().and_then(|state| state.path()) } else { None };
         let indirect = path.filter(|path| *path != Path::Direct);
         let differing = view.round_trip_of(ix).filter(|theirs| *theirs != own);
@@ -97,6 +98,7 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
             }),
         ]
     };
+
     let is_full = view.paths.relayed.load(Ordering::Relaxed) >= RELAYED_MAX;
     let full = is_full.then(|| format!("relay limit of {RELAYED_MAX} connections reached; new ones are refused"));
     let fragile = view.roles().map(|roles| roles.voters.len()).filter(|voters| *voters < 3);
@@ -109,6 +111,7 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
             possible / 2
         )
     });
+
     let others = view.others().filter(|(ix, _)| view.may_answer(*ix));
     others.flat_map(describe).flatten().chain(full).chain(fragile).chain(unused).collect()
 }

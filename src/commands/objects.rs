@@ -88,7 +88,10 @@ fn aspect(args: &mut Args, key: usize, aspect: Aspect) -> Result<Parsed, ErrorTe
 /// Unlike Redis, validates the TTL and payload before it looks up the key. `IDLETIME` and `FREQ` are validated and
 /// ignored.
 fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    let (mut replaces, mut form, mut idle, mut frequency) = (false, ExpiryFormat::PX, false, false);
+    let mut replaces = false;
+    let mut form = ExpiryFormat::PX;
+    let mut idle = false;
+    let mut frequency = false;
     let mut at = 4;
     while let Some(option) = args.get(at) {
         let more = at + 1 < args.len();
@@ -109,12 +112,14 @@ fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
         }
         at += 1;
     }
+
     let expiry = match integer(&args[2])? {
         ..0 => return Err(BAD_TTL.into()),
         0 => Expiry::Clear,
         _ => Expiry::Until(expiry_args::any(&args[2], form, "restore", context)?),
     };
     let (when, answer) = if replaces { (When::Always, SetReply::Done) } else { (When::Absent, SetReply::Restored) };
+
     if let Some(converted) = restore::convert(&args[3], context.value_bytes_max)? {
         args[3] = converted;
     }
@@ -125,6 +130,7 @@ fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
         let op = restore::op(take(args, 1), (expiry, when, SetReply::Restored), &args[3]);
         return Ok(Parsed::Request(Request::One(op)));
     }
+
     let (value, flags) = dump::unpack(&args[3]).ok_or(BAD_PAYLOAD)?;
     let act = OpKind::Set { expiry, when, answer, flags };
     Ok(Parsed::Request(Request::One(Op { key: take(args, 1), act, value })))
@@ -173,7 +179,8 @@ const MEMORY_HELP: &[&str] = &[
 ];
 
 pub(crate) fn run_describe(tx: &mut dyn Transaction, aspect: Aspect) -> CommandResult {
-    let (now, wall) = (tx.now(), tx.wall());
+    let now = tx.now();
+    let wall = tx.wall();
     let Some(stored) = tx.get(Access::Inspect) else { return Ok(Reply::Null) };
     Ok(match aspect {
         Aspect::Encoding => match stored.kind {
@@ -286,7 +293,8 @@ mod tests {
             args.extend(options.split(' ').filter(|option| !option.is_empty()).map(str::as_bytes));
             parsed(&args)
         };
-        let (absent, always) = ((When::Absent, SetReply::Restored), (When::Always, SetReply::Done));
+        let absent = (When::Absent, SetReply::Restored);
+        let always = (When::Always, SetReply::Done);
         for (ttl, options, expiry, (when, answer)) in [
             ("0", "", Expiry::Clear, absent),
             ("0", "ABSTTL REPLACE IDLETIME 5", Expiry::Clear, always),

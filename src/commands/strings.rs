@@ -266,7 +266,8 @@ fn msetnx(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 }
 
 fn getrange(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    let (start, end) = (integer(&args[2])?, integer(&args[3])?);
+    let start = integer(&args[2])?;
+    let end = integer(&args[3])?;
     Ok(one(take(args, 1), OpKind::GetRange { start, end }))
 }
 
@@ -309,6 +310,7 @@ fn set_value(tx: &mut dyn Transaction, set: Set, condition: Condition<'_>, value
     let stored = tx.get(if set.answer == SetReply::Old { Access::Inspect } else { Access::Update });
     let existed = stored.is_some();
     let holds = condition.holds(stored.map(|stored| stored.value))?;
+
     let reply = match set.answer {
         SetReply::Done | SetReply::Restored if holds => Reply::Ok,
         SetReply::Done => Reply::Null,
@@ -316,6 +318,7 @@ fn set_value(tx: &mut dyn Transaction, set: Set, condition: Condition<'_>, value
         SetReply::Flag | SetReply::Copied | SetReply::Moved => Reply::Int(holds.into()),
         SetReply::Old => stored.map_or(Reply::Null, |stored| stored.to_reply()),
     };
+
     if holds {
         let expires_at = match set.expiry {
             Expiry::Keep => stored.and_then(|stored| stored.metadata.expires_at),
@@ -363,7 +366,8 @@ pub(crate) fn run_getdel(tx: &mut dyn Transaction) -> CommandResult {
 }
 
 pub(crate) fn run_getex(tx: &mut dyn Transaction, expiry: Expiry) -> CommandResult {
-    let (now, wall) = (tx.now(), tx.wall());
+    let now = tx.now();
+    let wall = tx.wall();
     let Some(stored) = tx.get(Access::Read) else { return Ok(Reply::Null) };
     let reply = stored.to_reply();
     match expiry {
@@ -418,7 +422,8 @@ fn range(len: usize, start: i64, end: i64) -> Option<std::ops::Range<usize>> {
     }
     let len_i64 = i64::try_from(len).ok()?;
     let from_end = |at: i64| if at < 0 { len_i64.saturating_add(at).max(0) } else { at };
-    let (start, end) = (from_end(start), from_end(end).min(len_i64 - 1));
+    let start = from_end(start);
+    let end = from_end(end).min(len_i64 - 1);
     (start <= end && len > 0).then(|| start as usize..end as usize + 1)
 }
 

@@ -151,8 +151,10 @@ impl Space {
     pub(super) fn update(&self, store_bytes: u64) {
         self.store_bytes.store(store_bytes, Relaxed);
         self.measure();
+
         // A state ends later than it begins, so that coordination does not move back and forth.
-        let (old, free) = (self.room(), self.free_bytes());
+        let old = self.room();
+        let free = self.free_bytes();
         let slack = |room| if room >= Room::Full && room <= old { self.margin / 2 } else { 0 };
         let applies = |room: &Room| free < self.reserve_bytes(*room).saturating_add(slack(*room));
         let room = Room::ALL.into_iter().rfind(applies).unwrap_or(Room::Ample);
@@ -160,11 +162,13 @@ impl Space {
         if room < Room::Critical {
             self.missed_bytes.store(0, Relaxed);
         }
+
         match (old >= Room::Full, room >= Room::Full) {
             (false, true) => tracing::error!(free, "the disk is full: writes that add data are refused"),
             (true, false) => tracing::warn!(free, "the disk has room again"),
             _ => {}
         }
+
         if room < Room::Full && !self.has_allocated.swap(true, Relaxed) {
             let mut allocation = lock(&self.allocation);
             let missing = allocation.len() as u64..ALLOCATED_FILES;

@@ -117,6 +117,7 @@ impl Tables {
             std::fs::rename(&temporary, place)?;
             place.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
         }
+
         // `fjall` leaves permissions to the umask.
         set_permissions(place, Permissions::from_mode(0o700))?;
         let recovered = match recover(place) {
@@ -128,9 +129,11 @@ impl Tables {
             recovered => recovered,
         };
         let path = recovered.map_err(to_io_error)?;
+
         let lock = File::options().write(true).open(place.join("lock"))?;
         lock.try_lock()?;
         clear_journals(place)?;
+
         let seqno = SequenceNumberCounter::default();
         let tree = Config::new(path, seqno.clone(), SequenceNumberCounter::default())
             .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
@@ -168,8 +171,10 @@ impl Tables {
 
     /// Runs the leveled compactions that are due, at most as many as there are levels.
     pub(super) fn compact(&self) -> io::Result<()> {
-        (0..self.tree.tree_config().level_count)
-            .try_for_each(|_| self.tree.compact(Arc::new(Leveled::default()), LATEST).map_err(to_io_error))
+        for _ in 0..self.tree.tree_config().level_count {
+            self.tree.compact(Arc::new(Leveled::default()), LATEST).map_err(to_io_error)?;
+        }
+        Ok(())
     }
 
     /// Merges all tables, which finds the removed blobs, and deletes or rewrites blob files that earlier calls found
@@ -210,7 +215,9 @@ mod tests {
     fn put_journaled(path: &Path, values: &[(&str, &[u8])]) {
         let database = Database::builder(path).open().expect("open store");
         let keyspace = database.keyspace("values", || unreachable!("it exists")).expect("open store");
-        values.iter().for_each(|(place, value)| keyspace.insert(*place, *value).expect("the disk works"));
+        for (place, value) in values {
+            keyspace.insert(*place, *value).expect("the disk works");
+        }
     }
 
     #[test]

@@ -154,11 +154,13 @@ impl Catalog {
         if sections == self.sections {
             return Ok(None);
         }
+
         let sequence = now.max(self.version.sequence.saturating_add(1));
         let [users, mut libraries, mut cluster, indexes] = sections.clone();
         cluster.extend(indexes.into_iter().map(|(name, value)| (format!("{INDEX_PREFIX}{name}"), value)));
         cluster.sort();
         libraries.extend(cluster.into_iter().map(|(name, value)| (format!("{CLUSTER_PREFIX}{name}"), value)));
+
         let body = encode_payload(&(bootstrap, sequence, [users, libraries]));
         let checksum = xxh3_64(&body);
         let encoded = [&MAGIC[..], &checksum.to_le_bytes(), &body].concat();
@@ -175,21 +177,28 @@ impl Catalog {
             let is_later = magic[..7] == MAGIC[..7] && magic[7] > MAGIC[7];
             return Err(if is_later { BadCatalog::LaterFormat } else { BadCatalog::Corrupt });
         }
+
         let (checksum, body) = rest.split_first_chunk::<8>().ok_or(BadCatalog::Corrupt)?;
         let checksum = u64::from_le_bytes(*checksum);
         if encoded.len() > CATALOG_BYTES_MAX || xxh3_64(body) != checksum {
             return Err(BadCatalog::Corrupt);
         }
+
         let (bootstrap, sequence, lists): (u64, u64, [Entries; 2]) =
             decode_payload(body).map_err(|_| BadCatalog::Corrupt)?;
         if !lists.iter().all(|entries| entries.is_sorted_by(|a, b| a.0 < b.0)) {
             return Err(BadCatalog::Corrupt);
         }
+
         let [users, mut libraries] = lists;
         let mut cluster = libraries.split_off(libraries.partition_point(|(name, _)| !name.starts_with(CLUSTER_PREFIX)));
-        cluster.iter_mut().for_each(|(name, _)| *name = name.trim_start_matches(CLUSTER_PREFIX).to_owned());
+        for (name, _) in &mut cluster {
+            *name = name.trim_start_matches(CLUSTER_PREFIX).to_owned();
+        }
         let (mut indexes, cluster): (Entries, _) = cluster.into_iter().partition(|it| it.0.starts_with(INDEX_PREFIX));
-        indexes.iter_mut().for_each(|(name, _)| *name = name.split_off(INDEX_PREFIX.len()));
+        for (name, _) in &mut indexes {
+            *name = name.split_off(INDEX_PREFIX.len());
+        }
         Ok(Self::new(CatalogVersion { bootstrap, sequence, checksum }, [users, libraries, cluster, indexes], encoded))
     }
 }
@@ -250,10 +259,12 @@ mod tests {
                 0..20,
             ),
         ) {
-            let (mut catalog, mut model) = (Catalog::default(), SECTIONS.map(|_| BTreeMap::new()));
+            let mut catalog = Catalog::default();
+            let mut model = SECTIONS.map(|_| BTreeMap::new());
             let mut versions = vec![catalog.version()];
             for (now, edits) in steps {
-                let (before, mut changes) = (model.clone(), Vec::new());
+                let before = model.clone();
+                let mut changes = Vec::new();
                 for (section, name, value) in edits {
                     let value = value.map(Bytes::from);
                     model[section].remove(&name);
@@ -282,7 +293,8 @@ mod tests {
 
     #[test]
     fn the_catalog_of_a_separately_started_node_replaces_only_an_unchanged_one() {
-        let (own, separate) = (example(7, 100).version(), example(8, 200).version());
+        let own = example(7, 100).version();
+        let separate = example(8, 200).version();
         assert!(own.supersedes(separate, Some(7)) && !separate.supersedes(own, Some(7)));
         assert!(separate.supersedes(CatalogVersion::default(), Some(7)));
     }

@@ -99,11 +99,14 @@ fn write_table(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result
         stack.push_element(-1, n);
         write_value(stack, out, depth + 1)?;
     }
+
     if len == 0 {
         out.push(b'{');
         let start = out.len();
         stack.for_each_pair(|stack| {
-            out.extend((out.len() > start).then_some(b','));
+            if out.len() > start {
+                out.push(b',');
+            }
             match stack.get(-1) {
                 Value::String(_) => write_string(stack, out)?,
                 Value::Number(number) => {
@@ -118,6 +121,7 @@ fn write_table(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result
             write_value(stack, out, depth + 1)
         })?;
     }
+
     out.push(if len == 0 { b'}' } else { b']' });
     Ok(())
 }

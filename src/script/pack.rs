@@ -58,6 +58,7 @@ impl<'a> Format<'a> {
                     continue;
                 }
             };
+
             if size > INTEGER_BYTES_MAX {
                 return Err(format!("integral size {size} is larger than limit of {INTEGER_BYTES_MAX}").into());
             }
@@ -83,7 +84,10 @@ impl<'a> Format<'a> {
 }
 
 fn pack(stack: &mut Stack<'_>) -> Returned {
-    let (mut format, mut out, mut arg) = (Format::new(stack, "pack")?, Vec::new(), 1);
+    let mut format = Format::new(stack, "pack")?;
+    let mut out = Vec::new();
+    let mut arg = 1;
+
     while let Some(Field { code, start, size }) = format.field(stack, out.len())? {
         out.resize(start, 0);
         arg += i32::from(code != b'x');
@@ -93,7 +97,9 @@ fn pack(stack: &mut Stack<'_>) -> Returned {
                 let text = stack.string_arg(arg, "pack")?;
                 let text = if size == 0 { Some(text) } else { text.get(..size) };
                 out.extend_from_slice(text.ok_or_else(|| bad_argument(arg + 1, "pack", "string too short"))?);
-                out.extend((code == b's').then_some(0));
+                if code == b's' {
+                    out.push(0);
+                }
             }
             _ => {
                 let bits = match (code, stack.number_arg(arg, "pack")?) {
@@ -110,17 +116,21 @@ fn pack(stack: &mut Stack<'_>) -> Returned {
         }
         stack.check_buffer(out.len())?;
     }
+
     stack.result(Value::String(&out))
 }
 
 fn unpack(stack: &mut Stack<'_>) -> Returned {
-    let (mut format, data) = (Format::new(stack, "unpack")?, stack.string_arg(2, "unpack")?);
+    let mut format = Format::new(stack, "unpack")?;
+    let data = stack.string_arg(2, "unpack")?;
     let position = stack.integer_arg_or(3, "unpack", 1)? as usize;
     let mut offset = position.checked_sub(1).ok_or_else(|| bad_argument(3, "unpack", "offset must be 1 or greater"))?;
+
     let too_short = || bad_argument(2, "unpack", "data string too short");
     if offset > data.len() && !format.rest.is_empty() {
         return Err(too_short());
     }
+
     while let Some(Field { code, start, mut size }) = format.field(stack, offset)? {
         let rest = data.get(start..).ok_or_else(too_short)?;
         if code == b's' {
@@ -130,6 +140,7 @@ fn unpack(stack: &mut Stack<'_>) -> Returned {
             size = previous.ok_or("format 'c0' needs a previous size")? as i64 as usize;
             stack.pop(1);
         }
+
         let bytes = rest.get(..size).ok_or_else(too_short)?;
         match code {
             b'x' => {}
@@ -139,6 +150,7 @@ fn unpack(stack: &mut Stack<'_>) -> Returned {
         }
         offset = start + size;
     }
+
     stack.push(Value::Number((offset + 1) as i64 as f64));
     Ok(stack.top() - stack.args())
 }
@@ -156,7 +168,8 @@ fn read_number(code: u8, bytes: &[u8], is_big_endian: bool) -> f64 {
 }
 
 fn size(stack: &mut Stack<'_>) -> Returned {
-    let (mut format, mut offset) = (Format::new(stack, "size")?, 0);
+    let mut format = Format::new(stack, "size")?;
+    let mut offset = 0;
     while let Some(Field { code, start, size }) = format.field(stack, offset)? {
         match (code, size) {
             (b's', _) => return Err(bad_argument(1, "size", "option 's' has no fixed size")),

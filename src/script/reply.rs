@@ -27,6 +27,7 @@ pub(crate) fn push(stack: &mut Stack<'_>, input: &mut &[u8]) -> Option<()> {
     let head = input.split_off(..=memchr::memchr(b'\n', input)?)?;
     let (kind, text) = head.strip_suffix(b"\r\n")?.split_first()?;
     let len = || usize::try_from(number::integer(text)?).ok();
+
     match kind {
         b'+' => stack.push_record("ok", Value::String(text)),
         b'-' => {
@@ -72,7 +73,9 @@ pub(crate) fn push(stack: &mut Stack<'_>, input: &mut &[u8]) -> Option<()> {
 
 /// Pops a value and appends it as a reply.
 pub(crate) fn encode(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result<(), Error> {
-    let (wire, has_booleans) = (stack.run().client_wire, stack.run().script_wire == Wire::Resp3);
+    let wire = stack.run().client_wire;
+    let has_booleans = stack.run().script_wire == Wire::Resp3;
+
     match stack.get(-1) {
         Value::String(text) => bulk(out, text),
         Value::Number(number) => integer(out, numbers::to_long(number)),
@@ -101,13 +104,17 @@ pub(crate) fn encode(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> 
         }
         _ => out.extend_from_slice(null(wire)),
     }
+
     stack.pop(1);
     stack.check_buffer(out.len())
 }
 
 /// Encodes the table on top if one of its fields selects a reply type.
 fn encode_tagged(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result<bool, Error> {
-    let (table, start, resp3) = (stack.top(), out.len(), stack.run().client_wire != Wire::Resp2);
+    let table = stack.top();
+    let start = out.len();
+    let resp3 = stack.run().client_wire != Wire::Resp2;
+
     for tag in ["err", "ok", "double", "big_number", "verbatim_string", "map", "set"] {
         match (tag, stack.push_field(table, tag.as_bytes())) {
             (_, Value::Nil) => {}
@@ -119,7 +126,8 @@ fn encode_tagged(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Resu
             ("big_number", Value::String(text)) => bulk(out, &one_line(text)),
             ("verbatim_string", Value::Table) => encode_verbatim(stack, out, resp3),
             ("map" | "set", Value::Table) => {
-                let (count, (kind, width)) = (stack.count_pairs()?, if tag == "map" { (b'%', 2) } else { (b'~', 1) });
+                let count = stack.count_pairs()?;
+                let (kind, width) = if tag == "map" { (b'%', 2) } else { (b'~', 1) };
                 if resp3 {
                     header(out, kind, count)
                 } else {
@@ -136,6 +144,7 @@ fn encode_tagged(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Resu
             }
             _ => {}
         }
+
         stack.pop(1);
         if out.len() > start {
             return Ok(true);

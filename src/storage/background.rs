@@ -75,7 +75,7 @@ impl Store {
     pub(super) fn expire_replayed(&mut self, now: UnixMs) {
         for table in 0..self.data.tables.len() {
             for segment in 0..self.data.tables[table].segments().len() {
-                for expired in self.data.sweep(Cause::Replay, (table, segment), now, usize::MAX, true) {
+                for expired in self.data.sweep(Cause::Replay, table, segment, now, usize::MAX, true) {
                     self.data.hooks.expired(expired.get());
                 }
             }
@@ -88,12 +88,14 @@ impl Store {
         let mut scanned = 0;
         let mut next = UnixMs::MAX;
         let tables = self.data.tables.len();
+
         for step in 0..tables {
             let index = (self.background.expiry_cursor + step) % tables;
             if self.data.tables[index].is_empty() {
                 // Avoid a cache miss on the segments: a thousand tables are checked ten times a second.
                 continue;
             }
+
             for segment in 0..self.data.tables[index].segments().len() {
                 if let Some(at) = self.data.tables[index].segment(segment).and_then(sweep_due) {
                     if at > now {
@@ -105,19 +107,22 @@ impl Store {
                         tick.next = Some(now + TICK_PAUSE_MS);
                         return tick;
                     }
+
                     scanned += self.data.tables[index].segments()[segment].len();
                     self.sweep_segment(index, segment, now, &mut tick);
                     next = next.min(self.data.tables[index].segment(segment).and_then(sweep_due).unwrap_or(next));
                 }
             }
         }
+
         tick.next = (next < UnixMs::MAX).then_some(next);
         tick
     }
 
     fn sweep_segment(&mut self, table: usize, segment: usize, now: UnixMs, tick: &mut TickResult) {
-        let (limit, keep) = (EXPIRED_PER_TICK - tick.expired, self.policy.is_replicated());
-        let expired = self.data.sweep(Cause::Expiry, (table, segment), now, limit, keep);
+        let limit = EXPIRED_PER_TICK - tick.expired;
+        let keep = self.policy.is_replicated();
+        let expired = self.data.sweep(Cause::Expiry, table, segment, now, limit, keep);
         self.counters.add(Counter::Expired, expired.len() as u64);
         tick.expired += expired.len();
         let delays = expired.iter().filter_map(|entry| Some(now - entry.get().deadline()?));

@@ -106,8 +106,10 @@ impl Store {
     /// If `shard` is not below `shards`, or `shards` is above the number of partitions.
     pub fn new(config: StoreConfig, hlc: Hlc) -> Self {
         assert!(config.shard < config.shards && config.shards <= PARTITIONS, "every shard holds a partition");
-        let (hash, origin) = (KeyHash::new(config.hash_seed), hlc.origin());
+        let hash = KeyHash::new(config.hash_seed);
+        let origin = hlc.origin();
         let held = (config.shard..PARTITIONS).step_by(usize::from(config.shards)).count();
+
         Self {
             shard: config.shard,
             shards: config.shards,
@@ -278,8 +280,8 @@ impl Store {
     pub(super) fn count_use(&mut self, stamp_changed: bool) {
         if stamp_changed && self.evicting() && self.data.uses.count(self.turnover_keys()) {
             for _ in 0..self.evictor.clamped_per_tick() {
-                let segment = self.evictor.next_to_clamp(&self.data.tables);
-                self.data.tables.bound_age(segment, self.data.uses.youngest(), AGE_MAX);
+                let (table, segment) = self.evictor.next_to_clamp(&self.data.tables);
+                self.data.tables.bound_age(table, segment, self.data.uses.youngest(), AGE_MAX);
             }
         }
     }

@@ -48,8 +48,11 @@ async fn read(handles: &Handles) -> Result<Json, OwnedError> {
 async fn write(handles: &Handles, saved: Bytes, replace: bool) -> Result<Json, OwnedError> {
     let saved = Catalog::decode(saved).map_err(|error| ErrorText::from(format!("ERR {error}")))?;
     let body = Cell::new(Json::Null);
+
     let edit = |current: &Catalog| {
-        let (mut changes, mut counts, mut skipped) = (Vec::new(), json!({}), 0);
+        let mut changes = Vec::new();
+        let mut counts = json!({});
+        let mut skipped = 0;
         for (section, section_name) in SECTIONS {
             let before = changes.len();
             for (name, value) in saved.iter(section) {
@@ -61,6 +64,7 @@ async fn write(handles: &Handles, saved: Bytes, replace: bool) -> Result<Json, O
             }
             counts[section_name] = (changes.len() - before).into();
         }
+
         check_function_names(current, &changes)?;
         counts["skipped"] = skipped.into();
         let users = changes.iter().filter(|change| change.section == Section::Users);
@@ -68,6 +72,7 @@ async fn write(handles: &Handles, saved: Bytes, replace: bool) -> Result<Json, O
         body.set(counts);
         Ok(changes)
     };
+
     handles.change_catalog(NoChange::Fails, &edit).await?;
     Ok(body.take())
 }

@@ -76,6 +76,7 @@ async fn decide(
                 return refuse(handles, no_change, edit, kind.not_applied(&message)).map(|()| false);
             }
         };
+
         let latest = record.newer.clone().unwrap_or_else(|| handles.catalog().load());
         let edited = apply(handles, &latest, edit, bootstrap);
         // An edit that changes nothing, or fails, still depends on the version that it has seen.
@@ -84,6 +85,7 @@ async fn decide(
             Some(next) => record.replace(handles, next).await?,
             None => true,
         };
+
         // An edit may succeed once the catalog's listeners have seen the newer version, which is now installed.
         if is_decided && (edited.is_ok() || record.newer.is_none()) {
             return edited.map(|next| next.is_some());
@@ -111,7 +113,8 @@ fn refuse(handles: &Handles, no_change: NoChange, edit: Edit<'_>, error: Request
 
 /// Sends this node's catalog to the members that are not `known` to have it. Returns true if a majority has stored it.
 async fn spread(handles: &Handles, known: &[(PeerIx, Status)]) -> bool {
-    let (catalog, view) = (handles.catalog().load(), handles.view.load_full());
+    let catalog = handles.catalog().load();
+    let view = handles.view.load_full();
     if catalog.encoded().is_empty() {
         return true;
     }

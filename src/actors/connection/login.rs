@@ -46,8 +46,9 @@ pub(super) async fn accept_tls(
     let Some(tls) = &context.handles.identity.tls else { return Some(stream) };
     match tls.accept_unless(stream, marker).await {
         Ok(stream) => {
-            let user = context.handles.user_of_certificate(&stream).await;
-            user.into_iter().for_each(|user| entry.session.borrow_mut().log_in(Login::User(user)));
+            if let Some(user) = context.handles.user_of_certificate(&stream).await {
+                entry.session.borrow_mut().log_in(Login::User(user));
+            }
             Some(stream)
         }
         Err(reason) => {
@@ -98,8 +99,10 @@ fn log_denial(
         Some(Denied::Channel) => "channel",
         None => "auth",
     };
-    let (session, now) = (entry.session.borrow(), context.now());
-    let (denial, client) = (Denial::new(reason, session.is_in_transaction(), object, user), session.line(now));
+    let session = entry.session.borrow();
+    let now = context.now();
+    let denial = Denial::new(reason, session.is_in_transaction(), object, user);
+    let client = session.line(now);
     lock(&context.handles.services().denials).add(denial, &client, context.handles.clock.wall_ms());
 }
 
@@ -152,6 +155,7 @@ pub(super) fn permitted(context: &ConnectionContext, entry: &ConnectionState, pa
     if !entry.session.borrow().is_restricted() {
         return parsed;
     }
+
     let (command, request) = match &parsed {
         Ok((command, request)) => (*command, Some(request)),
         Err(error) => match error.command {
@@ -159,6 +163,7 @@ pub(super) fn permitted(context: &ConnectionContext, entry: &ConnectionState, pa
             _ => return parsed,
         },
     };
+
     let denial = entry.session.borrow().login().check_access(command, request);
     if let Some((denial, refusal)) = denial {
         count(context, denial);
@@ -169,6 +174,7 @@ pub(super) fn permitted(context: &ConnectionContext, entry: &ConnectionState, pa
         }
         return Err(refusal);
     }
+
     if command.is_audited()
         && let Some(authenticator) = &context.handles.identity.guard
         && let Some(user) = entry.session.borrow().login().user()

@@ -18,7 +18,7 @@ mod multi_get;
 mod native;
 pub(super) mod push;
 pub(super) mod redis;
-pub(super) mod sentinel;
+mod sentinel;
 mod services;
 mod tracker;
 mod users;
@@ -38,11 +38,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use self::flow::reply_budget::BatchSize;
 use self::handles::Handles;
 use self::push::pubsub::{self, Subscriber};
-use self::push::{mailbox, monitor, tracking};
-use self::redis::{script_cache, statistics, waiters};
+use self::push::{monitor, tracking};
+use self::redis::{statistics, waiters};
+use self::services::reply_budget::BatchSize;
+use self::services::{mailbox, script_cache};
 use crate::actors::paths::Arrived;
 use crate::actors::router::{Router, RouterHandle};
 use crate::actors::runtime::admission::{Admission, Budget};
@@ -79,9 +80,10 @@ use crate::protocol::resp::encode::ReplyBuf;
 
 pub(super) use self::flow::drain::drain;
 pub use self::flow::pause::pause_until_connected;
-pub(crate) use self::flow::reply_budget::Backlog;
+pub(crate) use self::services::reply_budget::Backlog;
 pub use http::{HttpKeyRequest, HttpOperation, IncrementCounter};
 pub(crate) use services::NodeServices;
+pub(crate) use services::sentinel::SentinelPort;
 pub use tracker::ConnectionTracker;
 use tracker::{ConnectionPermit, Role};
 
@@ -232,7 +234,9 @@ impl ConnectionState {
     /// Makes a RESP or memcached connection that waits for its socket check the state of the node again.
     fn wake(&self) {
         self.is_woken.set(true);
-        self.waker.get().into_iter().for_each(Waker::wake_by_ref);
+        if let Some(waker) = self.waker.get() {
+            waker.wake_by_ref();
+        }
     }
 }
 
@@ -341,6 +345,7 @@ impl Connections {
             self.context.handles.settings.unix.as_ref().map_or_else(String::new, |path| format!("{}:0", path.display()))
         };
         let address = |address: Option<std::net::SocketAddr>| address.map_or_else(unix, |address| address.to_string());
+
         let mut session = Session::new(
             id,
             address(stream.peer_address()),
@@ -349,14 +354,15 @@ impl Connections {
             self.context.now(),
         );
         session.is_replica = service == Service::Replica;
-        session.is_read_only = session.is_replica && self.context.handles.live.is_replica_read_only;
+        session.is_read_only = session.is_replica && self.context.handles.live.services.is_replica_read_only;
+
         let entry = Rc::new(ConnectionState {
             session: RefCell::new(session),
             transaction: RefCell::default(),
             watched_in: Cell::default(),
             subscriber: Subscriber::default(),
-            local_reads: local_reads::LocalReads::new(self.context.handles.live.read_from),
-            order: Cell::new(self.context.handles.live.pipeline_order),
+            local_reads: local_reads::LocalReads::new(self.context.handles.live.services.read_from),
+            order: Cell::new(self.context.handles.live.services.pipeline_order),
             sync_options: Cell::default(),
             tracking: RefCell::default(),
             mailbox: OnceCell::new(),
@@ -376,6 +382,7 @@ impl Connections {
             is_changing_users: Cell::new(false),
             task: RefCell::new(None),
         });
+
         self.context.clients.borrow_mut().insert(id, entry.clone());
         (entry, Registration { context: self.context.clone(), id })
     }
@@ -386,12 +393,14 @@ fn enforce_timeouts(context: &ConnectionContext) {
     let now = context.handles.clock.monotonic();
     let under_pressure = context.budget.is_used_up();
     let idle_max = context.handles.live.client_timeout_ms();
+
     for entry in context.clients.borrow().values() {
         let under_pressure = under_pressure && entry.is_counted.get();
         let stall_max = if under_pressure { CLIENT_STALL_PRESSED } else { CLIENT_STALL_TIMEOUT };
         let idle_ms = context.now().saturating_sub(entry.session.borrow().last_active());
         let wait_state = entry.stalled.get().filter(|since| now - *since > CLIENT_STALL_TIMEOUT);
         let is_late = entry.session.borrow().auth_expired(context.now(), LOGIN_MAX);
+
         let late = match wait_state.map_or_else(|| entry.wait_state.get(), |since| WaitState::Stalled { since }) {
             _ if is_late => Some(Counter::LoginsLate),
             WaitState::Processing => None,
@@ -408,9 +417,12 @@ fn enforce_timeouts(context: &ConnectionContext) {
             }
             WaitState::Stalled { since } => (now - since > stall_max).then_some(Counter::ConnectionsSlow),
         };
+
         if let Some(reason) = late {
             context.count(reason);
-            entry.task.borrow().iter().for_each(AbortHandle::abort);
+            if let Some(task) = &*entry.task.borrow() {
+                task.abort();
+            }
         }
     }
 }
@@ -424,7 +436,9 @@ fn enforce_reply_budget(context: &ConnectionContext) {
         let is_stalled = matches!(entry.wait_state.get(), WaitState::Stalled { .. }) || entry.stalled.get().is_some();
         if is_stalled && entry.backlog.tick_stalled() {
             context.count(Counter::ConnectionsOutput);
-            entry.task.borrow().iter().for_each(AbortHandle::abort);
+            if let Some(task) = &*entry.task.borrow() {
+                task.abort();
+            }
         } else if entry.backlog.has_room() {
             entry.wake();
         }
@@ -501,7 +515,8 @@ impl Actor for Connections {
                 waiters::renew(&context.handles);
             }
         });
-        let (mut rates, mut replaced) = (RateSampler::default(), Duration::ZERO);
+        let mut rates = RateSampler::default();
+        let mut replaced = Duration::ZERO;
         ctx.run_interval(Backlog::TICK, move |actor, _| {
             enforce_reply_budget(&actor.context);
             flow::freeze::close_replaced(&actor.context, &mut replaced);
@@ -526,10 +541,13 @@ handlers!(
             spawn(async move { refuse(&context, stream, service).await });
             return;
         };
+
         self.context.count(Counter::ConnectionsAccepted);
         let (entry, registration) = self.register(&stream, service, permit);
         login::require_authentication(&self.context, &entry, service);
-        let (context, served) = (self.context.clone(), entry.clone());
+
+        let context = self.context.clone();
+        let served = entry.clone();
         let task = spawn(async move {
             // Control connections start TLS after their token, and legs carry it from end to end.
             let marker = (service == Service::Main).then_some(paths::MARKER);

@@ -124,18 +124,21 @@ async fn meet(handles: &Handles, ours: &Summary, theirs: &Summary, address: Sock
         ours.describe()
     );
     {
-        let (mut met, now) = (lock(&handles.services().other_clusters), handles.clock.uptime());
+        let mut met = lock(&handles.services().other_clusters);
+        let now = handles.clock.uptime();
         met.retain(|other| now < other.met_at + LISTED_FOR);
         if met.extract_if(.., |other| other.id == theirs.id).count() == 0 {
             tracing::error!("{problem}");
         }
         met.push(OtherCluster { id: theirs.id, met_at: now, problem });
     }
+
     // Clusters in `lww` mode are meant to merge, and only their strong keyspaces keep them apart.
     let is_lww = ours.id.1.or(theirs.id.1).is_none();
     if ours.age_ms >= theirs.age_ms || !(ours.is_part_of(theirs) || is_lww && has_stored_nothing(handles).await) {
         return;
     }
+
     mark(handles, Mark::Stopped).await;
     // Requests that were admitted before the stop have finished by then.
     sleep(CHECK_EVERY).await;
@@ -148,7 +151,8 @@ async fn meet(handles: &Handles, ours: &Summary, theirs: &Summary, address: Sock
 
 async fn has_stored_nothing(handles: &Handles) -> bool {
     let Some(groups) = handles.groups() else { return false };
-    let (report, catalog) = (handles.report().await, handles.catalog().load());
+    let report = handles.report().await;
+    let catalog = handles.catalog().load();
     report.silent.is_empty()
         && report.store.keys + report.store.tombstones == 0
         && !catalog.has_user_entries()
@@ -175,8 +179,10 @@ pub(super) async fn form(handles: &Handles) -> (u16, Value) {
     } else if view.owned().is_empty() {
         return (409, error("conflict", "a gateway cannot form a cluster; ask a node that holds data"));
     }
+
     tracing::warn!(missing = view.missing_seeds.join(", "), "forming a cluster on request");
     handles.sync.do_send(Discover);
+
     let own = handles.clone();
     // The mark must not depend on the client.
     let formed = spawn_with_result(async move {
@@ -186,6 +192,7 @@ pub(super) async fn form(handles: &Handles) -> (u16, Value) {
         }
         wait_until(FORM_POLL_INTERVAL, &|| own.view.load().has_formed()).await;
     });
+
     match timeout(FORM_MAX, formed).await {
         Ok(Ok(())) => (200, json!({ "formed": true })),
         _ => (504, error("timeout", "the cluster is still forming; every member that this node knows must answer")),
@@ -204,7 +211,8 @@ pub(super) async fn note_restore(handles: &Handles) -> (u16, Value) {
 impl Handles {
     /// A line for each cluster of the same name that this node has met lately.
     pub(crate) fn other_clusters(&self) -> Vec<String> {
-        let (met, now) = (lock(&self.services().other_clusters), self.clock.uptime());
+        let met = lock(&self.services().other_clusters);
+        let now = self.clock.uptime();
         met.iter().filter(|other| now < other.met_at + LISTED_FOR).map(|other| other.problem.clone()).collect()
     }
 

@@ -86,7 +86,9 @@ fn live(report: &Report) -> (u16, Value) {
 async fn status(handles: &Handles, report: &Report) -> Value {
     let last_round = report.sync.last_round_age_ms;
     let checked = handles.check_health(report).await;
-    let (HealthReport { health, groups: local, chunks, .. }, main_shard) = (&checked, checked.main_shard(&report.view));
+    let HealthReport { health, groups: local, chunks, .. } = &checked;
+    let main_shard = checked.main_shard(&report.view);
+
     // The roles are those that the last leader announced.
     let has_leader = main_shard.is_none_or(|survey| survey.leader().is_some());
     let mut members = members(&report.view);
@@ -97,6 +99,7 @@ async fn status(handles: &Handles, report: &Report) -> Value {
         let replicas = main_shard.and_then(Survey::leader).into_iter().flat_map(|leader| &leader.members);
         member["lag"] = json!(replicas.filter(|it| member["id"] == it.node.as_str()).filter_map(|it| it.lag).min());
     }
+
     let rebalance = report.sync.moving.map(|moving| {
         json!({
             "partitions_left": moving.left,
@@ -105,9 +108,12 @@ async fn status(handles: &Handles, report: &Report) -> Value {
             "left_ms": moving.left_ms,
         })
     });
+
     let warnings = [reach::warnings(&report.view), Box::pin(overview::overridden_limits(handles)).await].concat();
     let problems = [health.problems.clone(), Vec::from_iter(Box::pin(overview::missing_mode(handles)).await)].concat();
-    let (stored, lost) = (handles.blobs().state.chunks.len(), chunks.lost());
+    let stored = handles.blobs().state.chunks.len();
+    let lost = chunks.lost();
+
     json!({
         "node_id": handles.identity.node.as_str(),
         "cluster": handles.identity.cluster.as_str(),
@@ -151,7 +157,8 @@ fn last_backup(handles: &Handles) -> Option<Value> {
 }
 
 fn disk(handles: &Handles, report: &Report) -> Option<Value> {
-    let (disk, space) = (report.disk.as_ref()?, handles.disk.as_ref()?.space());
+    let disk = report.disk.as_ref()?;
+    let space = handles.disk.as_ref()?.space();
     Some(json!({
         "fsync": disk.fsync,
         "on_disk": disk.on_disk,
@@ -182,6 +189,7 @@ fn member(view: &View, ix: PeerIx, peer: &Peer) -> Value {
         waits_for(view, ix).into_iter().map(|(id, partitions)| json!({ "id": id.as_str(), "partitions": partitions }));
     let (path, rtt) = reach::path_and_rtt(view, ix);
     let relay = if let Some(Path::Relayed(relay)) = path { view.member_at(relay) } else { None };
+
     let mut member = json!({
         "id": peer.member.id.as_str(),
         "address": peer.member.address,
@@ -198,6 +206,7 @@ fn member(view: &View, ix: PeerIx, peer: &Peer) -> Value {
         "holds": peer.member.held_now().count(),
         "waits_for": waits_for.collect::<Vec<_>>(),
     });
+
     if let Some(role) = view.role_of(&peer.member) {
         member["role"] = role.into();
     }
@@ -234,8 +243,10 @@ fn ring(view: &View) -> Value {
 /// `/v1/ring/{key}`. `holds` is null for a replica that is not alive, because its last claim may be stale.
 /// Versions are shown only to a user who may read the key.
 async fn replicas_of(handles: &Handles, user: Option<&User>, key: &[u8]) -> Value {
-    let (view, slot) = (handles.view.load_full(), Slot::of(key));
+    let view = handles.view.load_full();
+    let slot = Slot::of(key);
     let may_read = !is_system(key) && user.is_none_or(|user| equivalents::resource(user, key, "GET").is_ok());
+
     let replica = async |(ix, holds): (PeerIx, bool)| {
         let peer = view.peer(ix)?;
         let (copy, version) = if may_read { copy_on(handles, &view, ix, key).await } else { ("forbidden", None) };
@@ -248,6 +259,7 @@ async fn replicas_of(handles: &Handles, user: Option<&User>, key: &[u8]) -> Valu
             "version": version.map(|version| version.to_text()),
         }))
     };
+
     let mut page = json!({ "slot": slot.0, "partition": slot.partition().0 });
     let replicas: Vec<_> = if let Some((id, groups)) = view.keyspaces.group_of(key).zip(handles.groups()) {
         let survey = groups.survey(id).await;
@@ -263,6 +275,7 @@ async fn replicas_of(handles: &Handles, user: Option<&User>, key: &[u8]) -> Valu
         let route = view.route(slot.partition());
         route.owners.iter().map(|ix| (*ix, route.holders.contains(ix))).collect()
     };
+
     page["replicas"] = join_all(replicas.into_iter().map(&replica)).await.into_iter().flatten().collect();
     page
 }

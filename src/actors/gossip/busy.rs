@@ -1,4 +1,7 @@
 //! Sends and receives busy notices. The rules are in `cluster::busy`.
+//!
+//! A data thread that runs a long command answers no pings. A *busy notice* tells the other members to wait for this
+//! node instead of failing over.
 
 use super::GossipActor;
 use crate::actors::runtime::view::SharedView;
@@ -12,15 +15,20 @@ impl GossipActor {
     }
 
     pub(super) fn announce_if_busy(&mut self) {
+        // A long gap between these calls reveals that the process was frozen, as by `SIGSTOP`.
         self.clock.freezes().note_running(self.clock.uptime());
         let Some(view) = self.view.as_ref().map(|view| view.load_full()) else { return };
+
         let notice = self.clock.busy.check(view.supports(Feature::LongRequests), self.clock.uptime());
         let Some(notice) = notice else { return };
+
         let bytes = notice.encode(self.identity.cluster.fingerprint(), &self.identity.node);
         let receivers = view
             .others()
             .filter(|(peer, _)| view.may_answer(*peer) && view.peer_supports(*peer, Feature::LongRequests));
-        receivers.filter_map(|(_, peer)| peer.address).for_each(|to| self.send(to, bytes.clone()));
+        for to in receivers.filter_map(|(_, peer)| peer.address) {
+            self.send(to, bytes.clone());
+        }
     }
 
     /// Returns false if the datagram is not a busy notice.
@@ -28,7 +36,10 @@ impl GossipActor {
         let Some((sender, notice)) = BusyNotice::decode(self.identity.cluster.fingerprint(), bytes) else {
             return false;
         };
-        if let Some(peer) = self.view.as_ref().and_then(|view| Some(view.load().find(&sender)?.0)) {
+
+        if let Some(view) = &self.view
+            && let Some((peer, _)) = view.load().find(&sender)
+        {
             self.clock.busy.receive(peer, notice, self.clock.uptime());
         }
         true

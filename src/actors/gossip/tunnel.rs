@@ -10,7 +10,9 @@ use crate::cluster::paths::is_outbound_only;
 impl GossipActor {
     /// Enables the tunnel. `bound` is the address on which the node listens.
     pub(crate) fn with_dialer(mut self, dialer: Dialer, bound: SocketAddr) -> Self {
-        self.socket.take_if(|_| is_outbound_only(self.core.address()));
+        if is_outbound_only(self.core.address()) {
+            self.socket = None;
+        }
         self.names.family = bound;
         Self { dialer, ..self }
     }
@@ -32,7 +34,7 @@ handlers!(
         self.counters.inc(Counter::Datagrams);
         self.core.tick(self.now_ms());
         // The seal shows that the member still has a valid key.
-        if let Some(bytes) = self.opened(from, bytes.into()) {
+        if let Some(bytes) = self.unseal(from, bytes.into()) {
             self.receive(from, &bytes);
         }
         self.run_effects(ctx);

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::replay::Replay;
-use super::time::LastRun;
 use crate::actors::ring;
 use crate::actors::runtime::clock::Clock;
 use crate::base::eviction::Eviction;
 use crate::base::formats::Formats;
+use crate::base::hlc::UnixMs;
 use crate::base::id::NodeId;
 use crate::cluster::membership::{Held, Member, Membership};
 use crate::cluster::view::{View, ViewBuilder};
@@ -50,6 +50,13 @@ pub enum DiskError {
     },
 }
 
+/// What the data directory recorded about the node's previous run. Zero without one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LastRun {
+    pub(super) ended_ms: UnixMs,
+    pub(super) members: usize,
+}
+
 /// State recovered from the node's previous incarnation.
 pub(super) struct Recovered {
     directory: Directory,
@@ -72,8 +79,11 @@ impl Recovered {
         let Some(record) = &directory.node else {
             return Ok(Self { directory, id: None, membership: Membership::default() });
         };
+
         let mismatch = |what, there: &str, asked: &str| {
-            let (place, there, asked) = (place.clone(), there.to_owned(), asked.to_owned());
+            let place = place.clone();
+            let there = there.to_owned();
+            let asked = asked.to_owned();
             Err(DiskError::Another { place, what, there, asked })
         };
         if record.cluster != config.cluster_name.as_str() {
@@ -82,6 +92,7 @@ impl Recovered {
         if let Some(asked) = config.node_id.as_ref().filter(|id| id.as_str() != record.id) {
             return mismatch("node", &record.id, asked.as_str());
         }
+
         let wrong = |why: String| DiskError::Members { place: place.clone(), why };
         let id = record.id.parse().map_err(|_| wrong(format!("`{}` is not a node id", record.id)))?;
         ring::decode_tables(&directory.node_extension).map_err(wrong)?;
@@ -151,15 +162,18 @@ impl Recovered {
         config: &Config,
         node: Vec<u8>,
     ) -> Result<Disk, OpenError> {
-        let (directory, now) = (&self.directory, clock.unix_ms());
+        let directory = &self.directory;
+        let now = clock.unix_ms();
         let had_cold = config.data_dir.as_deref().is_some_and(ColdStore::is_in);
         let cold = Self::cold(config)?;
         let (_, rules) = ring::decode_tables(&directory.node_extension).expect("checked when opened");
         let keyspaces = std::sync::Arc::new(rules.keyspaces());
+
         let read = |store: &mut Store| {
             // A logged flush must spare immutable keys.
             store.start_with_keyspaces(keyspaces.clone());
-            let (mut replay, mut lacks) = (Replay::begin(store, cold.as_ref()), false);
+            let mut replay = Replay::begin(store, cold.as_ref());
+            let mut lacks = false;
             directory.replay(|change| {
                 replay.apply(change, now);
                 lacks |= matches!(change, Change::Cold { .. }) && !had_cold;
@@ -169,13 +183,16 @@ impl Recovered {
             }
             replay.finish().map_err(|error| directory.io(error))
         };
+
         std::thread::scope(|scope| {
             let reading: Vec<_> = stores.iter_mut().map(|store| scope.spawn(|| read(store))).collect();
             reading.into_iter().try_for_each(|thread| thread.join().expect("replay of validated data does not panic"))
         })?;
+
         let keys: usize = stores.iter().map(Store::len).sum();
         let took_ms = clock.unix_ms() - now;
         tracing::info!(keys, bytes = directory.bytes(), took_ms, fsync = config.fsync.name(), "data read from disk");
+
         let writer_config =
             WriterConfig { fsync: config.fsync, stores: stores.len(), now: Box::new(move || clock.unix_ms()), cold };
         self.directory.begin(writer_config, node)

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use actix::Arbiter;
 use futures_util::future::OptionFuture;
-use tokio::task::JoinHandle;
 
 use super::{Node, disk, sentinel};
 use crate::actors::connection::drain;
@@ -41,17 +40,22 @@ impl Node {
     /// # Errors
     /// [`Hung`] names what is still running then.
     pub async fn stop(self) -> Result<(), Hung> {
-        let (began, mut parts) = (self.handles.clock.monotonic(), Vec::new());
+        let began = self.handles.clock.monotonic();
+        let mut parts = Vec::new();
         let close_listeners = || {
             if let Some(Err(error)) = self.unix.as_ref().map(SocketFile::remove) {
                 tracing::warn!(%error, "cannot remove the unix socket");
             }
-            self.acceptors.iter().for_each(JoinHandle::abort);
+            for acceptor in &self.acceptors {
+                acceptor.abort();
+            }
         };
+
         self.blob_task.abort();
         let hand_over = OptionFuture::from(self.handles.groups().map(|groups| groups.hand_over()));
         let drained = drain(&self.handles, sentinel::announce_stop(&self.handles), close_listeners);
         futures_util::future::join3(hand_over, drained, self.scheduler.stop()).await;
+
         // Deliver the writes acknowledged at `one` first: no member waits for those of a node that is down.
         let leaving = self.handles.local.hand_off(self.handles.clock, HAND_OFF_MAX);
         if timeout_ignoring_pauses(HAND_OFF_MAX + PART_STOP_MAX, leaving).await.is_none() {
@@ -60,12 +64,14 @@ impl Node {
         if timeout_ignoring_pauses(PART_STOP_MAX, self.handles.gossip.send(SayGoodbye)).await.is_none() {
             parts.push("gossip".to_owned());
         }
+
         let close = OptionFuture::from(self.handles.groups().map(|groups| groups.close()));
         futures_util::future::join(close, tokio::time::sleep(GRACE)).await;
         parts.extend(join(self.arbiters).await);
         if let Some(disk) = &self.handles.disk {
             disk::close(disk, began.elapsed()).await;
         }
+
         if let Some((data_dir, ending)) =
             self.handles.live.data_dir.as_deref().zip(self.handles.services().ending.get())
             && parts.is_empty()
@@ -94,12 +100,14 @@ pub(super) async fn join(arbiters: Vec<Arbiter>) -> Vec<String> {
     for arbiter in &arbiters {
         arbiter.stop();
     }
+
     let count = arbiters.len();
     let name = |n: usize| match count - n {
         1 => "liveness arbiter".to_owned(),
         2 => "network arbiter".to_owned(),
         _ => format!("data or I/O arbiter {n}"),
     };
+
     let joined = arbiters.into_iter().enumerate().map(async |(n, arbiter)| {
         let handle = arbiter.handle();
         let (ended, wait) = tokio::sync::oneshot::channel();

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use actix::Addr;
 
-use super::{DiskError, World};
+use super::World;
+use super::disk::{DiskError, LastRun};
 use crate::actors::paths::Dialer;
 use crate::actors::replication::{ClockDrifted, Replication};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::task::{join_all, spawn_blocking};
 use crate::actors::runtime::view::SharedView;
-use crate::base::hlc::UnixMs;
 use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::vec_map::VecMap;
 use crate::cluster::system_clocks::{REPORT_EVERY, agree};
@@ -43,13 +43,6 @@ pub(super) fn query_timeout(dialer: &Dialer) -> Duration {
     dialer.round_trip.allow(QUERY_TIMEOUT, 10)
 }
 
-/// What the data directory recorded about the node's previous run. Zero without one.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LastRun {
-    pub(super) ended_ms: UnixMs,
-    pub(super) members: usize,
-}
-
 /// Continues the cluster time of the previous run, if that differed from the system clock. Returns the task that stores
 /// later changes.
 pub(super) fn resume(
@@ -57,7 +50,8 @@ pub(super) fn resume(
     world: World,
     last: LastRun,
 ) -> Result<impl Future<Output = ()> + use<>, DiskError> {
-    let (clock, files) = (world.clock, config.data_dir.as_deref().map(SmallFiles::new));
+    let clock = world.clock;
+    let files = config.data_dir.as_deref().map(SmallFiles::new);
     let stored = files.as_ref().map(SmallFiles::read_wall_time).transpose()?.unwrap_or_default();
     clock.with_system_clocks(|clocks| clocks.setting = stored.wall);
     // A clock that was wrong may have been corrected since. The shorter time since the last run expires fewer keys.
@@ -72,7 +66,8 @@ async fn store_changes(World { clock, net, .. }: World, files: Option<SmallFiles
     let mut logged = stored.wall;
     loop {
         tokio::time::sleep(REPORT_EVERY).await;
-        let (wall, ahead_ms) = (clock.wall_setting(), clock.system_ahead_ms());
+        let wall = clock.wall_setting();
+        let ahead_ms = clock.system_ahead_ms();
         let step_ms = wall.offset.0 - std::mem::replace(&mut logged, wall).offset.0;
         if step_ms != 0 {
             tracing::warn!(step_ms, "wall time follows a correction of the system clocks");
@@ -136,9 +131,16 @@ fn correction_ms(mut seeds: Vec<i64>, disk: i64, members: usize) -> i64 {
 pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: SharedView, links: Vec<Addr<Replication>>) {
     let wall_ahead_ms =
         || matches!(dialer.identity.net, Net::Os).then(|| clock.wall_ahead_ms() - clock.wall_offset().0);
-    let (mut wall_was, mut needs_check) = (wall_ahead_ms(), false);
-    let (mut wall_at_handshake, mut has_stepped) = (wall_was, false);
-    let measure_offsets = || links.iter().for_each(|links| links.do_send(ClockDrifted(None)));
+    let mut wall_was = wall_ahead_ms();
+    let mut needs_check = false;
+    let mut wall_at_handshake = wall_was;
+    let mut has_stepped = false;
+    let measure_offsets = || {
+        for replication in &links {
+            replication.do_send(ClockDrifted(None));
+        }
+    };
+
     loop {
         needs_check = needs_check || tokio::time::timeout(CHECK_EVERY, clock.check_requested()).await.is_ok();
         let wall_is = wall_ahead_ms();
@@ -150,13 +152,16 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
                 measure_offsets();
             }
         }
+
         has_stepped |= wall_is.zip(wall_was).is_some_and(|(is, was)| is.abs_diff(was) > SKEW_MS_MAX);
         if !needs_check && !has_stepped {
             continue;
         }
         wall_was = wall_is;
+
         // A node whose seeds did not answer at startup takes the time of the members that have data.
-        let (is_empty, is_formed) = (view.load().claimed().is_empty(), view.load().bootstrap().is_some());
+        let is_empty = view.load().claimed().is_empty();
+        let is_formed = view.load().bootstrap().is_some();
         let is_joining = is_empty && is_formed;
         let (living, is_alone): (Vec<SocketAddr>, bool) = {
             let view = view.load();
@@ -166,6 +171,7 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
         };
         let queries = living.into_iter().map(|member| ahead_ms(&dialer, clock, member));
         let mut offsets: Vec<i64> = join_all(queries).await.into_iter().flatten().map(|(_, ms)| ms).collect();
+
         // A node that was disconnected sees all peers as down at first.
         needs_check = offsets.is_empty() && !is_alone;
         if needs_check {
@@ -175,12 +181,16 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
         if std::mem::take(&mut has_stepped) && offsets.iter().any(|ahead_ms| ahead_ms.unsigned_abs() > SKEW_MS_MAX) {
             measure_offsets();
         }
-        offsets.extend((!is_joining).then_some(0));
+
+        if !is_joining {
+            offsets.push(0);
+        }
         if offsets.len() == 2 && !is_joining {
             // A wall clock that is behind even this node's clock cannot break the tie: the later time wins.
             let peer = offsets[0];
             offsets.extend(wall_is.map(|wall| if wall < -(SKEW_MS_MAX as i64) { peer } else { wall }));
         }
+
         if injected_bug!(StandingClock) {
             continue;
         }
@@ -190,6 +200,7 @@ pub(super) async fn track_cluster_time(dialer: Dialer, clock: Clock, view: Share
             wall_was = wall_ahead_ms();
             measure_offsets();
         }
+
         // The member that is ahead may yet found the cluster.
         needs_check = !is_formed && offsets.iter().any(|ahead_ms| *ahead_ms > SKEW_MS_MAX as i64);
         tokio::time::sleep(if needs_check { RETRY_AFTER } else { CHECK_EVERY }).await;

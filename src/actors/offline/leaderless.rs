@@ -35,12 +35,16 @@ impl Leaderless {
             // The node record names a log, but only other files were set aside.
             directory.damage.log = None;
         }
+
         let mut store = Store::new(StoreConfig::unlimited(VALUE_BYTES_MAX, rand::random()), Hlc::new(0, u64::MAX));
         store.wall = context.wall;
         store.start_with_keyspaces(context.keyspaces.clone());
         store.begin_replay();
+
         let cold = ColdStore::is_in(&context.path).then(|| ColdCopy::open(&context.path, scratch)).transpose()?;
-        let (mut offloaded, mut newest, mut lost_snapshot_bytes) = (Vec::new(), Version::ZERO, 0);
+        let mut offloaded = Vec::new();
+        let mut newest = Version::ZERO;
+        let mut lost_snapshot_bytes = 0;
         let mut apply = |change: &Change<'_>| {
             // The check below reports a value that cannot be read.
             if let Some(((key, version), cold)) = store.cold_base(change).zip(cold.as_ref())
@@ -54,16 +58,22 @@ impl Leaderless {
             newest = newest.max(written_version(change));
             store.replay(change, context.now);
         };
+
         if let Some(damage) = &directory.damage.snapshot {
             let snapshot = DamagedFile::read(&*subdirectory(context.path.clone()), &damage.file)?;
             lost_snapshot_bytes = snapshot.len().saturating_sub(FILE_HEAD_BYTES);
             for mut block in snapshot.intact_blocks() {
                 lost_snapshot_bytes = lost_snapshot_bytes.saturating_sub(block.end() - block.offset);
-                std::iter::from_fn(|| Change::take(&mut block.content)).for_each(|change| apply(&change));
+                while let Some(change) = Change::take(&mut block.content) {
+                    apply(&change);
+                }
             }
         }
         directory.replay(&mut apply).map_err(without_place)?;
-        let (lost_keys, image, newest_write_ms) = (store.lost_keys(), ShardImage::of(store), newest.unix_ms());
+
+        let lost_keys = store.lost_keys();
+        let image = ShardImage::of(store);
+        let newest_write_ms = newest.unix_ms();
         let mut read = Self {
             directory,
             image,

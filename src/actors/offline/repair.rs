@@ -41,11 +41,14 @@ impl StoredReplica {
         if self.starts_empty(context) {
             return vec![format!("this node loses its whole replica, and the other voters must supply it; {SALVAGE}")];
         }
+
         let mut lines = Vec::from_iter(self.snapshot_damage.as_ref().map(|_| lost_pages(self.lost_snapshot_bytes)));
         if self.log_damage.is_some() {
-            let (kept, lost) = (self.last_index, self.last_written_index.saturating_sub(self.last_index));
+            let kept = self.last_index;
+            let lost = self.last_written_index.saturating_sub(self.last_index);
             let count = if lost > 0 { format!(" (at least {lost} entries)") } else { String::new() };
-            let (keys, written_ms) = (self.machine.store.len(), self.machine.store.next_stamp(0).unix_ms());
+            let keys = self.machine.store.len();
+            let written_ms = self.machine.store.next_stamp(0).unix_ms();
             let time = if written_ms > 0 { format!(", as of {}", context.time(written_ms)) } else { String::new() };
             lines.push(format!("the log entries after {kept} are lost{count}; about {keys} keys are kept{time}"));
             match self.complete_at {
@@ -56,6 +59,7 @@ impl StoredReplica {
                 Some(_) | None => {}
             }
         }
+
         if !self.is_sole_voter(context) && !context.is_set_aside {
             lines.push("the replica votes again once it has copied the leader, or after `keyspace recover`".into());
         }
@@ -88,7 +92,9 @@ impl StoredData {
         if self.leaderless_starts_empty() {
             return vec![format!("this node loses its copy, and the other members must supply the data; {SALVAGE}")];
         }
-        let (leaderless, directory) = (&self.leaderless, &self.leaderless.directory);
+
+        let leaderless = &self.leaderless;
+        let directory = &self.leaderless.directory;
         let mut lines =
             Vec::from_iter(directory.damage.snapshot.as_ref().map(|_| lost_pages(leaderless.lost_snapshot_bytes)));
         if directory.damage.log.is_some() {
@@ -102,6 +108,7 @@ impl StoredData {
                 lines.push("the snapshot may have parts of those writes, so some transactions may not be whole".into());
             }
         }
+
         if leaderless.lost_keys > 0 || leaderless.cold_damage.is_some() {
             lines.push(format!("the values of {} keys cannot be read, and are lost", leaderless.lost_keys));
         }
@@ -116,7 +123,8 @@ impl StoredData {
     /// # Errors
     /// This user cannot repair the directory, or nobody can.
     pub fn losses(&self) -> io::Result<Vec<String>> {
-        let (context, path) = (&self.context, &self.context.path);
+        let context = &self.context;
+        let path = &self.context.path;
         self.leaderless.directory.node.as_ref().ok_or_else(|| io::Error::other(NO_NODE))?;
         let owner = fs::metadata(path.join(NODE))?.uid();
         if tempfile::tempfile_in(path)?.metadata()?.uid() != owner {
@@ -124,11 +132,13 @@ impl StoredData {
                 "run this as user {owner}, or the node could not read the new files"
             )));
         }
+
         let title = if context.keyspaces.has_leaderless_keys() { "leaderless keys and jobs" } else { "jobs and blobs" };
         let mut lines = Vec::from_iter(self.leaderless_losses().iter().map(|loss| format!("{title}: {loss}")));
         for replica in self.replicas.iter().filter(|replica| replica.damage().next().is_some()) {
             lines.extend(replica.losses(context).iter().map(|loss| format!("{}: {loss}", replica.title(context))));
         }
+
         for damage in &self.dispensable {
             let loss = match Path::new(&damage.file).file_name().and_then(|name| name.to_str()) {
                 Some(CATALOG) => "users, functions, indexes and settings are lost, unless the log or a member has them",
@@ -147,7 +157,9 @@ impl StoredData {
     /// # Errors
     /// An I/O error. The repair can be repeated.
     pub fn repair(mut self) -> io::Result<PathBuf> {
-        let (path, time) = (self.context.path.clone(), self.context.time(self.context.now));
+        let path = self.context.path.clone();
+        let time = self.context.time(self.context.now);
+
         self.replicas.retain(|replica| replica.damage().next().is_some());
         let mut files = Vec::from_iter(self.dispensable.iter().map(|damage| PathBuf::from(&damage.file)));
         files.extend(self.replicas.iter().flat_map(|it| &it.names).map(|name| Path::new(raft::DIRECTORY).join(name)));
@@ -156,13 +168,17 @@ impl StoredData {
             files.extend(self.leaderless.directory.data_files()?.into_iter().map(PathBuf::from));
         }
         files.retain(|file| path.join(file).exists());
+
         let name = format!("repair-{}-{:04x}", time.replace(['-', ':'], ""), rand::random::<u16>());
         let reason = format!("the damaged files that `trellis-cli disk repair` replaced at {time}");
         let folder = set_aside::keep(&path, &name, &files, &reason)?;
+
         if is_leaderless_damaged {
             self.repair_leaderless(&folder)?;
         }
-        self.replicas.iter_mut().try_for_each(|replica| replica.repair(&self.context))?;
+        for replica in &mut self.replicas {
+            replica.repair(&self.context)?;
+        }
         for file in self.dispensable.iter().map(|damage| path.join(&damage.file)) {
             fs::remove_file(&file)?;
             file.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
@@ -171,20 +187,25 @@ impl StoredData {
     }
 
     fn repair_leaderless(&self, folder: &Path) -> io::Result<()> {
-        let (path, leaderless, directory) = (&self.context.path, &self.leaderless, &self.leaderless.directory);
+        let path = &self.context.path;
+        let leaderless = &self.leaderless;
+        let directory = &self.leaderless.directory;
         let node = directory.node.as_ref().ok_or_else(|| io::Error::other(NO_NODE))?;
         let set_cold_aside = || match path.join(COLD).exists() {
             true => fs::rename(path.join(COLD), folder.join(COLD)).and_then(|()| File::open(folder)?.sync_all()),
             false => Ok(()),
         };
+
         if let Some(me) = self.context.me().filter(|_| self.leaderless_starts_empty()) {
-            let (mut membership, none) = (self.context.membership.clone(), PartitionSet::default());
+            let mut membership = self.context.membership.clone();
+            let none = PartitionSet::default();
             membership
                 .set_held(&me.id, me.held.incarnation, none, me.held.founding, &none)
                 .map_err(io::Error::other)?;
             set_cold_aside()?;
             return directory.clear(&NodeRecord { membership: encode_payload(&membership), ..node.clone() });
         }
+
         if let Some(cold) = leaderless.cold.as_ref().filter(|_| leaderless.cold_damage.is_some()) {
             set_cold_aside()?;
             cold.rebuild(path, &leaderless.offloaded)?;

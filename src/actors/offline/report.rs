@@ -19,21 +19,33 @@ impl StoredData {
         let is_user_key = |key: &&Bytes| !is_system(key);
         let mut keys: usize =
             Partition::all().map(|it| self.leaderless_keys(it).iter().filter(is_user_key).count()).sum();
-        let (context, directory) = (&self.context, &self.leaderless.directory);
-        let (mut newest_ms, mut groups) = (self.leaderless.newest_write_ms, Vec::new());
+        let context = &self.context;
+        let directory = &self.leaderless.directory;
+        let mut newest_ms = self.leaderless.newest_write_ms;
+        let mut groups = Vec::new();
+
         for replica in &mut self.replicas {
-            let (title, commit, last) = (replica.title(context), replica.log.applied.index, replica.last_index);
+            let title = replica.title(context);
+            let commit = replica.log.applied.index;
+            let last = replica.last_index;
             replica.apply_whole_log()?;
-            let (store, members) = (&replica.machine.store, &replica.log.applied.members);
+
+            let store = &replica.machine.store;
+            let members = &replica.log.applied.members;
             if replica.is_backed_up(context) {
-                (keys, newest_ms) = (keys + store.len(), newest_ms.max(store.next_stamp(0).unix_ms()));
+                keys += store.len();
+                newest_ms = newest_ms.max(store.next_stamp(0).unix_ms());
             }
+
             let voters = Vec::from_iter(members.voters.iter().filter_map(|id| Some(members.nodes.get(id)?.as_str())));
-            let (keys, term, voters) = (store.len(), replica.log.state.term, voters.join(" "));
+            let keys = store.len();
+            let term = replica.log.state.term;
+            let voters = voters.join(" ");
             let text =
                 format!("{title}: {keys} keys, term {term}, last entry {last}, committed {commit}, voters {voters}");
             groups.push(("raft", text));
         }
+
         let mut lines = Vec::new();
         if let Some(node) = &directory.node {
             let mode = if context.keyspaces.mode() == Mode::Strong { "strong" } else { "lww" };
@@ -49,7 +61,8 @@ impl StoredData {
 
     /// The live keys and records of a partition, without the copies that a conversion to a Raft group has left.
     pub(super) fn leaderless_keys(&self, partition: Partition) -> Vec<Bytes> {
-        let (context, keyspaces) = (&self.context, &self.context.keyspaces);
+        let context = &self.context;
+        let keyspaces = &self.context.keyspaces;
         let has_group = |key: &[u8]| self.replicas.iter().any(|replica| Some(replica.group) == keyspaces.group_of(key));
         let mut keys = self.leaderless.image.live_keys(partition, context.now);
         keys.retain(|key| !keyspaces.is_strong(key) || context.is_set_aside && !has_group(key));
@@ -58,7 +71,10 @@ impl StoredData {
 
     /// The reasons why a backup of the directory is not one of the whole cluster.
     pub fn omissions(&self) -> Vec<String> {
-        let (context, directory, mut lines) = (&self.context, &self.leaderless.directory, Vec::new());
+        let context = &self.context;
+        let directory = &self.leaderless.directory;
+        let mut lines = Vec::new();
+
         let records = match context.keyspaces.has_leaderless_keys() {
             true => "leaderless keys, jobs, routes, hooks and blobs",
             false => "jobs, routes, hooks and blobs",
@@ -72,12 +88,14 @@ impl StoredData {
         } else if held < PARTITIONS && context.others().next().is_some() {
             lines.push(format!("the directory holds only part of the {records}: {held} of {PARTITIONS} partitions"));
         }
+
         for rule in context.keyspaces.active() {
             let held = rule.groups().filter(|group| self.replicas.iter().any(|it| it.group == *group)).count();
             if held < usize::from(rule.shards) {
                 lines.push(format!("the directory holds {held} of {} shards of keyspace `{}`", rule.shards, rule.name));
             }
         }
+
         if let keys @ 1.. = self.leaderless.lost_keys {
             lines.push(format!("the values of {keys} keys are missing from the files"));
         }
@@ -96,18 +114,21 @@ impl StoredData {
 
     /// What else the operator should know about the files.
     pub fn notes(&self) -> Vec<String> {
-        let (mut lines, directory) = (Vec::new(), &self.leaderless.directory);
+        let mut lines = Vec::new();
+        let directory = &self.leaderless.directory;
         if let Ok(Some(address)) = SmallFiles::new(&self.context.path).read_copied() {
             lines.push(format!("a node refuses this directory, because it is a copy of the one in use at {address}"));
         }
         let logs = directory.logs().iter().filter(|log| !log.is_whole && directory.damage.log.is_none());
         let raft_logs = self.replicas.iter().filter_map(|replica| replica.torn.as_ref());
-        for (file, at) in logs.map(|log| (&log.name, log.length)).chain(raft_logs.map(|end| (&end.file, end.at))) {
+        let log_ends = logs.map(|log| (&log.name, log.length)).chain(raft_logs.map(|end| (&end.file, end.at)));
+        for (file, at) in log_ends {
             lines.push(format!(
                 "{file} ends at byte {at} with an incomplete write, as after a crash; a node removes it"
             ));
         }
-        for replica in self.replicas.iter().filter(|it| it.was_repaired && !it.is_sole_voter(&self.context)) {
+        let repaired = self.replicas.iter().filter(|it| it.was_repaired && !it.is_sole_voter(&self.context));
+        for replica in repaired {
             lines.push(format!("{} was repaired, and has not copied its leader since", replica.title(&self.context)));
         }
         lines

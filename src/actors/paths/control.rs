@@ -51,7 +51,8 @@ pub(super) async fn dial(identity: Identity, clock: Clock, own: SocketAddr, to: 
     let mut stream = legs::dial(identity.net, to, CONTROL, step).await?;
     let open = async {
         stream.read_u8().await?;
-        let (mut stream, mut buf) = (identity.connector().secure(stream, None, step).await?, BytesMut::new());
+        let mut stream = identity.connector().secure(stream, None, step).await?;
+        let mut buf = BytesMut::new();
         let me = PeerHello { node: identity.node.as_str(), incarnation: identity.incarnation, expects: None };
         let hello = (identity.pass(), identity.cluster.as_str(), Some(me));
         let welcomed = handshake(&mut stream, &mut buf, hello, || {}).await.map_err(refusal)?;
@@ -101,10 +102,12 @@ async fn authenticate(
         }
         _ => return Err(refusal("not a member of this cluster")),
     };
+
     let welcome = Welcome { node: identity.node.as_str(), incarnation: identity.incarnation, now_ms: clock.unix_ms() };
     let Some(guard) = &identity.guard else {
         return stream.write_all(&frame::to_bytes(&Native::Welcome(welcome))).await.map(|()| node);
     };
+
     let challenge = rand::random();
     stream.write_all(&frame::to_bytes(&Native::Proving(AuthMessage::Challenge(challenge)))).await?;
     let proven = match frame::decode(&read_frame(stream, buf).await?) {

@@ -46,7 +46,8 @@ impl Paths {
     pub(super) fn ping(&mut self, control_id: ControlId) {
         let now = self.clock.uptime();
         if let Some(connection) = self.connection(control_id.member, control_id.id).filter(|it| !it.awaits_answer) {
-            (connection.pinged_at, connection.awaits_answer) = (now, true);
+            connection.pinged_at = now;
+            connection.awaits_answer = true;
             self.send(control_id, &Message::Direct(self.ping_for(control_id.member)));
         }
     }
@@ -67,7 +68,8 @@ impl Paths {
                 usable.iter().cycle().skip(first).take(CANDIDATES.min(usable.len())).copied().collect()
             }
         };
-        for control_id in Vec::from_iter(relays.into_iter().filter_map(|relay| self.best_control(relay))) {
+        let relay_controls = Vec::from_iter(relays.into_iter().filter_map(|relay| self.best_control(relay)));
+        for control_id in relay_controls {
             self.send(control_id, &Message::To(to, self.ping_for(to)));
         }
     }
@@ -84,6 +86,7 @@ impl Paths {
                 if let Some(relay) = relay {
                     self.change(sender, Change::Answered(relay), ctx);
                 }
+
                 let rtt = self.clock.uptime().saturating_sub(Duration::from_micros(probe.sent_us));
                 let slow = self.view.paths.with(sender, |state| {
                     state.udp.confirm(probe.datagrams, arrived);
@@ -144,6 +147,8 @@ handlers!(
     }
 
     fn handle(self: &mut Paths, Check(address): Check) {
-        self.controls(address).into_iter().for_each(|control_id| self.ping(control_id));
+        for control_id in self.controls(address) {
+            self.ping(control_id);
+        }
     }
 );

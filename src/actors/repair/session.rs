@@ -86,7 +86,8 @@ struct Pair {
 impl Pair {
     /// Returns true if the data matches and the peer has no later GC watermark.
     fn is_equal(&self) -> bool {
-        let (ours, theirs) = (self.ours, self.theirs);
+        let ours = self.ours;
+        let theirs = self.theirs;
         ours.digest == theirs.digest && ours.floor == theirs.floor && ours.settled >= theirs.settled
     }
 }
@@ -119,7 +120,9 @@ impl Session {
         found.end.refused |= !found.agreed;
         let compared: PartitionSet = found.compared.iter().map(|(partition, _)| *partition).collect();
         self.streams.finish(compared.intersection(&self.streamed()));
-        found.compared.iter_mut().for_each(|(_, outcome)| outcome.agreed = found.agreed);
+        for (_, outcome) in &mut found.compared {
+            outcome.agreed = found.agreed;
+        }
         (found.compared, found.end)
     }
 
@@ -139,6 +142,7 @@ impl Session {
             }
         }
         divergent = divergent.union(&first_copies);
+
         for partition in partitions.difference(&divergent).iter() {
             self.client.count(Counter::SyncsEqual, 1);
             found.add(partition, Compared::default());
@@ -146,6 +150,7 @@ impl Session {
         if divergent.is_empty() {
             return Ok(());
         }
+
         let ready = divergent.difference(&self.awaited.difference(&self.streamed()));
         let peer = self.client.peer();
         let choose = move |sync: &mut SyncActor| sync.planner.choose(&sync.view, peer, &ready, sync.clock.unix_ms());
@@ -156,6 +161,7 @@ impl Session {
         if chosen.is_empty() {
             return Ok(());
         }
+
         let repaired = self.repair_chosen(chosen, found).await;
         // Release the peer's repair locks instead of letting them expire.
         self.ask_digests(PartitionSet::EMPTY).await?;
@@ -169,10 +175,14 @@ impl Session {
         found.end.failed = answered;
         found.end.put_off = found.end.put_off.union(&refused);
         found.end.refused = !refused.is_empty();
+
         let (equal, differ): (Vec<Pair>, Vec<Pair>) =
             pairs.into_iter().partition(|pair| pair.is_equal() && !self.is_first_copy(pair.partition));
         self.client.count(Counter::SyncsEqual, equal.len());
-        equal.iter().for_each(|pair| found.add(pair.partition, Compared::default()));
+        for pair in &equal {
+            found.add(pair.partition, Compared::default());
+        }
+
         let sessions = differ.into_iter().map(async |pair| {
             self.client.count(Counter::SyncsDifferent, 1);
             self.compare(pair).await.map(|outcome| (pair.partition, outcome))
@@ -221,7 +231,8 @@ impl Session {
     }
 
     async fn ask_digests(&self, partitions: PartitionSet) -> Result<Vec<Option<PartitionDigest>>, RepairAborted> {
-        let (bits, node) = (partitions.to_bytes(), self.me.1.as_str());
+        let bits = partitions.to_bytes();
+        let node = self.me.1.as_str();
         let ask = Ask::Digests(Digests { node, partitions: &bits, recent: self.evicts });
         let payload = self.client.ask(&ask).await?;
         match frame::decode_answer(&payload) {
@@ -265,16 +276,19 @@ impl Session {
         if is_first_copy {
             self.copy_ages(partition).await?;
         }
+
         let has_horizon = ours.evicted > Version::ZERO && is_witness(&self.view, partition, self.view.me);
         let rules = RepairRules {
             standing,
             peer_is_witness: agreed && is_witness(&self.view, partition, self.client.peer()),
             backfills: is_first_copy && !has_horizon,
         };
+
         let adopts_watermark = theirs.settled > ours.settled;
         if adopts_watermark {
             store.send(store::SetWriteFence(partition, theirs.settled)).await?;
         }
+
         let reconciler = Reconciler {
             client: &self.client,
             clock: self.clock,
@@ -286,12 +300,14 @@ impl Session {
             pace: &self.pace,
             window: self.window.as_ref(),
         };
+
         reconciler.reconcile_flushes(ours.floor, theirs.floor).await?;
         let mut outcome = Compared::default();
         if self.streamed().contains(partition) {
             outcome = self.streams.copy(&reconciler).await?;
         }
         outcome.add(self.walk(&reconciler, agreed).await?);
+
         if !outcome.incomplete && is_first_copy {
             self.local.raise_horizon(partition, rules.peer_horizon()).await?;
             if outcome.differing > 0 {
@@ -299,6 +315,7 @@ impl Session {
             }
             self.copied.borrow_mut().insert(partition);
         }
+
         // After an incomplete repair, leased keys are still missing here, and the watermark would make them look
         // deleted.
         if adopts_watermark && !outcome.incomplete {
@@ -311,7 +328,8 @@ impl Session {
 
     /// Finds and repairs the keys that differ.
     async fn walk(&self, reconciler: &Reconciler<'_>, agreed: bool) -> Result<Compared, RepairAborted> {
-        let (partition, store) = (reconciler.partition, self.local.store_of(reconciler.partition));
+        let partition = reconciler.partition;
+        let store = self.local.store_of(reconciler.partition);
         let scope = Scope { salt: self.salt(), above: reconciler.rules.compared_above() };
         let mut walk = Walk::new(scope);
         // With different routes the peer may no longer be a holder, so its horizon waits for the next session.
@@ -319,6 +337,7 @@ impl Session {
             incomplete: self.evicts && !agreed && reconciler.rules.standing.evicted.1 > Version::ZERO,
             ..Compared::default()
         };
+
         while let Some(job) = walk.next_job() {
             match job {
                 Job::Sums(ranges) => self.compare_sums(partition, scope, &ranges, &mut walk).await?,
@@ -332,6 +351,7 @@ impl Session {
                 }
             }
         }
+
         if scope.above > Version::ZERO {
             // A horizon that appeared during the walk applies to the older entries that the walk has skipped.
             let digests =
@@ -351,7 +371,8 @@ impl Session {
         let ask = AskRangeDigests { partition, scope, ranges: ranges.clone() };
         let ours = self.local.store_of(partition).send(ask).await?;
         let count = ours.sums.len() / SUM_BYTES;
-        let (depth, numbers) = (ranges.depth(), ranges.numbers()[..count].to_vec());
+        let depth = ranges.depth();
+        let numbers = ranges.numbers()[..count].to_vec();
         let sums = RangeDigests { partition: partition.0, scope, depth, ranges: numbers, sums: &ours.sums };
         let (compared, mut divergent, _) = self.ask_divergent(&Ask::Sums(sums)).await?;
         divergent.retain(|at| depth > 4 || at % 2 == 0 || !injected_bug!(SkippedLeaves));
@@ -369,6 +390,7 @@ impl Session {
     ) -> Result<Vec<Differing>, RepairAborted> {
         let ask = AskFingerprints { partition, scope, ranges: ranges.clone(), from };
         let ours = self.local.store_of(partition).send(ask).await?;
+
         let payload = self
             .client
             .ask(&Ask::Prints(EntryFingerprints {
@@ -384,6 +406,7 @@ impl Session {
         let Some(Answer::Unmatched { versions, lacking, end }) = frame::decode_answer(&payload) else {
             return Err(RepairAborted);
         };
+
         // Copy the keys so that they do not keep the whole frame in memory.
         let entries = versions.into_iter().map(|(Key(key), version)| (bytes::Bytes::copy_from_slice(key), version));
         let differing = pair(&ours, Unmatched { entries: entries.collect(), lacking, end });

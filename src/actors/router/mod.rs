@@ -117,12 +117,13 @@ handlers!(
     }
 
     fn handle(self: &mut Router, ClientBatch(batch, client): ClientBatch) -> ResponseFuture<ReplyBuf> {
-        self.router.refresh(&self.router.view.load(), self.router.clock.monotonic());
+        self.router.prepare_routing(&self.router.view.load(), self.router.clock.monotonic());
         Box::pin(self.dispatcher.clone().run(batch, client))
     }
 
     fn handle(self: &mut Router, call: CallGroup) -> ResponseFuture<Result<EncodedReplies, OwnedError>> {
-        let (router, CallGroup(group, task)) = (self.router.clone(), call);
+        let router = self.router.clone();
+        let CallGroup(group, task) = call;
         Box::pin(async move {
             let client = router.groups.get().ok_or(STOPPING)?;
             client.call(group, task, router.clock.monotonic() + REQUEST_TIMEOUT).await

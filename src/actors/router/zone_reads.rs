@@ -23,7 +23,8 @@ use crate::protocol::zone_read::ZoneRequest;
 
 /// The member of this node's zone that replicates a partition, unless this node does or has no zone.
 pub(super) fn replica_in_zone(view: &View, partition: Partition) -> Option<PeerIx> {
-    let (owners, zone) = (&view.route(partition).owners, view.peer(view.me)?.member.zone.as_ref()?);
+    let owners = &view.route(partition).owners;
+    let zone = view.peer(view.me)?.member.zone.as_ref()?;
     let is_near = |peer: &PeerIx| view.peer(*peer).is_some_and(|peer| peer.member.zone.as_ref() == Some(zone));
     if owners.contains(&view.me) { None } else { owners.iter().copied().find(is_near) }
 }
@@ -42,10 +43,12 @@ pub(super) async fn confirmed(router: &RouterContext, view: &View) -> PartitionS
         }
     }
     shares.retain(|peer, _| view.is_alive(*peer) && view.peer_supports(*peer, Feature::Paths));
+
     let answers = join_all(shares.into_iter().map(async |(peer, share)| {
-        ask::<PartitionSet>(router, peer, &ZoneRequest::Confirm).await.unwrap_or_default().intersection(&share)
+        let confirmed = ask::<PartitionSet>(router, peer, &ZoneRequest::Confirm).await;
+        confirmed.unwrap_or_default().intersection(&share)
     }));
-    answers.await.iter().fold(PartitionSet::EMPTY, |all, part| all.union(part))
+    answers.await.iter().fold(PartitionSet::EMPTY, |confirmed, share| confirmed.union(share))
 }
 
 /// Sends reads to a replica. If that fails, all of them count as declined.
@@ -55,15 +58,21 @@ pub(super) fn send(
     ops: Vec<Op>,
     batch: &Batch,
 ) -> oneshot::Receiver<ReplicaReplies> {
-    let ((to, replies), router, wire, deadline) = (oneshot::channel(), router.clone(), batch.wire, batch.deadline);
+    let (to, replies) = oneshot::channel();
+    let router = router.clone();
+    let wire = batch.wire;
+    let deadline = batch.deadline;
+
     spawn(async move {
         let request = ZoneRequest::Read(wire, ops.clone());
         let answer = router.clock.timeout_at(deadline, ask::<EncodedReplies>(&router, peer, &request)).await;
         let replies = answer.ok().flatten().and_then(|replies| replies.decode(wire));
-        let _ = to.send(match replies.filter(|replies| replies.replies() == ops.len()) {
-            Some(replies) => ReplicaReplies { replies, declined: Default::default() },
-            None => ReplicaReplies { replies: ReplyBuf::new(wire), declined: ops.into_iter().map(Some).collect() },
-        });
+
+        let result = match replies {
+            Some(replies) if replies.replies() == ops.len() => ReplicaReplies { replies, declined: Default::default() },
+            _ => ReplicaReplies { replies: ReplyBuf::new(wire), declined: ops.into_iter().map(Some).collect() },
+        };
+        let _ = to.send(result);
     });
     replies
 }

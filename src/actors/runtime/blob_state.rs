@@ -90,6 +90,7 @@ impl BlobState {
         let files = config.data_dir.as_ref().map(|path| subdirectory(path.join(chunks::DIRECTORY)));
         let place = files.as_ref().map(|files| files.place()).unwrap_or_default();
         let chunks = ChunkStore::open(files, config.fsync, disk.map(|disk| disk.space().clone()), memory.clone());
+
         Ok(Arc::new(Self {
             chunks: Arc::new(chunks.map_err(|error| OpenError::Io { place, error })?),
             started_ms: clock.unix_ms(),
@@ -121,7 +122,8 @@ impl BlobState {
         if self.is_simulated {
             return Ok(work(self));
         }
-        let (state, (to, result)) = (self.clone(), oneshot::channel());
+        let state = self.clone();
+        let (to, result) = oneshot::channel();
         self.queue(Box::new(move || {
             if !to.is_closed() {
                 let _ = to.send(work(&state));

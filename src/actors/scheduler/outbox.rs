@@ -19,7 +19,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(handles: Handles) {
     let Some(groups) = handles.groups() else { return };
-    let (mut waiting, mut running, mut moves) = (BTreeSet::<GroupId>::new(), BTreeSet::new(), FuturesUnordered::new());
+    let mut waiting = BTreeSet::<GroupId>::new();
+    let mut running = BTreeSet::new();
+    let mut moves = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
@@ -48,5 +50,8 @@ async fn move_page(records: Records<'_>, group: GroupId) -> RecordResult<()> {
     let results = records.execute_all(&puts).await;
     let stored = puts.into_iter().zip(&results).filter(|(_, result)| result.is_ok()).map(|(put, _)| put.key);
     records.call_group(group, HookTask::RemoveJobs(stored.collect())).await?;
-    results.into_iter().try_for_each(|result| result.map(drop))
+    for result in results {
+        result?;
+    }
+    Ok(())
 }

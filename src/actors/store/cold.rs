@@ -1,71 +1,29 @@
 //! Offloads values to disk and fetches them on demand. A message that needs an offloaded value waits while the store
 //! serves others. The rules are in `storage::memory::cold` and the I/O in `disk::cold`.
 
-use std::cell::RefCell;
-use std::collections::VecDeque;
-use std::io;
-use std::rc::Rc;
-
 use actix::prelude::*;
 use bytes::Bytes;
 
-use super::persistence::{FallibleReply, ReplyState};
+use super::deferred::{Dispatch, FallibleReply, Fetch, Fetched, NeedsValues, Queue, ReplyState};
+use super::persistence::Persistence;
 use super::{
     DeferredReply, Execute, Executed, Flush, Held, Merge, Merged, Peek, PurgeStale, QuorumRead, QuorumReadReply,
     Record, Restamp, StoreActor, Unread,
 };
 use crate::base::counters::Counter;
-use crate::base::encoding::{CollectionType, Encoding};
+use crate::base::encoding::Encoding;
 use crate::base::entry::Entry;
 use crate::base::hlc::Version;
 use crate::base::limits::BATCH_REPLY_BYTES_MAX;
 use crate::commands::generic;
 use crate::disk::ColdStore;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{LoadedValue, is_blind};
+use crate::storage::is_blind;
 
 const UNREADABLE: &str = "MISCONF the disk of this node can't be read, applied: no";
 const TOO_MUCH: &str = "BUSY too much is being read from disk, ask for fewer keys at a time, applied: no";
 /// Maximum bytes being fetched per store; messages beyond it are refused. A single value may exceed it.
 const FETCHED_BYTES_MAX: usize = BATCH_REPLY_BYTES_MAX;
-
-/// Lets generic code call a message's handler without repeating the bound on [`StoreActor`].
-pub trait Dispatch: Message + Sized {
-    /// Passes the message to its handler.
-    fn dispatch(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self>;
-}
-
-impl<M: Message> Dispatch for M
-where
-    StoreActor: Handler<M, Result = DeferredReply<M>, Context = Context<StoreActor>>,
-{
-    fn dispatch(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
-        store.handle(self, ctx)
-    }
-}
-
-/// A message that may need offloaded values.
-pub trait NeedsValues: Dispatch + Message<Result: FallibleReply> + Send + 'static {
-    /// Messages of this type wait in the [`MergeQueue`] while one of them fetches values.
-    const IS_MERGE: bool = false;
-
-    /// The keys whose values must be in memory.
-    fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        std::iter::empty()
-    }
-    /// Further such keys, which the message does not hold in stored form.
-    fn other_keys(&self) -> impl Iterator<Item = Bytes> {
-        std::iter::empty()
-    }
-
-    /// The keys of blind writes, whose values are needed only if they are immutable.
-    fn overwritten_keys(&self) -> impl Iterator<Item = &Bytes> {
-        std::iter::empty()
-    }
-
-    /// Builds the reply for when the values are unavailable.
-    fn refused(&self, why: &'static str) -> Self::Result;
-}
 
 impl NeedsValues for Execute {
     fn overwritten_keys(&self) -> impl Iterator<Item = &Bytes> {
@@ -101,6 +59,7 @@ impl NeedsValues for QuorumRead {
     }
 
     fn refused(&self, _: &'static str) -> QuorumReadReply {
+        // `OtherRoute` makes the coordinator discount this replica.
         let held = self.questions.iter().map(|_| Held::OtherRoute).collect();
         let known = self.questions.iter().map(|_| None).collect();
         QuorumReadReply { ballot: Version::ZERO, held, answered: Vec::new(), known }
@@ -144,7 +103,7 @@ impl NeedsValues for Merge {
     }
 
     fn refused(&self, _: &'static str) -> Merged {
-        Merged { numbers: self.0.iter().map(|(n, _)| *n).collect(), ..Merged::default() }.in_doubt()
+        Merged { numbers: self.0.iter().map(|(number, _)| *number).collect(), ..Merged::default() }.in_doubt()
     }
 }
 
@@ -154,9 +113,6 @@ impl NeedsValues for Flush {
     }
 }
 
-type Respond<M> = Box<dyn FnOnce(<M as Message>::Result) + Send>;
-pub(super) type Queue<M> = Rc<RefCell<VecDeque<(M, Respond<M>)>>>;
-
 /// Keeps merges in order while one of them fetches values, so that no delta overtakes its base. The peers' limits on
 /// unacknowledged records bound it.
 #[derive(Default)]
@@ -165,48 +121,16 @@ pub(super) struct MergeQueue {
     waiting: Queue<Merge>,
 }
 
-/// A message that waits for values.
-pub(super) struct Fetch<M> {
-    message: M,
-    wanted: Vec<(Bytes, Version)>,
-    bytes: usize,
-    /// The type of each wanted value, so that the reader thread can decode it.
-    kinds: Vec<Option<CollectionType>>,
-    from: ColdStore,
-    me: Addr<StoreActor>,
-}
-
-impl<M: NeedsValues> Fetch<M> {
-    /// Fetches the values, then dispatches the message.
-    pub(super) fn begin(self, respond: Respond<M>) {
-        let Self { message, wanted, bytes, kinds, from, me } = self;
-        let requested = wanted.clone();
-        let then = move |values: Vec<io::Result<Option<Bytes>>>| {
-            let values = values.into_iter().zip(kinds);
-            let values = values.map(|(value, kind)| Ok(value?.map(|bytes| LoadedValue::decode(kind, bytes)))).collect();
-            me.do_send(Fetched { message, wanted: requested, bytes, values, respond });
-        };
-        from.fetch(wanted, Box::new(then));
-    }
-}
-
-/// The result of a fetch, with the message that needs it.
-#[derive(Message)]
-#[rtype(result = "()")]
-struct Fetched<M: NeedsValues> {
-    message: M,
-    wanted: Vec<(Bytes, Version)>,
-    bytes: usize,
-    values: Vec<io::Result<Option<LoadedValue>>>,
-    respond: Respond<M>,
-}
-
 impl<M: NeedsValues> Handler<Fetched<M>> for StoreActor {
     type Result = ();
 
     fn handle(&mut self, fetched: Fetched<M>, ctx: &mut Self::Context) {
-        self.merges.is_fetching &= !M::IS_MERGE;
+        if M::IS_MERGE {
+            self.merges.is_fetching = false;
+        }
         self.dispatch_fetched(fetched, ctx);
+
+        // A queued merge may start another fetch, which keeps the rest waiting.
         while !self.merges.is_fetching {
             let Some((merge, respond)) = self.merges.waiting.borrow_mut().pop_front() else { break };
             merge.dispatch(self, ctx).deliver(respond);
@@ -215,15 +139,19 @@ impl<M: NeedsValues> Handler<Fetched<M>> for StoreActor {
 }
 
 impl StoreActor {
+    /// Loads the fetched values, handles the message that needs them, and unloads them again.
     fn dispatch_fetched<M: NeedsValues>(&mut self, fetched: Fetched<M>, ctx: &mut Context<Self>) {
         let Fetched { message, wanted, bytes, values, respond } = fetched;
         self.fetched_bytes -= bytes;
-        let mut warm = Vec::new();
+
+        let mut loaded = Vec::new();
         for ((key, version), value) in wanted.into_iter().zip(values) {
             match value {
                 Ok(Some(value)) => {
                     self.counters.inc(Counter::ColdReads);
-                    warm.extend(self.core.load_decoded(&key, version, &value).then_some((key, version)));
+                    if self.core.load_decoded(&key, version, &value) {
+                        loaded.push((key, version));
+                    }
                 }
                 // The key was overwritten or dropped meanwhile. The message sees its current state.
                 _ if self.core.is_cold(&key) != Some(version) => {}
@@ -233,19 +161,31 @@ impl StoreActor {
                 }
                 Err(error) => {
                     tracing::error!(%error, "cannot read an offloaded value from disk");
-                    return respond(message.refused(UNREADABLE));
+                    respond(message.refused(UNREADABLE));
+                    return;
                 }
             }
         }
-        if message.keys().cloned().chain(message.other_keys()).any(|key| self.core.is_cold(&key).is_some()) {
+
+        let lacks_values =
+            message.keys().cloned().chain(message.other_keys()).any(|key| self.core.is_cold(&key).is_some());
+        if lacks_values {
             // Other required values were offloaded meanwhile. Fetch all of them together to avoid a livelock.
-            warm.drain(..).for_each(|(key, version)| self.core.unload_value(&key, version, false));
+            let may_stay = false;
+            for (key, version) in loaded.drain(..) {
+                self.core.unload_value(&key, version, may_stay);
+            }
         }
+
         self.has_fetched_values = true;
         message.dispatch(self, ctx).deliver(respond);
         self.has_fetched_values = false;
+
+        // Some fetched values stay cached, unless the disk is behind on writing offloaded values.
         let may_stay = self.cold_store().is_some_and(ColdStore::keeps_up);
-        warm.iter().for_each(|(key, version)| self.core.unload_value(key, *version, may_stay));
+        for (key, version) in &loaded {
+            self.core.unload_value(key, *version, may_stay);
+        }
         self.offload();
     }
 
@@ -266,31 +206,50 @@ impl StoreActor {
         if !self.core.has_cold() {
             return Ok(message);
         }
-        let mut wanted: Vec<(Bytes, Version)> =
-            message.keys().filter_map(|key| Some((key.clone(), self.core.is_cold(key)?))).collect();
-        wanted.extend(message.other_keys().filter_map(|key| Some((key.clone(), self.core.is_cold(&key)?))));
-        let immutable = message.overwritten_keys().filter(|key| self.core.policy.keyspaces().immutable(key).is_some());
-        wanted.extend(immutable.filter_map(|key| Some((key.clone(), self.core.is_cold(key)?))));
-        wanted.sort_unstable();
-        wanted.dedup();
-        let (Some(from), false) = (self.cold_store().cloned(), wanted.is_empty()) else { return Ok(message) };
+
+        let wanted = self.offloaded_values(&message);
+        if wanted.is_empty() {
+            return Ok(message);
+        }
+        let Some(from) = self.cold_store().cloned() else { return Ok(message) };
+
         let bytes = wanted.iter().map(|(key, _)| self.core.value_bytes(key)).sum();
         let is_alone = self.fetched_bytes == 0 && wanted.len() == 1;
         if self.fetched_bytes + bytes > FETCHED_BYTES_MAX && !is_alone {
             self.counters.inc(Counter::Busy);
             return Err(DeferredReply::now(message.refused(TOO_MUCH)));
         }
+
         self.fetched_bytes += bytes;
-        self.merges.is_fetching |= M::IS_MERGE;
+        if M::IS_MERGE {
+            self.merges.is_fetching = true;
+        }
         let kinds = wanted.iter().map(|(key, _)| self.core.stored_type(key)).collect();
-        Err(DeferredReply(ReplyState::Cold(Box::new(Fetch { message, wanted, bytes, kinds, from, me: ctx.address() }))))
+        let fetch = Fetch { message, wanted, bytes, kinds, from, me: ctx.address() };
+        Err(DeferredReply(ReplyState::Cold(Box::new(fetch))))
+    }
+
+    /// The key and version of each offloaded value that `message` needs, without duplicates.
+    fn offloaded_values(&self, message: &impl NeedsValues) -> Vec<(Bytes, Version)> {
+        let offloaded = |key: &Bytes| Some((key.clone(), self.core.is_cold(key)?));
+        let mut wanted: Vec<_> = message.keys().filter_map(offloaded).collect();
+        wanted.extend(message.other_keys().filter_map(|key| offloaded(&key)));
+        let immutable = message.overwritten_keys().filter(|key| self.core.policy.keyspaces().immutable(key).is_some());
+        wanted.extend(immutable.filter_map(offloaded));
+
+        wanted.sort_unstable();
+        wanted.dedup();
+        wanted
     }
 
     /// Offloads values if the store is over its memory budget. Returns true if there were any.
     pub(super) fn offload(&mut self) -> bool {
+        let Some(Persistence { cold: Some(cold), .. }) = &self.persistence else { return false };
         // Temporarily fetched values are released first.
-        let cold = self.persistence.as_ref().and_then(|persistence| persistence.cold.as_ref());
-        let Some(cold) = cold.filter(|_| !self.has_fetched_values) else { return false };
+        if self.has_fetched_values {
+            return false;
+        }
+
         let offloaded = self.core.offload(!cold.is_failed());
         let has_offloaded = !offloaded.is_empty();
         if has_offloaded {

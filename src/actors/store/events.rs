@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use actix::prelude::*;
 
-use super::StoreActor;
+use super::{StoreActor, is_first_serving};
 use crate::base::counters::Counter;
 use crate::base::limits::KEYSPACE_EVENTS_MAX;
 use crate::base::notify::Classes;
@@ -34,7 +34,7 @@ pub struct Notify(pub Classes, pub EventSink);
 
 impl StoreActor {
     /// Sends the pending keyspace events.
-    pub(super) fn notify(&mut self) {
+    pub(super) fn send_pending_events(&mut self) {
         if self.event_sink.is_none() {
             return;
         }
@@ -42,8 +42,9 @@ impl StoreActor {
         if events.is_empty() {
             return;
         }
+
         let view = self.view.load();
-        let coordinates = |key: &[u8]| view.route(Partition::of(key)).serving.first() == Some(&view.me);
+        let coordinates = |key: &[u8]| is_first_serving(&view, Partition::of(key));
         // Events caused by a command are reported by the node that executed it.
         let background = Classes::EXPIRED | Classes::EVICTED;
         events.retain(|event| !event.class.intersects(background) || coordinates(&event.key));
@@ -63,7 +64,7 @@ impl StoreActor {
 
 handlers!(
     fn handle(self: &mut StoreActor, Notify(classes, sink): Notify) {
-        self.notify();
+        self.send_pending_events();
         self.core.set_event_classes(classes);
         self.event_sink = (classes != Classes::NONE).then_some(sink);
         self.update_listeners();

@@ -1,5 +1,9 @@
 //! The store actor's messages for eviction, horizons and shared reads. The rules are in `storage::state::memory`,
 //! `storage::repair::horizon` and `storage::memory::reads`.
+//!
+//! A partition's *horizon* is one version that stands in for dropped tombstones: if a key is absent here, another
+//! replica's copy below the horizon may be outdated. Replicas *share reads* by telling each other which keys were read,
+//! so that they evict in the same order.
 
 use std::time::Duration;
 
@@ -69,13 +73,16 @@ impl StoreActor {
 
     /// Sends each live replica one message with its keys. A lost message is not repeated.
     fn share_reads(&mut self) {
-        let (keys, view) = (self.core.reads.take(), self.view.load());
+        let keys = self.core.reads.take();
+        let view = self.view.load();
+
         let mut by_peer: VecMap<PeerIx, Vec<Key<'_>>> = VecMap::new();
         for key in &keys {
             for peer in view.route(Partition::of(key)).replicas().filter(|peer| *peer != view.me) {
                 by_peer.entry(peer).or_default().push(Key(key));
             }
         }
+
         for (peer, keys) in by_peer {
             if view.may_answer(peer) {
                 notify_peer(&self.replication, peer, Call::ask(&Ask::Reads(keys)));
@@ -84,13 +91,25 @@ impl StoreActor {
     }
 
     /// The reply to a quorum read of an absent key: a tombstone at the flush version or the horizon, if there is one.
-    pub(super) fn absent(&self, key: &[u8]) -> Option<Entry> {
-        let (partition, horizon, view) = (Partition::of(key), self.core.horizon_for(key), self.view.load());
-        let floor = self.core.flush_version_for(key);
-        let counts = horizon > floor && is_witness(&view, partition, view.me);
-        let general = if self.core.policy.is_volatile_cache() { self.core.gc_horizon(partition) } else { horizon };
-        let version = if counts && general > floor { general.to_horizon() } else { floor };
-        if counts && horizon > general && view.supports(Feature::VolatileHorizons) {
+    pub(super) fn absence_tombstone(&self, key: &[u8]) -> Option<Entry> {
+        let partition = Partition::of(key);
+        let horizon = self.core.horizon_for(key);
+        let view = self.view.load();
+        let flush_version = self.core.flush_version_for(key);
+        // A replica that is still copying the partition is usually no witness: it may never have received the key.
+        let horizon_counts = horizon > flush_version && is_witness(&view, partition, view.me);
+
+        // A volatile policy evicts only values with a TTL, so its evictions say nothing about other values.
+        let general_horizon =
+            if self.core.policy.is_volatile_cache() { self.core.gc_horizon(partition) } else { horizon };
+        let version = if horizon_counts && general_horizon > flush_version {
+            general_horizon.to_horizon()
+        } else {
+            flush_version
+        };
+
+        if horizon_counts && horizon > general_horizon && view.supports(Feature::VolatileHorizons) {
+            // The reply carries both bounds: `horizon` for values with a TTL, and `version` for all values.
             return Some(encode_horizon(horizon, version));
         }
         (version > Version::ZERO).then_some(Entry { version, body: Body::Tombstone })
@@ -110,7 +129,16 @@ impl Local {
 
     /// Applies the reads of another replica, and returns the keys that should be fetched.
     pub(crate) fn apply_reads(&self, shard: usize, keys: Vec<Bytes>) -> Visited<StoreActor, Vec<Bytes>> {
-        visit(&self.stores[shard], |store| keys.into_iter().filter(|key| store.core.apply_read(key)).collect())
+        visit(&self.stores[shard], |store| {
+            let mut to_fetch = Vec::new();
+            for key in keys {
+                let should_fetch = store.core.apply_read(&key);
+                if should_fetch {
+                    to_fetch.push(key);
+                }
+            }
+            to_fetch
+        })
     }
 
     pub(crate) fn retentions(&self, partition: Partition, keys: Vec<Bytes>) -> Visited<StoreActor, Vec<Retention>> {
@@ -130,10 +158,12 @@ handlers!(
     }
 
     fn handle(self: &mut StoreActor, _: MakeRoom, ctx: &mut Context<Self>) {
-        if self.core.make_room() | self.offload() {
+        let made_room = self.core.make_room();
+        let has_offloaded = self.offload();
+        if made_room || has_offloaded {
             ctx.notify_later(MakeRoom, MAKE_ROOM_PAUSE);
         }
-        self.notify();
+        self.send_pending_events();
     }
 
     fn handle(

@@ -24,6 +24,7 @@ pub(super) struct Invalidations {
 
 fn coordinates(view: &View, partition: Partition) -> bool {
     let route = view.route(partition);
+    // A node in standby is catching up on writes that it may have missed, and usually lets another replica serve.
     route.serving.first() == Some(&view.me) && !view.standby.yields(view.me, route)
 }
 
@@ -31,24 +32,36 @@ impl StoreActor {
     /// Moves the store's changes to the log, and stops collecting them once nobody reads it.
     pub(super) fn log_invalidations(&mut self) {
         self.follow_coordinated();
-        let (view, log, changes) = (self.view.load(), &mut self.watchers.invalidations.log, self.core.invalidated());
+        let view = self.view.load();
+        let log = &mut self.watchers.invalidations.log;
+        let changes = self.core.invalidated();
+
         let keys = changes.keys.drain(..).filter(|key| coordinates(&view, Partition::of(key)));
-        keys.for_each(|key| log.push_key(&key));
+        for key in keys {
+            log.push_key(&key);
+        }
         if changes.flushed.drain(..).any(|partition| coordinates(&view, partition)) {
             log.record_flush();
         }
+
         log.tick(self.clock.unix_ms());
         changes.is_enabled = log.is_active();
     }
 
+    /// Invalidates all keys if a new view has changed the partitions that this shard coordinates.
     fn follow_coordinated(&mut self) {
-        let (view, state) = (self.view.load(), &mut self.watchers.invalidations);
-        if state.view.as_ptr() != Arc::as_ptr(&view) {
-            state.view = Arc::downgrade(&view);
-            let coordinated = self.core.partitions().filter(|partition| coordinates(&view, *partition)).collect();
-            if std::mem::replace(&mut state.coordinated, coordinated) != state.coordinated {
-                state.log.record_flush();
-            }
+        let view = self.view.load();
+        let state = &mut self.watchers.invalidations;
+        if state.view.as_ptr() == Arc::as_ptr(&view) {
+            return;
+        }
+        state.view = Arc::downgrade(&view);
+
+        let coordinated: Vec<_> = self.core.partitions().filter(|partition| coordinates(&view, *partition)).collect();
+        if coordinated != state.coordinated {
+            state.coordinated = coordinated;
+            // Nothing was flushed. This reports a gap, which tells every reader that any key may have changed.
+            state.log.record_flush();
         }
     }
 
@@ -59,9 +72,12 @@ impl StoreActor {
         if self.watchers.invalidations.is_local_read {
             return;
         }
+
         self.follow_coordinated();
         if !is_system(&op.key) && !coordinates(&self.view.load(), Partition::of(&op.key)) {
-            generic::stored_keys(op).for_each(|key| self.watchers.invalidations.log.push_key(&key));
+            for key in generic::stored_keys(op) {
+                self.watchers.invalidations.log.push_key(&key);
+            }
         }
     }
 }

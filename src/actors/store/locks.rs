@@ -1,5 +1,8 @@
 //! Grants transaction locks on one shard, and holds back the batches that they exclude. The rules are in
 //! `storage::concurrency::locks`. Admission control bounds the waiters.
+//!
+//! A *holder* here is the ID of a transaction that has locks, not a replica. Its *driver* is the router task that runs
+//! it and renews the locks. A *claim* is the slots and mode that a transaction or a batch asks for.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -10,9 +13,8 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::cold::NeedsValues;
-use super::persistence::ReplyState;
-use super::{DeferredReply, Execute, Executed, LATE, Restamp, StoreActor};
+use super::deferred::{NeedsValues, ReplyState};
+use super::{DeferredReply, Execute, Executed, LATE, Restamp, StoreActor, is_first_serving};
 use crate::base::id::RequestId;
 use crate::base::lock::{LockActivity, LockMode, SlotSet};
 use crate::base::op::Op;
@@ -25,7 +27,7 @@ use crate::storage::ValueCopy;
 use crate::storage::concurrency::locks::{Claim, ClaimKind, LockTable, TICK_MS, Waiter};
 
 pub(super) const TICK: Duration = Duration::from_millis(TICK_MS);
-/// Only a driver that has died leaves its entry behind.
+/// Bounds [`Locks::expired`]. A release removes its entry, so only those of dead drivers accumulate.
 const EXPIRED_MAX: usize = 1_024;
 const WAITED_TOO_LONG: &str = "TIMEOUT a transaction held the key for too long, applied: no";
 
@@ -38,6 +40,7 @@ pub(super) struct Locks {
     expired: VecDeque<RequestId>,
 }
 
+/// A request that waits in the lock table.
 enum Work {
     Lock(Lock),
     Execute(Execute, oneshot::Sender<Executed>),
@@ -93,11 +96,15 @@ handlers!(
         let kind = if lock.is_local { ClaimKind::LocalLock } else { ClaimKind::RemoteLock };
         let mut claim = Claim::new(Some(*holder), *mode, std::mem::take(slots), kind);
         claim.age = lock.age;
-        let is_admitted = self.locks.table.admits(&claim) || {
-            // Waiting for the next tick on each shard in turn would add up.
+
+        let mut is_admitted = self.locks.table.admits(&claim);
+        if !is_admitted {
+            // Expire overdue locks now. A dead driver may have locks on every shard, and this transaction would
+            // otherwise wait for a tick on each in turn.
             self.expire(self.locks.table.overdue(&claim));
-            self.locks.table.admits(&claim)
-        };
+            is_admitted = self.locks.table.admits(&claim);
+        }
+
         if is_admitted {
             self.grant(&claim, lock);
         } else if *waits {
@@ -106,11 +113,13 @@ handlers!(
     }
 
     fn handle(self: &mut StoreActor, Renew(holder, slots): Renew) -> bool {
-        self.locks.table.renew(holder, &slots) && !self.has_lock_expired(holder)
+        let is_held = self.locks.table.renew(holder, &slots);
+        is_held && !self.has_lock_expired(holder)
     }
 
     fn handle(self: &mut StoreActor, CopyUnlocked(key): CopyUnlocked) -> MessageResult<CopyUnlocked> {
-        MessageResult(self.describe(&key, true, self.clock.unix_ms()))
+        let copies_value = true;
+        MessageResult(self.describe(&key, copies_value, self.clock.unix_ms()))
     }
 
     fn handle(self: &mut StoreActor, Release(holder): Release, ctx: &mut Context<Self>) {
@@ -135,7 +144,7 @@ impl StoreActor {
     /// Returns the batch unless another transaction's lock excludes it. It waits as a whole, to keep its order.
     #[inline]
     pub(super) fn pass_locks(&mut self, batch: Execute) -> ControlFlow<DeferredReply<Execute>, Execute> {
-        if self.locks.table.is_free_for(|| batch.holder()) {
+        if self.locks.table.is_free_for(|| batch.lock_holder()) {
             ControlFlow::Continue(batch)
         } else {
             self.wait_if_locked(batch)
@@ -149,10 +158,11 @@ impl StoreActor {
     #[inline(never)]
     fn wait_if_locked(&mut self, batch: Execute) -> ControlFlow<DeferredReply<Execute>, Execute> {
         let mode = if batch.ops.iter().any(|op| op.act.writes()) { LockMode::Write } else { LockMode::Read };
-        let claim = Claim::new(batch.holder(), mode, self.slots_of(&batch.ops), ClaimKind::Batch);
+        let claim = Claim::new(batch.lock_holder(), mode, self.slots_of(&batch.ops), ClaimKind::Batch);
         if self.locks.table.admits(&claim) {
             return ControlFlow::Continue(batch);
         }
+
         let (reply, executed) = oneshot::channel();
         self.locks.table.wait(claim, Work::Execute(batch, reply));
         ControlFlow::Break(DeferredReply(ReplyState::Later(executed)))
@@ -175,30 +185,40 @@ impl StoreActor {
         slots.into()
     }
 
+    /// Takes the locks of an admitted claim, and sends the driver the state of its keys.
     fn grant(&mut self, claim: &Claim, Lock { request, is_local, to, .. }: Lock) {
         if to.is_closed() {
             return;
         }
-        let (view, now) = (self.view.load(), self.clock.unix_ms());
+
+        let view = self.view.load();
+        let now = self.clock.unix_ms();
         self.locks.table.grant(request.holder, claim);
         if claim.mode != LockMode::Read {
             view.lock_activity.set(&claim.slots, LockActivity::LOCKED);
         }
+
         let mut keys: Vec<_> = request.keys.iter().map(|key| self.describe(key, is_local, now)).collect();
         for (key, (state, _)) in request.keys.into_iter().zip(&mut keys) {
-            let coordinates = view.route(Partition::of(&key)).serving.first() == Some(&view.me);
-            if coordinates && self.core.keep_for_commit(&key, now) {
+            if !is_first_serving(&view, Partition::of(&key)) {
+                continue;
+            }
+            // The value may expire or be evicted before the commit, so the coordinator keeps a copy. An offloaded value
+            // is copied only when it is read.
+            let is_kept = self.core.keep_for_commit(&key, now);
+            if is_kept {
                 state.must_be_read = self.core.is_cold(&key).is_some();
                 self.locks.kept.entry(request.holder).or_default().push(key);
             }
         }
+
         self.update_limits();
         let capacity = self.core.capacity(self.read_only);
         // A driver that has given up releases its locks.
         let _ = to.send(Locked { keys, capacity, age: claim.age });
     }
 
-    fn describe(&mut self, key: &[u8], copies: bool, now: u64) -> (KeyState, Option<ValueCopy>) {
+    fn describe(&mut self, key: &[u8], copies_value: bool, now: u64) -> (KeyState, Option<ValueCopy>) {
         let version = self.core.live_version(key, now);
         let state = KeyState {
             latest: version.unwrap_or_else(|| self.core.version(key)),
@@ -207,24 +227,30 @@ impl StoreActor {
             lacks_event_memory: self.core.lacks_event_memory(key),
             must_be_read: false,
         };
-        (state, if copies && version.is_some() { self.core.copy_value(key) } else { None })
+        let copy = if copies_value && state.is_live { self.core.copy_value(key) } else { None };
+        (state, copy)
     }
 
     fn release(&mut self, holder: RequestId) {
         if let Some((LockMode::Write | LockMode::Flush, slots)) = self.locks.table.release(holder) {
             self.view.load().lock_activity.set(&slots, self.clock.unix_us());
         }
-        self.locks.kept.remove(&holder).iter().flatten().for_each(|key| self.core.drop_kept(key));
+        let kept_keys = self.locks.kept.remove(&holder).unwrap_or_default();
+        for key in &kept_keys {
+            self.core.drop_kept(key);
+        }
     }
 
     /// Continues the waiters that no longer have to wait. Drops the requests of a `released` holder, and
     /// fails the batches whose deadline precedes `now`.
     fn resume_lock_waiters(&mut self, released: Option<RequestId>, now: Option<Instant>, ctx: &mut Context<Self>) {
         let mut queue = self.locks.table.take_queue();
+
         // Batches finish at once and their leases are short, so they run before waiting transactions.
         let table = &self.locks.table;
         let can_pass = |waiter: &mut Waiter<Work>| waiter.claim.kind == ClaimKind::Batch && table.admits(&waiter.claim);
         let passing: Vec<_> = queue.extract_if(.., can_pass).collect();
+
         for waiter in passing.into_iter().chain(queue) {
             match waiter.work {
                 Work::Lock(_) if waiter.claim.holder == released || waiter.is_abandoned() => {}

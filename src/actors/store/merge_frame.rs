@@ -31,11 +31,11 @@ pub(crate) struct MergeFrame {
 pub(super) struct PlainRecord {
     pub(super) number: u32,
     pub(super) partition: Partition,
-    pub(super) counted: Option<QuorumWriteMeta>,
+    pub(super) quorum_meta: Option<QuorumWriteMeta>,
     key: Range<usize>,
     version: Version,
     live: Option<(Range<usize>, Option<UnixMs>, ItemMetadata)>,
-    answered: Option<(RequestId, ReplyKind, Range<usize>)>,
+    cached_reply: Option<(RequestId, ReplyKind, Range<usize>)>,
 }
 
 impl MergeFrame {
@@ -45,19 +45,30 @@ impl MergeFrame {
 
     /// Adds a record, which must have been decoded from the payload.
     pub(crate) fn push(&mut self, number: u32, partition: Partition, record: &RecordRef<'_>) {
-        let range = |part: &[u8]| {
-            let start = part.as_ptr().addr() - self.payload.as_ptr().addr();
-            start..start + part.len()
+        // The record's slices point into the payload, so their addresses give their offsets.
+        let range_of = |slice: &[u8]| {
+            let start = slice.as_ptr().addr() - self.payload.as_ptr().addr();
+            start..start + slice.len()
         };
+
         match *record {
             RecordRef::Entry { key, entry, answered, counted } if self.owned.is_empty() && is_plain(entry) => {
                 let live = match entry.body {
-                    BodyRef::Live { value, deadline, marks } => Some((range(value), deadline, marks)),
+                    BodyRef::Live { value, deadline, marks } => Some((range_of(value), deadline, marks)),
                     BodyRef::Tombstone => None,
                 };
-                let answered = answered.map(|cached| (cached.request, cached.kind, range(cached.reply)));
-                let (key, version) = (range(key), entry.version);
-                self.plain.push(PlainRecord { number, partition, counted, key, version, live, answered });
+                let cached_reply = answered.map(|cached| (cached.request, cached.kind, range_of(cached.reply)));
+                let key = range_of(key);
+                let version = entry.version;
+                self.plain.push(PlainRecord {
+                    number,
+                    partition,
+                    quorum_meta: counted,
+                    key,
+                    version,
+                    live,
+                    cached_reply,
+                });
             }
             _ => self.owned.push((number, to_owned(&self.payload, record))),
         }
@@ -66,8 +77,10 @@ impl MergeFrame {
     pub(super) fn into_owned(self) -> Merge {
         let Self { payload, plain, mut owned } = self;
         let plain = plain.iter().map(|record| {
-            let (key, entry, answered) = (record.key(&payload), record.entry(&payload), record.answered(&payload));
-            (record.number, to_owned(&payload, &RecordRef::Entry { key, entry, answered, counted: record.counted }))
+            let key = record.key(&payload);
+            let entry = record.entry(&payload);
+            let answered = record.cached_reply(&payload);
+            (record.number, to_owned(&payload, &RecordRef::Entry { key, entry, answered, counted: record.quorum_meta }))
         });
         owned.splice(..0, plain);
         Merge(owned)
@@ -87,8 +100,8 @@ impl PlainRecord {
         EntryRef { version: self.version, body }
     }
 
-    pub(super) fn answered<'a>(&self, payload: &'a [u8]) -> Option<CachedReply<'a>> {
-        self.answered.clone().map(|(request, kind, reply)| CachedReply { request, kind, reply: &payload[reply] })
+    pub(super) fn cached_reply<'a>(&self, payload: &'a [u8]) -> Option<CachedReply<'a>> {
+        self.cached_reply.clone().map(|(request, kind, reply)| CachedReply { request, kind, reply: &payload[reply] })
     }
 }
 

@@ -1,5 +1,17 @@
 //! The store actor, one per data arbiter. It owns the data of its partitions, resolves conflicts by last writer wins
 //! and never blocks. The rules are in `storage`; `admission` bounds the requests in flight.
+//!
+//! A batch of operations, [`Execute`], passes these stages. While it waits in one, the actor serves other messages.
+//!
+//! 1. `tokens`: at `one`, a read-modify-write waits until this node is the only coordinator of its partition.
+//! 2. `transfer`: values that this replica lacks are fetched from the others.
+//! 3. `locks`: the batch waits for transactions that have locked its slots.
+//! 4. `cold`: offloaded values are read from disk.
+//! 5. `execute_now`: the batch is refused if it has become outdated. Otherwise `execute` runs each operation.
+//! 6. `outbound`: the writes go to the replication actor.
+//! 7. `persistence`: the reply waits until the changes are on disk.
+//!
+//! The writes of other coordinators arrive as [`Merge`], and are handled in `merge`.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -24,7 +36,7 @@ use crate::base::arena::Arena;
 use crate::base::counters::{Counter, Counters};
 use crate::base::error::{FROZEN, Kind, LOCK_EXPIRED, RequestError};
 use crate::base::feature::Feature;
-use crate::base::hlc::Version;
+use crate::base::hlc::{UnixMs, Version};
 use crate::base::level::Level;
 use crate::base::limits::SYNC_BYTES_PER_FRAME;
 use crate::base::reply::{LATE, ReplyRef, ReplySink};
@@ -44,6 +56,7 @@ mod cold;
 mod cold_gc;
 pub(crate) mod conversion;
 mod databases;
+mod deferred;
 mod defrag;
 mod events;
 mod eviction;
@@ -75,6 +88,8 @@ mod watch;
 
 pub(crate) use blocking::{UpdateWaits, WakeWaits};
 use cold_gc::ColdGc;
+pub use deferred::DeferredReply;
+use deferred::{NeedsValues, OnStall};
 pub(crate) use defrag::{Defrag, adjust_purging, purge_free_pages};
 #[doc(hidden)]
 pub use defrag::{enable_defrag, enable_eager_purging};
@@ -83,14 +98,12 @@ pub(crate) use eviction::{Backfill, Discard, MakeRoom, SetPolicy};
 pub(crate) use merge_frame::MergeFrame;
 pub use messages::*;
 use outbound::Outbound;
-pub use persistence::DeferredReply;
 pub(crate) use tokens::ReleaseTokens;
 pub(crate) use transfer::{MayHaveEvicted, ReadChunk, is_partial};
 
 use persistence::Persistence;
 pub(crate) use persistence::READ_ONLY;
 pub(crate) use persistence::stall::DiskStalled;
-use persistence::stall::OnStall;
 
 /// Maximum interval between background ticks.
 const TICK_EVERY_MS: u64 = 100;
@@ -98,6 +111,7 @@ const TICK_EVERY_MS: u64 = 100;
 /// Executes operations and merges replicated entries for one shard.
 pub struct StoreActor {
     core: Store,
+    /// The replies to recent writes by request ID, so that a retry is not executed again.
     recent: RecentRequests,
     /// Holds copies of values for the duration of a request.
     arena: Arena,
@@ -137,6 +151,7 @@ pub struct StoreActor {
     /// Wakes the scheduler if a job is stored that is due before its next poll.
     scheduler_alarm: Option<jobs::Alarm>,
     watchers: watch::Waiters,
+    /// The clients that wait in commands such as `BLPOP`.
     blocked: WaitQueues<PeerIx>,
     blocked_waker: Option<Recipient<WakeWaits>>,
     transfers: transfer::Transfers,
@@ -214,33 +229,42 @@ impl StoreActor {
                 out.entry(op, &key, entry, None, None);
             }
         }
-        let counts = level != Level::One;
+
         let read = out.read;
         if out.records.is_empty() {
             return Executed { replies, read, ..Executed::default() };
         }
-        let (commit, committed) = if counts { Some(oneshot::channel()).unzip() } else { (None, None) };
-        let written = if counts { out.written } else { Vec::new() };
+
+        let awaits_replicas = level != Level::One;
+        let (commit, committed) = awaits_replicas.then(oneshot::channel).unzip();
+        let written = if awaits_replicas { out.written } else { Vec::new() };
         self.replication.do_send(Replicate { bytes: out.bytes, records: out.records, level, commit });
         Executed { replies, commit: committed, written, read, late: false }
     }
 
+    /// Runs one step of each kind of background work, and schedules the next tick for the earliest that is due.
     fn tick(&mut self, ctx: &mut Context<Self>) {
         self.core.wall = self.clock.wall_offset();
         let tick = self.core.tick(self.clock.unix_ms());
         self.recent.tick(self.clock.unix_ms());
         self.core.watch_log().tick(self.clock.unix_ms());
-        self.update_jobs(self.clock.unix_ms());
-        self.notify();
+        self.after_writes(self.clock.unix_ms());
+        self.send_pending_events();
         self.expiry_late_ms = tick.late_ms_max;
+
         let now = self.clock.unix_ms();
-        let page = self.persistence.as_mut().and_then(|persistence| persistence.tick(&mut self.core, now));
+        let page_due = match &mut self.persistence {
+            Some(persistence) => persistence.tick(&mut self.core, now),
+            None => None,
+        };
         self.offload();
         self.collect_cold_garbage(now, ctx);
-        let defrag = self.defrag.tick(&mut self.core, now);
-        let has_work = self.maintain_indexes(now, ctx) || self.core.has_expiries(now);
-        let next = tick.next.into_iter().chain(page).chain(defrag).chain(has_work.then_some(now)).min();
-        let pause_ms = next.map_or(TICK_EVERY_MS, |at| at.saturating_sub(now).clamp(1, TICK_EVERY_MS));
+        let defrag_due = self.defrag.tick(&mut self.core, now);
+        let has_index_work = self.maintain_indexes(now, ctx);
+
+        let has_work = has_index_work || self.core.has_expiries(now);
+        let next_due = [tick.next, page_due, defrag_due, has_work.then_some(now)].into_iter().flatten().min();
+        let pause_ms = next_due.map_or(TICK_EVERY_MS, |due| due.saturating_sub(now).clamp(1, TICK_EVERY_MS));
         ctx.run_later(Duration::from_millis(pause_ms), Self::tick);
     }
 }
@@ -253,6 +277,7 @@ impl Actor for StoreActor {
         let clock = self.clock;
         self.core.wall = clock.wall_offset();
         self.core.scripts.clock = Some(Box::new(move || clock.unix_us()));
+
         // Each timer is polled whenever a message wakes the actor.
         ctx.run_interval(eviction::TICK, |store, ctx| {
             store.tick_eviction(ctx);
@@ -261,6 +286,7 @@ impl Actor for StoreActor {
         });
         ctx.run_interval(blocking::SWEEP_EVERY, Self::sweep_blocked);
         ctx.run_interval(self.clock.round_trip.tick(locks::TICK), Self::tick_locks);
+
         crate::storage::release_large_by(crate::actors::runtime::lazy_free::release);
         if self.persistence.is_some() {
             // Recovered data may have other replicas, so deletes must leave tombstones from the start.
@@ -282,6 +308,7 @@ handlers!(
 );
 
 impl StoreActor {
+    /// Executes a batch once no lock excludes it and its offloaded values are in memory.
     fn execute_batch(&mut self, batch: Execute, ctx: &mut Context<Self>) -> DeferredReply<Execute> {
         let batch = match self.pass_locks(batch) {
             ControlFlow::Continue(batch) => batch,
@@ -294,77 +321,102 @@ impl StoreActor {
         self.execute_now(&batch)
     }
 
-    /// Returns an error if the batch comes too late to be executed by any replica.
+    /// Returns an error if no replica may execute the batch any more: its deadline has passed, its transaction may have
+    /// lost its locks, or this process was frozen, as by `SIGSTOP`, and the client may have given up meanwhile.
     #[inline]
-    fn refusal(&self, batch: &Execute, now: Instant) -> Option<RequestError<'static>> {
+    fn expiry_error(&self, batch: &Execute, now: Instant) -> Option<RequestError<'static>> {
         let was_frozen = || self.replicated && self.clock.was_frozen_during(batch.deadline, now);
+        // The first comparison is cheap. `is_past` also allows for long requests that this one had to wait for.
         if batch.deadline <= now && self.clock.is_past(batch.deadline) {
             Some(Kind::Timeout.not_applied("the request waited too long"))
-        } else if let Some(holder) = batch.holder() {
+        } else if let Some(holder) = batch.lock_holder() {
             // Without a quorum read, this store cannot know whether the lock has expired on the other replicas.
-            (self.has_lock_expired(holder) || batch.grounds.is_none() && was_frozen()).then_some(LOCK_EXPIRED)
+            let may_have_expired = self.has_lock_expired(holder) || (!batch.has_quorum_read() && was_frozen());
+            may_have_expired.then_some(LOCK_EXPIRED)
         } else {
             was_frozen().then_some(FROZEN)
         }
     }
 
-    /// Executes a batch that has its tokens and values, and that no lock blocks.
+    /// Runs stages 5 to 7 of the module documentation, for a batch that has nothing left to wait for.
     fn execute_now(&mut self, batch: &Execute) -> DeferredReply<Execute> {
         let mut replies = ReplyBuf::with_room(batch.wire, batch.ops.len());
         let (monotonic, now) = self.clock.both();
-        let too_late = batch.start_by.is_some_and(|start_by| start_by <= monotonic);
-        if too_late || !self.is_still_valid(batch, now) {
+
+        // The batch may have waited since it was routed. Meanwhile, the sender may have retried it elsewhere, or its
+        // leases or routes may have changed.
+        let missed_start = batch.start_by.is_some_and(|start_by| start_by <= monotonic);
+        if missed_start || !self.is_quorum_read_valid(batch, now) {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
-            return self
-                .after_persist(Executed { replies, late: true, ..Executed::default() })
-                .on_stall(OnStall::Decline);
+            let not_started = Executed { replies, ..Executed::not_started() };
+            return self.after_persist(not_started).on_stall(OnStall::Decline);
         }
+        // This node has found a cluster whose data replaces its own, so it must not answer from its own.
         if self.lost_bootstrap.is_some() {
-            return self.after_persist(cold::NeedsValues::refused(batch, bootstrap::JOINING));
-        } else if self.is_misrouted(&batch.ops) {
-            return self.after_persist(cold::NeedsValues::refused(batch, LATE));
+            return self.after_persist(batch.refused(bootstrap::JOINING));
         }
-        if let Some(error) = self.refusal(batch, monotonic) {
+        if self.is_misrouted(&batch.ops) {
+            // A key is no longer leaderless. No deadline was missed, but `LATE` is the error that routers retry.
+            return self.after_persist(batch.refused(LATE));
+        }
+        if let Some(error) = self.expiry_error(batch, monotonic) {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
-            batch.ops.iter().for_each(|_| replies.reply(ReplyRef::Error(error.into())));
+            for _ in &batch.ops {
+                replies.reply(ReplyRef::Error(error.into()));
+            }
             return self.after_persist(Executed { replies, ..Executed::default() });
         }
-        if batch.grounds.is_some() {
+
+        if batch.has_quorum_read() {
             // The quorum read used the published view, whose `ViewChanged` may still be queued.
             self.apply_view(&self.view.load_full());
         }
         self.update_limits();
         self.core.wall = self.clock.wall_offset();
         if self.core.is_disk_full {
+            // If other replicas take over all of its partitions, this clears `is_disk_full` so that the batch can run.
             self.yield_for_full_disk(&batch.ops);
         }
+
         let mut out = Outbound::for_ops(batch.ops.len());
         self.prepare_scripts(batch, now);
-        if batch.together {
+        if batch.is_atomic() {
             self.execute_atomic(batch, now, &mut replies, &mut out);
         } else {
-            let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
-            for (n, ops) in batch.ops.chunks(PREFETCH_BATCH).enumerate() {
-                let locations = self.core.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer);
-                self.core.prefetch_for(ops, locations);
-                for (index, location) in (n * PREFETCH_BATCH..).zip(locations) {
-                    if batch.grounds.is_some() && out.is_full() {
-                        // The outbox cannot take this write. The sender retries it.
-                        replies.reply(ReplyRef::Error(LATE.into()));
-                    } else {
-                        self.execute_one(index, *location, batch, now, &mut replies, &mut out);
-                    }
+            self.execute_each(batch, now, &mut replies, &mut out);
+        }
+
+        self.after_writes(now);
+        self.send_pending_events();
+        let executed = self.replicate(out, batch.level, replies);
+        self.publish_script_messages();
+        // Tell the replicas which keys were read, so that they do not evict them as unused.
+        self.share_due_reads();
+
+        let answer = self.after_persist(executed).on_stall(OnStall::UseReplicas(batch.level));
+        // If the disk fails while the reply waits, a write has an unknown outcome. A read keeps its reply.
+        let only_reads = self.persistence.is_some() && batch.ops.iter().all(|op| !op.act.writes());
+        if only_reads { answer.ignore_disk_failure() } else { answer }
+    }
+
+    /// Executes the operations of a batch that is not atomic, and prefetches their keys in groups.
+    #[inline(always)]
+    fn execute_each(&mut self, batch: &Execute, now: UnixMs, replies: &mut ReplyBuf, out: &mut Outbound) {
+        let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
+        for (group, ops) in batch.ops.chunks(PREFETCH_BATCH).enumerate() {
+            let locations = self.core.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer);
+            self.core.prefetch_for(ops, locations);
+
+            for (index, location) in (group * PREFETCH_BATCH..).zip(locations) {
+                if batch.has_quorum_read() && out.is_full() {
+                    // The earlier writes of the batch fill an outbox, so this one could not reach its quorum. `LATE`
+                    // makes the sender retry it.
+                    replies.reply(ReplyRef::Error(LATE.into()));
+                } else {
+                    self.execute_one(index, *location, batch, now, replies, out);
                 }
             }
         }
-        self.update_jobs(now);
-        self.notify();
-        let executed = self.replicate(out, batch.level, replies);
-        self.publish_script_messages();
-        self.share_due_reads();
-        let answer = self.after_persist(executed).on_stall(OnStall::UseReplicas(batch.level));
-        let reads = self.persistence.is_some() && batch.ops.iter().all(|op| !op.act.writes());
-        if reads { answer.ignore_disk_failure() } else { answer }
     }
 }
 
@@ -376,7 +428,8 @@ handlers!(
     }
 
     fn handle(self: &mut StoreActor, AnswerWithOps { batch, to }: AnswerWithOps, ctx: &mut Context<Self>) {
-        let (executed, ops) = if self.may_need_peers(&batch) || self.has_locks() || self.core.has_cold() {
+        let may_wait = self.may_need_peers(&batch) || self.has_locks() || self.core.has_cold();
+        let (executed, ops) = if may_wait {
             let ops = batch.ops.clone();
             (self.fetch_and_execute(batch, ctx), ops)
         } else {
@@ -404,10 +457,12 @@ handlers!(
     fn handle(self: &mut StoreActor, _: AskStats) -> MessageResult<AskStats> {
         let mut counters = self.counters.clone();
         counters.merge(self.core.counters());
+
         let mut filled = PartitionSet::EMPTY;
         for partition in self.core.partitions().filter(|p| self.core.is_filled(*p)) {
             filled.insert(partition);
         }
+
         MessageResult(StoreStats {
             counters,
             keys: self.core.len(),
@@ -425,25 +480,27 @@ handlers!(
     }
 
     fn handle(self: &mut StoreActor, Sizes(partitions): Sizes) -> Vec<(Partition, u64, u64)> {
-        let size = |p| {
-            let (keys, bytes) = self.core.size_of(p);
-            (p, keys as u64, bytes as u64)
+        let size = |partition| {
+            let (keys, bytes) = self.core.size_of(partition);
+            (partition, keys as u64, bytes as u64)
         };
         self.core.partitions().filter(|p| partitions.contains(*p)).map(size).collect()
     }
 
     fn handle(self: &mut StoreActor, keys: Keys) -> Vec<Bytes> {
         let now = self.clock.unix_ms();
-        let mut found = Vec::new();
+        let mut matching = Vec::new();
         for partition in self.core.partitions().filter(|p| keys.partitions.contains(*p)) {
-            self.core.keys(partition, &keys.pattern, now, &mut found);
+            self.core.keys(partition, &keys.pattern, now, &mut matching);
         }
-        found
+        matching
     }
 
     fn handle(self: &mut StoreActor, scan: Scan) -> MessageResult<Scan> {
         let now = self.clock.unix_ms();
         let pattern = (!scan.pattern.is_empty()).then_some(&scan.pattern[..]);
+
+        // Pages are read lazily, so the scan also stops where `within_scan_bytes` does.
         let mut examined = 0;
         let page = |(partition, from): &(Partition, u64)| {
             if examined >= SCAN_EXAMINED_MAX {
@@ -474,6 +531,7 @@ impl StoreActor {
         self.supports_transactions = view.supports(Feature::Transactions);
         self.core.policy.allowed_formats = view.allowed_formats();
         self.core.policy.has_string_deltas = true;
+
         if self.replicated != view.is_replicated() {
             self.replicated = view.is_replicated();
             self.core.set_replicated(self.replicated);
@@ -482,16 +540,26 @@ impl StoreActor {
                 self.core.advance_all_watermarks(self.clock.unix_ms());
             }
         }
+
         if view.is_standalone() && !self.standalone && self.core.tombstones() > 0 {
             // Replaying the log leaves a tombstone for every delete.
             self.core.advance_all_watermarks(self.clock.unix_ms());
         }
+
         if self.standalone && !view.is_standalone() && !view.is_first() {
             // The node wrongly assumed it was standalone. Keys that it lacks were written elsewhere, not deleted.
-            self.core.partitions().for_each(|partition| self.core.reset_watermark(partition));
+            for partition in self.core.partitions() {
+                self.core.reset_watermark(partition);
+            }
         }
         self.standalone = view.is_standalone();
     }
+}
+
+/// Returns true if the route makes this node the partition's coordinator. Does not consider standby.
+#[inline]
+fn is_first_serving(view: &View, partition: Partition) -> bool {
+    view.route(partition).serving.first() == Some(&view.me)
 }
 
 /// Makes the actor panic, for tests.

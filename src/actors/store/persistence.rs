@@ -6,20 +6,14 @@
 
 pub(super) mod stall;
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use actix::dev::{MessageResponse, OneshotSender};
 use actix::prelude::*;
 use tokio::sync::oneshot;
 
-use self::stall::OnStall;
-use super::cold::{Fetch, NeedsValues, Queue};
+use super::deferred::{DeferredReply, FallibleReply, Gate, NeedsValues, ReplyState, Waiting};
 use super::{Executed, Held, Merged, QuorumReadReply, StoreActor, Unread};
-use crate::actors::runtime::task::spawn;
 use crate::base::formats::Formats;
 use crate::base::hlc::UnixMs;
 use crate::base::op::Op;
@@ -50,16 +44,13 @@ pub(super) struct Persistence {
     submitted: u64,
     persisted: u64,
     waiting: Waiting,
+    /// The number of the snapshot that `cursor` belongs to.
     snapshot: u64,
     /// The position of the next snapshot page.
     cursor: SnapshotCursor,
     /// Set when the log writer has consumed the previous page.
     page_consumed: Arc<AtomicBool>,
 }
-
-/// Deferred replies by commit batch.
-type Waiting = Rc<RefCell<BTreeMap<u64, Vec<(OnStall, Respond)>>>>;
-type Respond = Box<dyn FnOnce(Result<(), PersistError>)>;
 
 /// Submits the commit batch after the messages queued ahead of this one.
 #[derive(Message)]
@@ -110,9 +101,11 @@ impl Persistence {
         let is_first = self.pending_changes.is_empty();
         self.gather(core);
         if self.pending_changes.is_empty() {
-            let deferred = self.persisted < self.submitted && !self.disk.is_failed();
-            return deferred.then(|| self.gate_of(self.submitted));
+            // The reply may still expose changes of a batch in flight.
+            let is_in_flight = self.persisted < self.submitted && !self.disk.is_failed();
+            return is_in_flight.then(|| self.gate_of(self.submitted));
         }
+
         if is_first {
             self.me.do_send(SubmitBatch);
         }
@@ -120,7 +113,7 @@ impl Persistence {
     }
 
     fn gate_of(&self, batch: u64) -> Gate {
-        Gate { waiting: self.waiting.clone(), batch, ignore_disk_failure: false, on_stall: OnStall::Wait }
+        Gate::new(self.waiting.clone(), batch)
     }
 
     /// Sends the pending changes to the log writer.
@@ -129,14 +122,21 @@ impl Persistence {
         if self.pending_changes.is_empty() {
             return;
         }
+
         let changes = std::mem::take(&mut self.pending_changes);
-        if !self.waiting.borrow().contains_key(&(self.submitted + 1)) {
-            return self.disk.post_batch(changes, None);
+        let has_waiting_replies = self.waiting.borrow().contains_key(&(self.submitted + 1));
+        if !has_waiting_replies {
+            self.disk.post_batch(changes, None);
+            return;
         }
+
         self.submitted += 1;
-        let (batch, me, cold) = (self.submitted, self.me.clone(), self.cold.clone());
+        let batch = self.submitted;
+        let me = self.me.clone();
+        let cold = self.cold.clone();
         let then: PersistCallback = Box::new(move |result| {
             let notify = move || me.do_send(BatchPersisted(batch, result));
+            // Backpressure: the replies also wait while too many offloaded values are queued for the disk.
             match cold {
                 Some(cold) => cold.when_caught_up(Box::new(notify)),
                 None => notify(),
@@ -155,11 +155,13 @@ impl Persistence {
         self.post(core);
         self.disk.report_memory(core.shard(), core.memory_bytes());
         core.release_cold_bases(self.disk.installed_snapshot());
+
         let wanted = self.disk.snapshot();
         if wanted != self.snapshot {
             self.snapshot = wanted;
             self.cursor = core.begin_snapshot(wanted);
         }
+
         if !self.cursor.is_done() && self.page_consumed.load(Ordering::Acquire) {
             let mut page = Vec::new();
             core.continue_snapshot(&mut self.cursor, &mut page);
@@ -167,26 +169,6 @@ impl Persistence {
             self.disk.write_snapshot_page(self.snapshot, page, self.cursor.is_done(), self.page_consumed.clone());
         }
         (!self.cursor.is_done()).then_some(now + PAGE_PAUSE_MS)
-    }
-}
-
-/// Delays a reply until a commit batch is persisted.
-pub(super) struct Gate {
-    waiting: Waiting,
-    batch: u64,
-    /// The answer stays the same if the disk fails.
-    ignore_disk_failure: bool,
-    on_stall: OnStall,
-}
-
-impl Gate {
-    /// Queues `answer`. If the disk fails, an unknown outcome is reported instead, unless `ignore_disk_failure` is set.
-    pub(super) fn pass<T: FallibleReply>(self, answer: T, respond: impl FnOnce(T) + 'static) {
-        let ignore_disk_failure = self.ignore_disk_failure;
-        let then = move |result: Result<(), PersistError>| {
-            respond(if ignore_disk_failure || result.is_ok() { answer } else { answer.in_doubt() });
-        };
-        self.waiting.borrow_mut().entry(self.batch).or_default().push((self.on_stall, Box::new(then)));
     }
 }
 
@@ -201,15 +183,11 @@ handlers!(
         let Some(persistence) = &mut self.persistence else { return };
         persistence.persisted = persistence.persisted.max(batch);
         let answers = persistence.waiting.borrow_mut().remove(&batch);
-        answers.into_iter().flatten().for_each(|(_, respond)| respond(result));
+        for (_, respond) in answers.into_iter().flatten() {
+            respond(result);
+        }
     }
 );
-
-/// A reply that can report a persistence failure.
-pub trait FallibleReply: Send + 'static {
-    /// Returns the reply to send when the changes may not have been persisted.
-    fn in_doubt(self) -> Self;
-}
 
 impl FallibleReply for Executed {
     fn in_doubt(self) -> Self {
@@ -222,7 +200,8 @@ impl FallibleReply for Executed {
 
 impl FallibleReply for Merged {
     fn in_doubt(self) -> Self {
-        Self { newer: Vec::new(), refused: self.numbers.iter().map(|n| (*n, Refusal::Disk)).collect(), ..self }
+        let refused = self.numbers.iter().map(|number| (*number, Refusal::Disk)).collect();
+        Self { newer: Vec::new(), refused, ..self }
     }
 }
 
@@ -241,60 +220,6 @@ impl FallibleReply for QuorumReadReply {
     }
 }
 
-/// A reply that may have to wait for persistence or for offloaded values.
-pub struct DeferredReply<M: Message>(pub(super) ReplyState<M>);
-
-/// The state of a deferred reply.
-pub(super) enum ReplyState<M: Message> {
-    /// The reply is computed, and may be waiting for a commit batch.
-    Answer(M::Result, Option<Gate>),
-    /// Values must be fetched first. Boxed to keep the common case cheap to move.
-    Cold(Box<Fetch<M>>),
-    /// The message waits for values from other replicas.
-    Later(oneshot::Receiver<M::Result>),
-    /// The message must wait behind one that is fetching values.
-    Queued(Box<M>, Queue<M>),
-}
-
-impl<M: Message> DeferredReply<M> {
-    /// Creates a reply that is sent immediately.
-    pub(super) fn now(answer: M::Result) -> Self {
-        Self(ReplyState::Answer(answer, None))
-    }
-}
-
-impl<M: NeedsValues> DeferredReply<M> {
-    /// Marks a read-only reply, which is sent unchanged if the disk fails.
-    pub(super) fn ignore_disk_failure(mut self) -> Self {
-        if let ReplyState::Answer(_, Some(gate)) = &mut self.0 {
-            gate.ignore_disk_failure = true;
-        }
-        self
-    }
-
-    /// Calls `respond` with the reply once it is ready.
-    pub(super) fn deliver(self, respond: impl FnOnce(M::Result) + Send + 'static) {
-        match self.0 {
-            ReplyState::Answer(answer, None) => respond(answer),
-            ReplyState::Answer(answer, Some(gate)) => gate.pass(answer, respond),
-            ReplyState::Cold(fetch) => fetch.begin(Box::new(respond)),
-            ReplyState::Later(answer) => Self::deliver_later(answer, Box::new(respond)),
-            ReplyState::Queued(message, queue) => queue.borrow_mut().push_back((*message, Box::new(respond))),
-        }
-    }
-
-    fn deliver_later(answer: oneshot::Receiver<M::Result>, respond: Box<dyn FnOnce(M::Result)>) {
-        spawn(async { drop(answer.await.map(respond)) });
-    }
-}
-
-impl<M: NeedsValues> MessageResponse<StoreActor, M> for DeferredReply<M> {
-    fn handle(self, _: &mut Context<StoreActor>, to: Option<OneshotSender<M::Result>>) {
-        // The caller may have disconnected.
-        self.deliver(move |answer| drop(to.map(|to| to.send(answer))));
-    }
-}
-
 impl StoreActor {
     /// Enables persistence if `disk` is set. `me` is the actor's own address.
     #[must_use]
@@ -306,7 +231,8 @@ impl StoreActor {
     #[inline]
     pub(super) fn update_limits(&mut self) {
         if let Some(persistence) = &self.persistence {
-            (self.read_only, self.core.is_disk_full) = (persistence.is_failed(), persistence.room() >= Room::Full);
+            self.read_only = persistence.is_failed();
+            self.core.is_disk_full = persistence.room() >= Room::Full;
         }
         self.core.sync_memory();
     }
@@ -317,7 +243,8 @@ impl StoreActor {
     pub(super) fn yield_for_full_disk(&mut self, ops: &[Op]) {
         let view = self.view.load();
         view.standby.set_held(true);
-        self.core.is_disk_full = !ops.iter().all(|op| view.standby.yields(view.me, view.route(Partition::of(&op.key))));
+        let is_handed_over = |op: &Op| view.standby.yields(view.me, view.route(Partition::of(&op.key)));
+        self.core.is_disk_full = !ops.iter().all(is_handed_over);
     }
 
     /// Defers `answer` until all changes so far are persisted.
@@ -325,7 +252,11 @@ impl StoreActor {
         if self.core.formats() != Formats::NONE {
             self.view.load().formats().insert(self.core.formats());
         }
-        let gate = self.persistence.as_mut().and_then(|persistence| persistence.gate(&mut self.core));
+
+        let gate = match &mut self.persistence {
+            Some(persistence) => persistence.gate(&mut self.core),
+            None => None,
+        };
         self.offload();
         self.core.sync_memory();
         DeferredReply(ReplyState::Answer(answer, gate))

@@ -56,17 +56,18 @@ handlers!(
 pub(crate) struct PublishAll(pub(crate) Vec<PubSubCommand>);
 
 impl StoreActor {
-    /// A script must end while replicas still accept writes under its lease.
+    /// Sets what the scripts of `batch` may do. Under a lease, they must end while replicas still accept its writes.
     pub(super) fn prepare_scripts(&mut self, batch: &Execute, now: UnixMs) {
-        let lease = batch.grounds.as_ref().filter(|quorum| quorum.leased.contains(&true));
+        let lease = batch.quorum().filter(|quorum| quorum.leased.contains(&true));
         // The router may have used a view whose `ViewChanged` is still queued.
         let supports_locks = self.supports_transactions || self.view.load().supports(Feature::Transactions);
         let limit = lease.map(|quorum| version_limit_for(quorum.ballot, self.view.load().assumed_round_trip));
+
         let scripts = &mut self.core.scripts;
         scripts.deadline = Some(limit.map_or(now + BATCH_MS_MAX, |limit| limit.unix_ms()));
-        scripts.needs_quorum = batch.grounds.is_some();
-        scripts.may_renew_lease = lease.is_some() && !batch.together;
-        scripts.may_need_locks = supports_locks && !batch.together;
+        scripts.needs_quorum = batch.has_quorum_read();
+        scripts.may_renew_lease = lease.is_some() && !batch.is_atomic();
+        scripts.may_need_locks = supports_locks && !batch.is_atomic();
         scripts.is_postponed = false;
         scripts.trial_us = None;
     }
@@ -74,24 +75,35 @@ impl StoreActor {
     /// Asks for the whole transaction again, and returns true, if one of its scripts needs undeclared keys.
     pub(super) fn postpone_transaction(&mut self, batch: &Execute, now: UnixMs, replies: &mut ReplyBuf) -> bool {
         let Some((script, error)) = self.core.find_undeclared(&batch.ops, now) else { return false };
-        let (with_keys, unchanged) = (Err(error), Err(RERUN.into()));
-        (0..batch.ops.len()).for_each(|n| send(if n == script { &with_keys } else { &unchanged }, replies));
+        let with_keys = Err(error);
+        let unchanged = Err(RERUN.into());
+        for index in 0..batch.ops.len() {
+            send(if index == script { &with_keys } else { &unchanged }, replies);
+        }
         true
     }
 
     pub(super) fn publish_script_messages(&mut self) {
         for message in std::mem::take(&mut self.core.scripts.messages) {
-            if let PubSubCommand::Publish { kind, channel, payload } = message
-                && let Some(sink) = &self.message_sink
-                && let bytes = channel.len() + payload.len() + size_of::<ScriptMessage>()
-                // Monitors leave half of the room to real messages.
-                && (kind != Kind::MONITOR || sink.room.available_permits() > PUBLISH_BYTES_MAX / 2)
-                && let Ok(room) = sink.room.clone().try_acquire_many_owned(bytes as u32)
-            {
-                sink.to.do_send(ScriptMessage { kind, channel, payload, _room: room });
-            } else {
+            let is_sent = self.try_publish(message);
+            if !is_sent {
                 self.counters.inc(Counter::NoticesDropped);
             }
         }
+    }
+
+    /// Returns false if the message is dropped, as when the sink has no room for it.
+    fn try_publish(&self, message: PubSubCommand) -> bool {
+        let PubSubCommand::Publish { kind, channel, payload } = message else { return false };
+        let Some(sink) = &self.message_sink else { return false };
+        // Monitors leave half of the room to real messages.
+        if kind == Kind::MONITOR && sink.room.available_permits() <= PUBLISH_BYTES_MAX / 2 {
+            return false;
+        }
+
+        let bytes = channel.len() + payload.len() + size_of::<ScriptMessage>();
+        let Ok(room) = sink.room.clone().try_acquire_many_owned(bytes as u32) else { return false };
+        sink.to.do_send(ScriptMessage { kind, channel, payload, _room: room });
+        true
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use actix::prelude::*;
 use bytes::Bytes;
 
-use super::cold::NeedsValues;
+use super::deferred::NeedsValues;
 use super::shards::{Gone, Local};
 use super::{DeferredReply, StoreActor, Unread};
 use crate::actors::runtime::indexing;
@@ -17,8 +17,10 @@ use crate::storage::search::{SearchSetup, Searched};
 
 /// The values that a query needs can change while it waits for the disk.
 const FETCHES_MAX: u8 = 8;
+/// The value of `index_fetch_due` during a fetch.
+const FETCHING: UnixMs = UnixMs::MAX;
 const FETCH_RETRY_MS: u64 = 1_000;
-const UNSETTLED: &str = "BUSY the documents changed while they were read from disk, applied: no";
+const DOCUMENTS_CHANGED: &str = "BUSY the documents changed while they were read from disk, applied: no";
 
 #[derive(Message)]
 #[rtype(result = "Result<Reply, Unread>")]
@@ -46,17 +48,20 @@ handlers!(
             Ok(search) => search,
             Err(deferred) => return deferred,
         };
+        // Without a query, loading the values was the whole job. `Unread` here only means that there is no reply.
         let Some((request, partitions)) = &search.query else { return DeferredReply::now(Err(Unread)) };
-        let among = |partition| partitions.contains(partition);
-        let among = (*partitions != PartitionSet::FULL).then_some(&among as &dyn Fn(_) -> bool);
-        match self.core.search_index(request, among, self.clock.unix_ms(), UnixMs::MAX) {
+
+        let is_selected: &dyn Fn(_) -> bool = &|partition| partitions.contains(partition);
+        let among = (*partitions != PartitionSet::FULL).then_some(is_selected);
+        let never_pause = UnixMs::MAX;
+        match self.core.search_index(request, among, self.clock.unix_ms(), never_pause) {
             Searched::Reply(reply) => self.after_persist(Ok(reply)).ignore_disk_failure(),
             Searched::NeedsValues(keys) if search.fetches < FETCHES_MAX => {
                 search.keys.extend(keys);
                 search.fetches += 1;
                 self.handle(search, ctx)
             }
-            _ => DeferredReply::now(search.refused(UNSETTLED)),
+            _ => DeferredReply::now(search.refused(DOCUMENTS_CHANGED)),
         }
     }
 );
@@ -72,16 +77,23 @@ impl StoreActor {
         let has_work = indexing::maintain(&mut self.core, self.clock);
         let due = self.index_fetch_due.load(Relaxed);
         if now < due {
-            return has_work || due == UnixMs::MAX;
+            return has_work || due == FETCHING;
         }
-        let (keys, due) = (self.core.unread_keys(), self.index_fetch_due.clone());
+
+        let keys = self.core.unread_keys();
         if keys.is_empty() {
             return has_work;
         }
-        due.store(UnixMs::MAX, Relaxed);
+
+        let due = self.index_fetch_due.clone();
+        due.store(FETCHING, Relaxed);
         let fetch: DeferredReply<Search> = self.handle(Search { query: None, keys, fetches: 0 }, ctx);
-        // Only a refusal has a reply.
-        fetch.deliver(move |refusal| due.store(refusal.map_or(0, |_| now + FETCH_RETRY_MS), Relaxed));
+        fetch.deliver(move |reply| {
+            // Without a query, `Ok` can only be the `Reply::Failed` of a refused fetch.
+            let was_refused = reply.is_ok();
+            let next_fetch = if was_refused { now + FETCH_RETRY_MS } else { 0 };
+            due.store(next_fetch, Relaxed);
+        });
         true
     }
 }

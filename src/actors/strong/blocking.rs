@@ -15,7 +15,9 @@ impl Groups {
     pub(crate) fn update_waits(&self, group: GroupId, UpdateWaits { node, event, waits, waker }: UpdateWaits) {
         let now = self.clock.unix_ms();
         let update = move |group: &mut Group| {
-            waits.into_iter().for_each(|wait| group.machine.blocked.update(node.0, event, wait, now));
+            for wait in waits {
+                group.machine.blocked.update(node.0, event, wait, now);
+            }
             group.blocked_waker = Some(waker);
         };
         self.post(group, Input::Visit(Box::new(update)));
@@ -25,8 +27,13 @@ impl Groups {
 impl Group {
     pub(super) fn wake_blocked(&mut self) {
         let StateMachine { blocked, store, .. } = &mut *self.machine;
-        let (Some(waker), false) = (&self.blocked_waker, blocked.is_empty()) else { return };
-        for (node, waits) in blocked.take_ready(self.groups.clock.unix_ms(), |key| store.describe_collection(key)) {
+        let Some(waker) = &self.blocked_waker else { return };
+        if blocked.is_empty() {
+            return;
+        }
+
+        let ready = blocked.take_ready(self.groups.clock.unix_ms(), |key| store.describe_collection(key));
+        for (node, waits) in ready {
             waker.do_send(WakeWaits(PeerIx(node), waits));
         }
     }

@@ -31,6 +31,8 @@ const RETRY_STEP: Duration = Duration::from_millis(2);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(25);
 /// No attempt starts this close to the deadline, where a timeout would leave its outcome unknown.
 const ATTEMPT_MIN: Duration = Duration::from_millis(250);
+/// One to the leader, and one from there to its followers.
+const ATTEMPT_ROUND_TRIPS: u64 = 2;
 
 impl Groups {
     /// Sends a request to this node's replica.
@@ -75,9 +77,12 @@ impl Groups {
         if *node == self.node {
             return self.ask_local(group, request.clone()).await;
         }
+
         let Some(peer) = self.view.load().find(node).map(|(peer, _)| peer) else { return GroupResponse::Refused(None) };
-        // A late attempt is harmless, so the call may fail as soon as the link is silent.
+        // The leader recognizes an attempt that arrives after its retry, so the call may fail as soon as the link is
+        // silent.
         let call = frame::Call::group(&(group, &**request), &request.large_values()).begun_before(Some(Duration::ZERO));
+
         let is_overloaded = |line: &str| RequestError::parse(line.as_bytes()).reason == Reason::Overloaded;
         match call_peer(links, peer, call).await {
             Ok(answer) => match frame::decode_answer(&answer) {
@@ -95,14 +100,23 @@ impl Groups {
     /// Starts a new group and waits until it has all its voters. Call it at most once per group, with a deadline.
     pub(crate) async fn bootstrap(&self, group: GroupId) {
         let wanted = || wanted_nodes(&self.view.load(), group);
-        let mut founder = wanted().into_iter().next();
-        let mut request = Arc::new(if founder.is_some() { GroupRequest::Bootstrap } else { GroupRequest::Status });
+        let mut first_voter = wanted().into_iter().next();
+        let mut request = Arc::new(if first_voter.is_some() { GroupRequest::Bootstrap } else { GroupRequest::Status });
+
         loop {
-            for node in founder.clone().map_or_else(wanted, |founder| vec![founder]) {
+            let nodes = match &first_voter {
+                Some(first_voter) => vec![first_voter.clone()],
+                None => wanted(),
+            };
+            for node in nodes {
                 match self.ask(&node, group, &request).await {
                     GroupResponse::Status(status) if status.is_placed => return,
                     GroupResponse::Refused(_) => {}
-                    _ => (founder, request) = (None, Arc::new(GroupRequest::Status)),
+                    _ => {
+                        // The group may have started, so from now on only its status is requested.
+                        first_voter = None;
+                        request = Arc::new(GroupRequest::Status);
+                    }
                 }
             }
             sleep(TICK).await;
@@ -127,11 +141,15 @@ pub(crate) enum CallError {
 }
 
 /// Marks a call as finished when it ends or is cancelled.
-struct Unfinished<'a>(&'a GroupClient, (GroupId, u64));
+struct Unfinished<'a> {
+    client: &'a GroupClient,
+    group: GroupId,
+    sequence: u64,
+}
 
 impl Drop for Unfinished<'_> {
     fn drop(&mut self) {
-        self.0.unfinished.borrow_mut().remove(&self.1);
+        self.client.unfinished.borrow_mut().remove(&(self.group, self.sequence));
     }
 }
 
@@ -151,7 +169,7 @@ impl GroupClient {
     fn begin_call(&self, group: GroupId) -> (RequestId, Unfinished<'_>) {
         let sequence = self.sequence.replace(self.sequence.get() + 1);
         self.unfinished.borrow_mut().insert((group, sequence));
-        (RequestId { router: self.router, sequence }, Unfinished(self, (group, sequence)))
+        (RequestId { router: self.router, sequence }, Unfinished { client: self, group, sequence })
     }
 
     /// Runs a read on this node's replica of the main shard. Returns `None` if it must go to the leader.
@@ -164,6 +182,7 @@ impl GroupClient {
         if !task.may_run_on_follower() || !self.groups.view.load().keyspaces.is_main_shard(group) {
             return None;
         }
+
         let (id, _unfinished) = self.begin_call(group);
         let request = Arc::new(GroupRequest::Call(Call::new(id, task.clone())));
         match self.groups.clock.timeout_at(deadline, self.groups.post_request(group, request, Input::Read)).await {
@@ -193,46 +212,50 @@ impl GroupClient {
         task: Task,
         deadline: Instant,
     ) -> Result<EncodedReplies, CallError> {
-        let ((id, _unfinished), writes, mut applied) = (self.begin_call(group), task.writes(), Applied::No);
+        let (id, _unfinished) = self.begin_call(group);
+        let writes = task.writes();
+        // This router retries no call below its oldest unfinished one, so the group may free their replies.
         let finished_below =
             self.unfinished.borrow().range((group, 0)..).next().map_or(id.sequence, |(_, first)| *first);
-        let kept = (writes && matches!(task, Task::Ops { .. })).then(Arc::<Mutex<EncodedReplies>>::default);
-        let call = Call { finished_below, kept_replies: kept.clone(), ..Call::new(id, task) };
+        // A leader in this process leaves the replies here instead of in its log. A retry then gets empty ones.
+        let local_replies = (writes && matches!(task, Task::Ops { .. })).then(Arc::<Mutex<EncodedReplies>>::default);
+        let call = Call { finished_below, kept_replies: local_replies.clone(), ..Call::new(id, task) };
         let mut request = Arc::new(GroupRequest::Call(call));
-        let (mut next, mut untried) = (self.leaders.borrow().get(&group).cloned(), Vec::new());
+
+        let mut applied = Applied::No;
+        let mut next = self.leaders.borrow().get(&group).cloned();
+        let mut untried = Vec::new();
+        // Scripts are sent as hashes until a member asks for their source code.
         let mut omits_sources = true;
         let mut backoff = Backoff::until_deadline(|retries| RETRY_DELAY_MAX.min(RETRY_STEP * retries));
         for attempt in 0.. {
-            if let GroupRequest::Call(Call { task: Task::Ops { ops, .. }, is_retry: false, .. }) = &*request
-                && attempt > 0
-                && ops.iter().any(|op| self.groups.view.load().keyspaces.group_of(&op.key) != Some(group))
-            {
+            if attempt > 0 && self.has_moved(group, &request) {
                 return Err(CallError::Moved);
             }
-            if self.groups.view.load().keyspaces.is_dropped(group.keyspace) {
-                let error = Kind::NoQuorum.error("the keyspace was dropped").with_outcome(applied);
-                return Err(CallError::Failed(error.into()));
-            }
-            if matches!(&*request, GroupRequest::Call(Call { task: Task::Ops { .. }, .. }))
-                && self.groups.clock.was_frozen_during(deadline, self.groups.clock.monotonic())
-                && self.groups.view.load().is_replicated()
-            {
-                return Err(CallError::Failed(FROZEN.with_outcome(applied).into()));
-            }
+            self.check_may_attempt(group, &request, deadline, applied)?;
+
             if next.is_none() && untried.is_empty() {
                 untried = self.candidates(group);
             }
             let Some(node) = next.take().or_else(|| untried.pop()) else { break };
-            let short = if omits_sources { self.without_sources(&node, &request) } else { None };
-            let response = self.groups.ask_through(&self.links, &node, group, short.as_ref().unwrap_or(&request));
+
+            let shortened = if omits_sources { self.without_sources(&node, &request) } else { None };
+            let response = self.groups.ask_through(&self.links, &node, group, shortened.as_ref().unwrap_or(&request));
             match self.groups.clock.timeout_at(deadline, response).await {
                 Ok(GroupResponse::Replies(replies)) => {
                     self.leaders.borrow_mut().insert(group, node);
-                    return Ok(kept.filter(|_| replies.is_empty()).map_or(replies, |kept| lock(&kept).clone()));
+                    return Ok(match local_replies {
+                        Some(local_replies) if replies.is_empty() => lock(&local_replies).clone(),
+                        _ => replies,
+                    });
                 }
                 Ok(GroupResponse::Failed(line)) => return Err(CallError::Failed(OwnedError::decode(line.into()))),
                 Ok(GroupResponse::Refused(leader)) => next = leader.filter(|leader| *leader != node),
-                Ok(GroupResponse::NeedsSources) => (next, omits_sources) = (Some(node), false),
+                Ok(GroupResponse::NeedsSources) => {
+                    next = Some(node);
+                    omits_sources = false;
+                }
+                // The response was lost or has timed out, so the write may have been applied.
                 _ if writes => {
                     applied = Applied::Unknown;
                     if let GroupRequest::Call(call) = Arc::make_mut(&mut request) {
@@ -241,16 +264,50 @@ impl GroupClient {
                 }
                 _ => {}
             }
-            let is_late = self.groups.clock.is_due_within(deadline, self.groups.clock.allow(ATTEMPT_MIN, 2));
-            if is_late || !backoff.wait().await {
+
+            let is_near_deadline =
+                self.groups.clock.is_due_within(deadline, self.groups.clock.allow(ATTEMPT_MIN, ATTEMPT_ROUND_TRIPS));
+            if is_near_deadline || !backoff.wait().await {
                 break;
             }
         }
-        let error = Kind::NoQuorum.error(match self.groups.view.load().keyspaces.is_main_shard(group) {
-            true => "the cluster has no leader that can reach a majority",
-            false => "no leader of the strong keyspace can reach a majority",
-        });
-        Err(CallError::Failed(error.with_outcome(applied).into()))
+
+        let reason = if self.groups.view.load().keyspaces.is_main_shard(group) {
+            "the cluster has no leader that can reach a majority"
+        } else {
+            "no leader of the strong keyspace can reach a majority"
+        };
+        Err(CallError::Failed(Kind::NoQuorum.error(reason).with_outcome(applied).into()))
+    }
+
+    /// Returns true if a key no longer belongs to the group, and no attempt can have been applied.
+    fn has_moved(&self, group: GroupId, request: &GroupRequest) -> bool {
+        let GroupRequest::Call(Call { task: Task::Ops { ops, .. }, is_retry: false, .. }) = request else {
+            return false;
+        };
+        ops.iter().any(|op| self.groups.view.load().keyspaces.group_of(&op.key) != Some(group))
+    }
+
+    /// Fails if the keyspace is gone, or this node was frozen during the request. `applied` is the outcome so far.
+    fn check_may_attempt(
+        &self,
+        group: GroupId,
+        request: &GroupRequest,
+        deadline: Instant,
+        applied: Applied,
+    ) -> Result<(), CallError> {
+        if self.groups.view.load().keyspaces.is_dropped(group.keyspace) {
+            let error = Kind::NoQuorum.error("the keyspace was dropped").with_outcome(applied);
+            return Err(CallError::Failed(error.into()));
+        }
+
+        if matches!(request, GroupRequest::Call(Call { task: Task::Ops { .. }, .. }))
+            && self.groups.clock.was_frozen_during(deadline, self.groups.clock.monotonic())
+            && self.groups.view.load().is_replicated()
+        {
+            return Err(CallError::Failed(FROZEN.with_outcome(applied).into()));
+        }
+        Ok(())
     }
 
     /// The request with only the hashes of its scripts, if it has any and goes to a member that keeps their sources.
@@ -261,6 +318,7 @@ impl GroupClient {
         if *node == self.groups.node || !self.groups.view.load().supports(Feature::StrongMode) {
             return None;
         }
+
         let ops = without_sources(ops)?;
         let task = Task::Ops { ops, is_transaction: *is_transaction, wire: *wire };
         Some(Arc::new(GroupRequest::Call(Call { task, kept_replies: None, ..*call })))
@@ -273,10 +331,14 @@ impl GroupClient {
         let is_alive = |node: &NodeId| view.find(node).is_some_and(|(peer, _)| view.is_alive(peer));
         let (mut nodes, mut down): (Vec<_>, Vec<_>) = wanted_nodes(&view, group).into_iter().partition(is_alive);
         nodes.append(&mut down);
+
         let others: Vec<_> =
             view.peers().filter(|(ix, peer)| view.may_answer(*ix) && !nodes.contains(&peer.member.id)).collect();
-        let turn = self.sequence.replace(self.sequence.get() + 1) as usize % others.len().max(1);
-        nodes.extend(others.get(turn).map(|(_, peer)| peer.member.id.clone()));
+        let round = self.sequence.replace(self.sequence.get() + 1) as usize;
+        if let Some((_, peer)) = others.get(round % others.len().max(1)) {
+            nodes.push(peer.member.id.clone());
+        }
+
         nodes.reverse();
         nodes
     }

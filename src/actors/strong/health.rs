@@ -19,6 +19,8 @@ use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+/// The round trips for which that timeout is lengthened on a slow network.
+const STATUS_ROUND_TRIPS: u64 = 2;
 const TWO_VOTERS: &str = "there are only two voters, and both are needed; add a third, or restart one node at a time \
     and accept that requests wait or fail until it is back";
 
@@ -41,13 +43,16 @@ impl LocalGroup {
             let outage = "the leader cannot commit: too few voters are up to date";
             return if self.survey.can_commit() { None } else { Some(outage.into()) };
         }
+
         let lost = Vec::from_iter(self.survey.lost_voters().into_iter().map(|node| format!("`{node}`")));
-        let (Some((best, _)), false) = (self.survey.best(), lost.is_empty()) else {
-            return Some("there is no leader".into());
+        let best = match self.survey.best() {
+            Some((node, _)) if !lost.is_empty() => node,
+            _ => return Some("there is no leader".into()),
         };
+
         Some(format!(
-            "there is no leader, and the disks of {} are empty, older or repaired; bring back the latest disks or, if a \
-             majority of them is permanently lost, run `trellis-cli keyspace recover {}` to continue \
+            "there is no leader, and the disks of {} are empty, older or repaired; bring back the latest disks or, \
+             if a majority of them is permanently lost, run `trellis-cli keyspace recover {}` to continue \
              with the data of `{best}`",
             lost.join(", "),
             self.keyspace,
@@ -74,18 +79,23 @@ impl LocalGroup {
     /// A node does not wait for a group without a majority: the other voters may start only once it is ready.
     fn not_ready(&self, me: &NodeId) -> Option<String> {
         let survey = &self.survey;
+        if let Some(error) = survey.errors.get(me) {
+            return Some(self.problem(&error.to_string()));
+        }
+
         let is_behind = self.wanted.contains(me) && survey.has_majority() && !survey.is_current(me);
-        let error = survey.errors.get(me).map(OwnedError::to_string);
-        error.as_deref().or(is_behind.then_some("the replica is catching up")).map(|problem| self.problem(problem))
+        is_behind.then(|| self.problem("the replica is catching up"))
     }
 }
 
 impl Groups {
     /// Asks the group's members, or every durable node if none of those that the ring chooses leads.
     pub(crate) async fn survey(&self, group: GroupId) -> Survey {
-        let (view, mut survey) = (self.view.load_full(), Survey::default());
+        let view = self.view.load_full();
+        let mut survey = Survey::default();
         let likely: BTreeSet<_> = wanted_nodes(&view, group).into_iter().chain([self.node.clone()]).collect();
         self.extend_survey(&mut survey, group, likely.iter()).await;
+
         let others: BTreeSet<_> = match survey.leader() {
             Some(leader) => leader.members.iter().map(|member| member.node.clone()).collect(),
             None => {
@@ -101,12 +111,15 @@ impl Groups {
     }
 
     async fn extend_survey(&self, survey: &mut Survey, group: GroupId, nodes: impl Iterator<Item = &NodeId>) {
-        let (view, request) = (self.view.load_full(), Arc::new(GroupRequest::Status));
+        let view = self.view.load_full();
+        let request = Arc::new(GroupRequest::Status);
         let ask = async |node| {
             view.find(node).filter(|(peer, _)| view.may_answer(*peer))?;
-            timeout(self.clock.allow(STATUS_TIMEOUT, 2), self.ask(node, group, &request)).await.ok()
+            timeout(self.clock.allow(STATUS_TIMEOUT, STATUS_ROUND_TRIPS), self.ask(node, group, &request)).await.ok()
         };
-        for (node, response) in join_all(nodes.map(async |node| (node.clone(), ask(node).await))).await {
+
+        let responses = join_all(nodes.map(async |node| (node.clone(), ask(node).await))).await;
+        for (node, response) in responses {
             match response {
                 Some(GroupResponse::NoReplica) => {}
                 Some(GroupResponse::Status(status)) => drop(survey.replicas.insert(node, *status)),
@@ -117,11 +130,13 @@ impl Groups {
     }
 
     pub(crate) async fn local_groups(&self) -> Vec<LocalGroup> {
-        let (view, hosted) = (self.view.load_full(), self.hosted());
+        let view = self.view.load_full();
+        let hosted = self.hosted();
         let surveys = view.keyspaces.groups().filter_map(|id| {
-            let (keyspace, wanted) = (view.keyspaces.get(id.keyspace)?.name.clone(), wanted_nodes(&view, id));
-            (hosted.contains(&id) || wanted.contains(&self.node))
-                .then_some(async move { LocalGroup { keyspace, id, survey: self.survey(id).await, wanted } })
+            let keyspace = view.keyspaces.get(id.keyspace)?.name.clone();
+            let wanted = wanted_nodes(&view, id);
+            let is_local = hosted.contains(&id) || wanted.contains(&self.node);
+            is_local.then_some(async move { LocalGroup { keyspace, id, survey: self.survey(id).await, wanted } })
         });
         join_all(surveys).await
     }

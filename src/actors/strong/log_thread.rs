@@ -36,7 +36,8 @@ thread_local! {
 
 impl LogThread {
     fn spawn() -> Option<Self> {
-        let ((jobs, queue), (started, id)) = (mpsc::channel::<Job>(), mpsc::channel());
+        let (jobs, queue) = mpsc::channel::<Job>();
+        let (started, id) = mpsc::channel();
         let run = move || {
             let _ = started.send(gettid());
             loop {
@@ -48,13 +49,16 @@ impl LogThread {
                 }
             }
         };
+
         let thread = thread::Builder::new().name("raft log".into()).spawn(run).ok()?.thread().clone();
         Some(Self { jobs, thread, id: id.recv().ok()?, processor: Cell::new(None), in_use: Arc::default() })
     }
 
     fn move_to_this_processor(&self) -> nix::Result<()> {
-        let (processor, mut set) = (sched_getcpu()?, CpuSet::new());
-        if self.processor.replace(Some(processor)) != Some(processor) {
+        let processor = sched_getcpu()?;
+        let previous = self.processor.replace(Some(processor));
+        if previous != Some(processor) {
+            let mut set = CpuSet::new();
             set.set(processor)?;
             sched_setaffinity(self.id, &set)?;
         }
@@ -78,7 +82,9 @@ pub(super) fn start(write: Write) -> Result<oneshot::Receiver<io::Result<Replica
         };
         // On another processor, the write is only slower.
         let _ = log.move_to_this_processor();
-        let ((respond, result), in_use) = (oneshot::channel(), log.in_use.clone());
+
+        let (respond, result) = oneshot::channel();
+        let in_use = log.in_use.clone();
         let _ = log.jobs.send(Box::new(move || {
             let files = write();
             drop(in_use);
@@ -87,6 +93,7 @@ pub(super) fn start(write: Write) -> Result<oneshot::Receiver<io::Result<Replica
         log.thread.unpark();
         Ok(result)
     })?;
+
     for _ in 0..YIELDS_MAX {
         if result.is_empty() {
             thread::yield_now();

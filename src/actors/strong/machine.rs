@@ -1,6 +1,9 @@
 //! Lends a replica's data out for slow work, so that its heartbeats and the node's other shards continue.
 //!
 //! Work that replaces many keys runs on this thread in slices, because only this thread can reuse their memory.
+//!
+//! To *lend* the state machine is to move it into that work. The replica still handles Raft messages meanwhile, but
+//! calls, committed entries and everything else that needs the data wait until it is back.
 
 use std::collections::VecDeque;
 use std::io;
@@ -27,11 +30,17 @@ pub(super) const SLICE_BYTES: usize = 256 << 10;
 /// The simulated clock stands still while a script runs, so each reading counts as this much work instead.
 const SIMULATED_US_PER_READING: u64 = 100;
 
+/// Work that has the state machine, and returns it with its result.
+type LoanFuture<T> = LocalBoxFuture<'static, io::Result<(T, Box<StateMachine>)>>;
+
 impl Machine {
     pub(super) fn new(mut machine: StateMachine, groups: &Groups) -> Self {
-        let (clock, simulated_us) = (groups.clock, Arc::<AtomicU64>::default());
-        let (is_simulated, worked_us) = (groups.arbiters.is_empty(), simulated_us.clone());
+        let clock = groups.clock;
+        let simulated_us = Arc::<AtomicU64>::default();
+        let is_simulated = groups.is_simulated();
+        let worked_us = simulated_us.clone();
         let work_us = move || if is_simulated { worked_us.fetch_add(SIMULATED_US_PER_READING, Relaxed) } else { 0 };
+
         machine.store.scripts.clock = Some(Box::new(move || clock.unix_us() + work_us()));
         machine.store.search_setup = Some(groups.settings.search_setup());
         machine.store.scripts.control = groups.settings.scripts.clone();
@@ -43,27 +52,32 @@ impl Machine {
         self.present
     }
 
-    pub(super) fn is_lent(&self) -> bool {
+    /// Returns true while slow work has the state machine, so that nothing else may use it.
+    pub(super) fn is_busy(&self) -> bool {
         self.present.is_none()
     }
 
-    pub(super) fn lent_at(&self) -> Option<Instant> {
+    pub(super) fn busy_since(&self) -> Option<Instant> {
         self.loan.as_ref().map(|loan| loan.since)
     }
 
     /// While the machine is lent, these are the counts from before.
     pub(super) fn key_counts(&self) -> KeyCounts {
-        self.loan.as_ref().map(|loan| loan.counts.clone()).unwrap_or_else(|| {
-            let (store, mut databases) = (&self.store, Vec::new());
-            let mut left = store.len();
-            while left > 0 && databases.len() < usize::from(DATABASES) {
-                let count = store.count_all(databases.len() as u8);
-                left = left.saturating_sub(count.keys);
-                databases.push(count);
-            }
-            let all = KeyCount { keys: store.len(), expiring: store.with_deadline(), ..KeyCount::default() };
-            KeyCounts { databases, all }
-        })
+        if let Some(loan) = &self.loan {
+            return loan.counts.clone();
+        }
+
+        let store = &self.store;
+        let mut databases = Vec::new();
+        let mut left = store.len();
+        while left > 0 && databases.len() < usize::from(DATABASES) {
+            let count = store.count_all(databases.len() as u8);
+            left = left.saturating_sub(count.keys);
+            databases.push(count);
+        }
+
+        let all = KeyCount { keys: store.len(), expiring: store.with_deadline(), ..KeyCount::default() };
+        KeyCounts { databases, all }
     }
 
     pub(super) fn reset_simulated_time(&self) {
@@ -90,12 +104,15 @@ impl Group {
     /// Like [`Self::lend`], for the future that `start` returns.
     pub(super) fn lend_to<T: 'static>(
         &mut self,
-        start: impl FnOnce(&Arc<Groups>, Box<StateMachine>) -> LocalBoxFuture<'static, io::Result<(T, Box<StateMachine>)>>,
+        start: impl FnOnce(&Arc<Groups>, Box<StateMachine>) -> LoanFuture<T>,
         then: impl FnOnce(&mut Self, T) -> Result<(), Exit> + 'static,
     ) {
+        debug_assert!(self.machine.loan.is_none(), "the previous loan has not ended");
         let counts = self.machine.key_counts();
         let machine = self.machine.present.take().expect("the state machine is not lent yet");
-        let (done, simulated_us) = (start(&self.groups, machine), self.machine.simulated_us.clone());
+        let done = start(&self.groups, machine);
+
+        let simulated_us = self.machine.simulated_us.clone();
         let work = async move {
             let result = done.await;
             if let us @ 1.. = simulated_us.swap(0, Relaxed) {
@@ -107,6 +124,7 @@ impl Group {
                 then(group, output)
             }) as Continuation
         };
+
         let since = self.groups.clock.monotonic();
         self.machine.loan = Some(Loan { since, counts, work: Box::pin(work), deferred: Vec::new() });
     }
@@ -115,7 +133,9 @@ impl Group {
         let deferred = self.machine.loan.take().into_iter().flat_map(|loan| loan.deferred);
         then(self)?;
         self.refresh_keyspaces();
-        deferred.for_each(|visit| visit(self));
+        for visit in deferred {
+            visit(self);
+        }
         Ok(())
     }
 
@@ -128,44 +148,55 @@ impl Group {
 
     /// Brings the data up to date with the log, unless it is lent.
     pub(super) fn update_data(&mut self) -> Result<(), Reset> {
-        if self.machine.is_lent() {
+        if self.machine.is_busy() {
             return Ok(());
         }
-        let (updates, applied) = (self.replica.take_updates(), self.replica.applied().index);
+
+        let updates = self.replica.take_updates();
+        let applied = self.replica.applied().index;
         if updates.iter().any(|update| matches!(update, Update::UndoAfter(_))) {
+            // A snapshot in progress may already contain the changes that will be undone.
             self.snapshots.is_invalid = true;
         }
-        let is_slow = |update: &Update| {
-            update.bytes() as u64 >= self.groups.compaction_bytes / SLOW_ENTRY_SHARE
-                || matches!(update, Update::Apply(entry) if self.machine.is_slow_to_apply(entry))
-        };
-        let is_slow = updates.iter().any(is_slow);
-        let is_sliced = updates.iter().map(Update::bytes).sum::<usize>() as u64
-            >= self.groups.compaction_bytes / SLICED_ENTRIES_SHARE
-            || updates.iter().any(|update| matches!(update, Update::Apply(entry) if StateMachine::may_swap(entry)));
-        let finish = |group: &mut Self, result: Result<Digest, Reset>| {
-            result
-                .map(|digest| digest.into_iter().for_each(|(index, digest)| group.replica.report_digest(index, digest)))
-        };
-        let work = move |machine: &mut StateMachine, updates: VecDeque<Update>| {
-            let mut digest = None;
-            updates.into_iter().try_for_each(|update| apply(machine, update, &mut digest))?;
-            machine.confirm(applied);
-            Ok(digest)
-        };
-        if is_slow {
-            self.lend(move |machine| work(machine, updates), move |group, result| Ok(finish(group, result)?));
-        } else if is_sliced {
+
+        if updates.iter().any(|update| self.needs_own_thread(update)) {
+            self.lend(
+                move |machine| apply_all(machine, updates, applied),
+                |group, result| Ok(group.finish_update(result)?),
+            );
+        } else if self.needs_slices(&updates) {
             let start = move |_: &Arc<Groups>, mut machine: Box<StateMachine>| -> LocalBoxFuture<'static, _> {
                 Box::pin(async move {
                     let result = apply_in_slices(&mut machine, updates).await;
-                    Ok((result.inspect(|_| machine.confirm(applied)), machine))
+                    if result.is_ok() {
+                        // These entries are committed, so their undo records can be freed.
+                        machine.confirm(applied);
+                    }
+                    Ok((result, machine))
                 })
             };
-            self.lend_to(start, move |group, result| Ok(finish(group, result)?));
+            self.lend_to(start, |group, result| Ok(group.finish_update(result)?));
         } else {
-            let result = work(&mut self.machine, updates);
-            return finish(self, result);
+            let result = apply_all(&mut self.machine, updates, applied);
+            self.finish_update(result)?;
+        }
+        Ok(())
+    }
+
+    fn needs_own_thread(&self, update: &Update) -> bool {
+        update.bytes() as u64 >= self.groups.compaction_bytes / SLOW_ENTRY_SHARE
+            || matches!(update, Update::Apply(entry) if self.machine.is_slow_to_apply(entry))
+    }
+
+    fn needs_slices(&self, updates: &VecDeque<Update>) -> bool {
+        let bytes: usize = updates.iter().map(Update::bytes).sum();
+        bytes as u64 >= self.groups.compaction_bytes / SLICED_ENTRIES_SHARE
+            || updates.iter().any(|update| matches!(update, Update::Apply(entry) if StateMachine::may_swap(entry)))
+    }
+
+    fn finish_update(&mut self, result: Result<Digest, Reset>) -> Result<(), Reset> {
+        if let Some((index, digest)) = result? {
+            self.replica.report_digest(index, digest);
         }
         Ok(())
     }
@@ -183,14 +214,23 @@ fn apply(machine: &mut StateMachine, update: Update, digest: &mut Digest) -> Res
     Ok(())
 }
 
-async fn apply_in_slices(machine: &mut StateMachine, updates: VecDeque<Update>) -> Result<Digest, Reset> {
-    let (mut digest, mut budget) = (None, SLICE_BYTES);
+fn apply_all(machine: &mut StateMachine, updates: VecDeque<Update>, applied: u64) -> Result<Digest, Reset> {
+    let mut digest = None;
     for update in updates {
-        let Update::Apply(entry) = update else {
-            apply(machine, update, &mut digest)?;
-            continue;
-        };
-        apply_entry(machine, &entry, &mut budget).await.ok_or(Reset::Reload)?;
+        apply(machine, update, &mut digest)?;
+    }
+    machine.confirm(applied);
+    Ok(digest)
+}
+
+async fn apply_in_slices(machine: &mut StateMachine, updates: VecDeque<Update>) -> Result<Digest, Reset> {
+    let mut digest = None;
+    let mut budget = SLICE_BYTES;
+    for update in updates {
+        match update {
+            Update::Apply(entry) => apply_entry(machine, &entry, &mut budget).await.ok_or(Reset::Reload)?,
+            Update::UndoAfter(_) | Update::Digest(_) => apply(machine, update, &mut digest)?,
+        }
     }
     Ok(digest)
 }

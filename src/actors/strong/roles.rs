@@ -33,24 +33,22 @@ impl Groups {
 impl Group {
     pub(super) fn note_if_leaderless(&self, uptime: Duration) {
         if self.replica.leader().is_some() || !self.replica.members().is_voter(self.replica.id()) {
-            self.set_leaderless_since(0);
+            self.set_leaderless_since(None);
         } else if self.groups.running.leaderless_since_ms.load(Relaxed) == 0 {
-            self.set_leaderless_since(uptime.as_millis() as u64);
+            self.set_leaderless_since(Some(uptime.as_millis() as u64));
         }
     }
 
-    pub(super) fn set_leaderless_since(&self, uptime_ms: u64) {
+    pub(super) fn set_leaderless_since(&self, uptime_ms: Option<u64>) {
         if self.is_main_shard {
-            self.groups.running.leaderless_since_ms.store(uptime_ms, Relaxed);
+            self.groups.running.leaderless_since_ms.store(uptime_ms.unwrap_or(0), Relaxed);
         }
     }
 
     pub(super) fn announce_roles(&mut self) {
         let version = self.replica.roles_version();
-        if self.is_main_shard
-            && self.replica.is_serving()
-            && std::mem::replace(&mut self.announced_roles, version) != version
-        {
+        if self.is_main_shard && self.replica.is_serving() && self.announced_roles != version {
+            self.announced_roles = version;
             self.groups.running.unannounced_roles.store(Some(Arc::new((self.id, self.replica.roles()))));
             self.groups.running.roles_changed.notify_one();
         }

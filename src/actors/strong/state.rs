@@ -44,6 +44,8 @@ use crate::storage::strong::StateMachine;
 use crate::storage::strong::events::{BatchEvents, Listeners};
 
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The value of [`Group::expire_at`] that makes the leader run a batch at once, even without calls.
+pub(super) const EXPIRE_NOW: UnixMs = 0;
 
 /// What the replicas of one node share.
 pub(crate) struct Groups {
@@ -98,13 +100,20 @@ impl std::fmt::Debug for Groups {
 }
 
 impl Groups {
+    pub(super) fn is_simulated(&self) -> bool {
+        self.arbiters.is_empty()
+    }
+
     /// The groups that have a replica on this node.
     pub(crate) fn hosted(&self) -> Vec<GroupId> {
         self.running.mailboxes.load().keys().copied().collect()
     }
 
+    /// Returns false if the group has no replica on this node.
     pub(super) fn post(&self, group: GroupId, input: Input) -> bool {
-        self.running.mailboxes.load().get(&group).is_some_and(|mailbox| mailbox.send(input).is_ok())
+        let mailboxes = self.running.mailboxes.load();
+        let Some(mailbox) = mailboxes.get(&group) else { return false };
+        mailbox.send(input).is_ok()
     }
 
     /// Runs `visit` on this node's replica. Returns `None` if there is none or it is loading.
@@ -123,13 +132,14 @@ impl Groups {
         &self,
         work: F,
     ) -> LocalBoxFuture<'static, io::Result<T>> {
-        if self.arbiters.is_empty() {
+        if self.is_simulated() {
             // The delay lets a simulated crash fall between a write's start and its end.
             return Box::pin(async {
                 sleep(Duration::from_millis(1)).await;
                 work()
             });
         }
+
         let task = spawn_blocking(work);
         Box::pin(async { task.await? })
     }
@@ -139,9 +149,10 @@ impl Groups {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> LocalBoxFuture<'static, io::Result<T>> {
-        if self.arbiters.is_empty() {
+        if self.is_simulated() {
             return self.blocking(|| Ok(work()));
         }
+
         Box::pin(spawn_thread(|| {
             let result = work();
             purge_free_pages();
@@ -162,7 +173,9 @@ impl Groups {
 
 pub(super) type Write = Box<dyn FnOnce() -> io::Result<ReplicaFiles> + Send>;
 pub(super) type Respond = oneshot::Sender<GroupResponse>;
+/// What the event loop does with the result of background work.
 pub(super) type Continuation = Box<dyn FnOnce(&mut Group) -> Result<(), Exit>>;
+/// A closure that another task runs on a replica. It may use the data, so it waits while slow work has that.
 pub(super) type Visit = Box<dyn FnOnce(&mut Group) + Send>;
 
 pub(super) enum Input {
@@ -205,17 +218,20 @@ impl From<io::Error> for Exit {
 pub(super) struct Group {
     pub(super) groups: Arc<Groups>,
     pub(super) id: GroupId,
+    /// This is the group that holds the keys of a cluster in strong mode.
     pub(super) is_main_shard: bool,
     /// The keyspace has been active.
     pub(super) was_active: bool,
-    /// The cluster has stopped for an older one.
+    /// The cluster has met an older one of the same name, and serves no requests.
     pub(super) is_stopped: bool,
+
     pub(super) replica: Replica,
     pub(super) machine: Machine,
     pub(super) files: ReplicaFiles,
     pub(super) snapshots: Snapshots,
     pub(super) memory: Account,
     pub(super) defrag: Defrag,
+
     pub(super) blocked_waker: Option<actix::Recipient<WakeWaits>>,
     pub(super) calls: Calls,
     pub(super) reads: FollowerReads,
@@ -223,14 +239,16 @@ pub(super) struct Group {
     pub(super) background: FuturesUnordered<LocalBoxFuture<'static, Continuation>>,
     pub(super) ticked_at: Instant,
     pub(super) swept_at: Instant,
+
     pub(super) listeners: Arc<ArcSwap<Listeners>>,
     /// The last term in which this replica announced its hook jobs.
     pub(super) announced_term: u64,
     pub(super) announced_roles: (u64, u64),
     /// The term of the leader that was last logged, or `None` if there was no leader.
     pub(super) logged_term: Option<u64>,
+
     pub(super) sending: Sending,
-    /// When the leader next looks for keys to expire or evict.
+    /// When the leader next looks for keys to expire or evict: a time, [`EXPIRE_NOW`], or `UnixMs::MAX` for never.
     pub(super) expire_at: UnixMs,
     /// When the search indexes get their next step, if they have work left.
     pub(super) index_due: Option<Instant>,
@@ -243,12 +261,13 @@ impl Group {
         work: impl Future<Output = T> + 'static,
         then: impl FnOnce(&mut Self, T) -> Result<(), Exit> + 'static,
     ) {
-        self.background
-            .push(Box::pin(work.map(|result| Box::new(|group: &mut Self| then(group, result)) as Continuation)));
+        let continuation = work.map(|result| Box::new(|group: &mut Self| then(group, result)) as Continuation);
+        self.background.push(Box::pin(continuation));
     }
 }
 
-/// The state machine. It must not be used while it is lent.
+/// The state machine. Slow work takes it away for a while (`machine.rs`), and dereferencing panics until it is back, so
+/// check [`Self::is_busy`] first.
 pub(super) struct Machine {
     pub(super) present: Option<Box<StateMachine>>,
     pub(super) loan: Option<Loan>,
@@ -263,6 +282,7 @@ pub(super) struct KeyCounts {
     pub(super) all: KeyCount,
 }
 
+/// Slow work that owns the state machine until it ends.
 pub(super) struct Loan {
     pub(super) since: Instant,
     pub(super) counts: KeyCounts,
@@ -307,7 +327,10 @@ pub(super) struct FollowerReads {
 }
 
 /// A call and its caller.
-pub(super) struct Queued(pub(super) Arc<GroupRequest>, pub(super) Respond);
+pub(super) struct Queued {
+    pub(super) request: Arc<GroupRequest>,
+    pub(super) respond: Respond,
+}
 
 /// Executed calls that wait for their commit. Dropping a batch answers them with [`GroupResponse::Unknown`].
 pub(super) struct Proposed {
@@ -363,6 +386,7 @@ pub(super) struct Snapshots {
     pub(super) begun_at: Option<Instant>,
     /// Since when a snapshot has been due, but has waited for the log.
     pub(super) postponed_at: Option<Instant>,
+    /// Counts the unfinished snapshot's bytes against the disk's reserve, until it is dropped.
     pub(super) written: Option<Counted>,
     /// The snapshot that is being written may hold changes that were undone.
     pub(super) is_invalid: bool,
@@ -378,7 +402,7 @@ pub(super) enum SnapshotStage {
     Writing,
     /// The pages may hold effects up to `executed`, so the snapshot is valid once that entry is committed.
     Written {
-        at: Checkpoint,
+        checkpoint: Checkpoint,
         file: Arc<BlockWriter>,
         executed: u64,
     },
@@ -395,8 +419,13 @@ pub(super) struct Transfers {
     pub(super) lacked_room_at: Option<u64>,
 }
 
-/// The number of a block, the index that the receiver has applied, and where to send the block.
-pub(super) type BlockRequest = (u64, u64, Respond);
+/// A follower's request for the next block of a copy.
+pub(super) struct BlockRequest {
+    pub(super) number: u64,
+    /// The index that this replica had applied when the request arrived.
+    pub(super) applied: u64,
+    pub(super) respond: Respond,
+}
 
 /// The state of one replica, or of all on a node.
 #[derive(Default)]

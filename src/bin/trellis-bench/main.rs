@@ -84,11 +84,13 @@ fn run_benchmark(arguments: &Arguments) -> Result<u64, Failure> {
     arguments.check().map_err(Failure::Usage)?;
     let mix = Mix::new(&arguments.mix, arguments.protocol).map_err(Failure::Usage)?;
     let servers = servers(arguments)?;
+
     if arguments.load || arguments.load_only {
         for server in &servers {
             for phase in Phase::loads(arguments.protocol, &mix) {
                 let loaded = run_with_progress(arguments, server, phase, "loading")?;
-                let (stored, errors) = (loaded.tally.successes(), &loaded.tally.errors);
+                let stored = loaded.tally.successes();
+                let errors = &loaded.tally.errors;
                 if stored != arguments.keys {
                     let message =
                         format!("{}: {stored} of {} keys were stored; {errors:?}", server.name, arguments.keys);
@@ -103,6 +105,7 @@ fn run_benchmark(arguments: &Arguments) -> Result<u64, Failure> {
     if arguments.load_only {
         return Ok(0);
     }
+
     let mut failures = 0;
     let mut rounds: Vec<(Server, Vec<Run>)> = servers.into_iter().map(|server| (server, Vec::new())).collect();
     let round_count = if arguments.compare.is_empty() { 1 } else { arguments.rounds as usize };
@@ -116,6 +119,7 @@ fn run_benchmark(arguments: &Arguments) -> Result<u64, Failure> {
             rounds[n].1.push(done);
         }
     }
+
     print(arguments, &mix, &rounds)?;
     Ok(failures)
 }
@@ -136,7 +140,8 @@ fn servers(arguments: &Arguments) -> Result<Vec<Server>, Failure> {
 
 /// Runs a phase, showing progress on a terminal.
 fn run_with_progress(arguments: &Arguments, server: &Server, phase: Phase, label: &str) -> Result<Run, Failure> {
-    let (mut last, is_terminal) = (0, io::stderr().is_terminal());
+    let mut last = 0;
+    let is_terminal = io::stderr().is_terminal();
     let done = run(arguments, server, phase, &mut |replies, errors| {
         if is_terminal {
             // Overwrite the previous progress line. Write errors are harmless.
@@ -160,6 +165,7 @@ fn print(arguments: &Arguments, mix: &Mix, rounds: &[(Server, Vec<Run>)]) -> Res
         };
         return Ok(write!(out, "{message}")?);
     }
+
     let runs: Vec<_> = rounds
         .iter()
         .flat_map(|(server, runs)| runs.iter().map(|run| report::json_of(run, server, arguments, mix)))

@@ -181,6 +181,7 @@ fn memcached(line: &[u8], command: Command) -> Result<Header, ProtocolError> {
         let word = rest.split(|byte| *byte == b' ').nth(words).ok_or(ProtocolError)?;
         decimal(word).map(Header::Value).ok_or(ProtocolError)
     };
+
     let outcome = match (first, command) {
         (b"VALUE", Command::Get | Command::Gets) => return value(3),
         (b"VA", Command::MetaGet) => return value(1),
@@ -225,8 +226,11 @@ mod tests {
 
     /// Parses replies that arrive in the given chunks.
     fn parse_all(protocol: Protocol, commands: &[Command], pieces: &[&[u8]]) -> Result<Vec<Outcome>, ProtocolError> {
-        let (encoder, mut counter, mut rest) = (encoder(), ReplyParser::new(protocol, true), Vec::new());
-        let (mut outcomes, mut commands) = (Vec::new(), commands.iter().peekable());
+        let encoder = encoder();
+        let mut counter = ReplyParser::new(protocol, true);
+        let mut rest = Vec::new();
+        let mut outcomes = Vec::new();
+        let mut commands = commands.iter().peekable();
         for piece in pieces {
             rest.extend_from_slice(piece);
             while let Some(command) = commands.peek().filter(|_| !rest.is_empty()) {

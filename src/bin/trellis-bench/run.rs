@@ -85,7 +85,9 @@ impl Server {
 
     fn endpoints(&self, cluster: bool, login: &[u8]) -> Result<Endpoints, Failure> {
         if !login.is_empty() {
-            self.addresses.iter().try_for_each(|address| try_login(*address, login))?;
+            for address in &self.addresses {
+                try_login(*address, login)?;
+            }
         }
         if cluster {
             let owners = cluster::owners(self.addresses[0], login).map_err(Failure::Unreachable)?;
@@ -123,10 +125,12 @@ pub(crate) fn run(
     let workload = workload(arguments, phase)?;
     let endpoints = server.endpoints(arguments.cluster, &workload.login)?;
     let pids = server.processes(&endpoints);
+
     let count = usize::try_from(arguments.connections).expect("a u32").max(endpoints.len());
     let threads = usize::try_from(arguments.threads).expect("a u32").min(count);
     let depth = usize::try_from(arguments.pipeline).expect("a u32");
     let depth = if phase == Phase::Measure { depth } else { depth.max(LOAD_DEPTH) };
+
     let mut groups: Vec<Vec<Connection>> = (0..threads).map(|_| Vec::new()).collect();
     for n in 0..count {
         let (address, slots) = &endpoints[n % endpoints.len()];
@@ -141,19 +145,26 @@ pub(crate) fn run(
         let stream = connect(*address).map_err(|error| Failure::Unreachable(format!("{address}: {error}")))?;
         groups[n * threads / count].push(Connection::new(*address, stream, pipe));
     }
+
     let progress: Vec<Progress> = groups.iter().map(|_| Progress::default()).collect();
     let (sender, receiver) = channel();
     let clock = Clock::start();
     let task = |n| task(arguments, phase, depth, Share { n: n as u64, of: threads as u64 });
     let from = task(0).from;
+
     thread::scope(|scope| {
         let mut before = (from == 0).then(|| (cpu_time(&pids), cpu::own()));
         for (n, connections) in groups.into_iter().enumerate() {
-            let (workload, progress, sender) = (&workload, &progress[n], sender.clone());
+            let workload = &workload;
+            let progress = &progress[n];
+            let sender = sender.clone();
             scope.spawn(move || work(workload, task(n), clock, progress, connections, &sender));
         }
         drop(sender);
-        let (mut tally, mut left, mut report_at) = (Tally::new(workload.mix.commands().len(), from), threads, 0);
+
+        let mut tally = Tally::new(workload.mix.commands().len(), from);
+        let mut left = threads;
+        let mut report_at = 0;
         while left > 0 {
             let wake_at = if before.is_none() { from } else { report_at };
             match receiver.recv_timeout(clock.until(wake_at).min(PROGRESS_INTERVAL)) {
@@ -175,9 +186,11 @@ pub(crate) fn run(
                 watch(sum(|of| of.replies.load(Ordering::Relaxed)), sum(|of| of.errors.load(Ordering::Relaxed)));
             }
         }
+
         let (server_before, own_before) = before.unwrap_or_default();
         let used = |now: Option<Duration>, before: Option<Duration>| now?.checked_sub(before?);
-        let (server, own) = (used(cpu_time(&pids), server_before), used(cpu::own(), own_before));
+        let server = used(cpu_time(&pids), server_before);
+        let own = used(cpu::own(), own_before);
         Ok(Run { tally, server, own })
     })
 }

@@ -106,6 +106,7 @@ impl<'a> Worker<'a> {
                 poll.registry().register(stream, Token(n), Interest::READABLE | Interest::WRITABLE)?;
             }
         }
+
         let timer = Timer::new(poll.registry(), Token(usize::MAX))?;
         let tally = Tally::new(workload.mix.commands().len(), task.from);
         let rng = SmallRng::seed_from_u64(task.seed);
@@ -130,16 +131,19 @@ impl<'a> Worker<'a> {
     /// Runs until the task completes or times out. Only poll and timer errors are returned; connection errors are
     /// counted.
     pub(crate) fn run(mut self) -> io::Result<Tally> {
-        let (mut events, mut buffer) = (Events::with_capacity(EVENTS), vec![0; READ_BYTES]);
+        let mut events = Events::with_capacity(EVENTS);
+        let mut buffer = vec![0; READ_BYTES];
         for n in 0..self.connections.len() {
             self.refill(n);
         }
+
         while !self.is_over() {
             let wait = self.send_due()?;
             match self.poll.poll(&mut events, Some(wait)) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 polled => polled?,
             }
+
             // Skip the timer's event, which only wakes the poll.
             let count = self.connections.len();
             for event in events.iter().filter(|event| event.token().0 < count) {
@@ -147,6 +151,7 @@ impl<'a> Worker<'a> {
             }
             self.reconnect();
         }
+
         for connection in &mut self.connections {
             connection.pipe.fail_pending(UNANSWERED, self.workload, &mut self.tally);
         }
@@ -196,6 +201,7 @@ impl<'a> Worker<'a> {
             // Send the login, which `refill` does not do in an open loop.
             return self.write(n);
         }
+
         loop {
             let connection = &mut self.connections[n];
             let Some(stream) = &mut connection.stream else { return };
@@ -207,7 +213,9 @@ impl<'a> Worker<'a> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 Err(_) => return self.disconnect(n),
             };
-            let (now, before) = (self.clock.now(), self.tally.failures());
+
+            let now = self.clock.now();
+            let before = self.tally.failures();
             let arrived = connection.pipe.on_input(&buffer[..leftover + read], now, self.workload, &mut self.tally);
             let Ok(replies) = arrived else { return self.disconnect(n) };
             if replies > 0 {
@@ -215,11 +223,13 @@ impl<'a> Worker<'a> {
             }
             self.progress.replies.fetch_add(replies, Ordering::Relaxed);
             self.progress.errors.fetch_add(self.tally.failures() - before, Ordering::Relaxed);
+
             // A short read has drained the socket. More data raises a new event.
             if leftover + read < buffer.len() {
                 break;
             }
         }
+
         if self.connections[n].pipe.pending() == 0 && self.task.arrivals.is_none() {
             self.refill(n);
         } else if !self.connections[n].pipe.unsent().is_empty() {
@@ -250,6 +260,7 @@ impl<'a> Worker<'a> {
     /// Sends the requests that are due in an open loop. Returns the poll timeout.
     fn send_due(&mut self) -> io::Result<Duration> {
         let Some(mut arrivals) = self.task.arrivals else { return Ok(POLL_TIMEOUT) };
+
         let now = self.clock.now();
         let mut is_full = false;
         while arrivals.due() <= now && arrivals.due() < self.task.end && self.started < self.task.quota {
@@ -268,9 +279,11 @@ impl<'a> Worker<'a> {
             arrivals.advance();
         }
         self.task.arrivals = Some(arrivals);
+
         while let Some(n) = self.filled.pop() {
             self.write(n);
         }
+
         let wait = self.clock.until(arrivals.due());
         if !is_full && wait < POLL_TIMEOUT {
             return Ok(self.timer.set(wait)?.min(POLL_TIMEOUT));
@@ -280,7 +293,8 @@ impl<'a> Worker<'a> {
 
     /// The next connection with room for a request.
     fn next_free(&mut self) -> Option<usize> {
-        let (count, depth) = (self.connections.len(), self.task.depth);
+        let count = self.connections.len();
+        let depth = self.task.depth;
         let free =
             |connection: &Connection| connection.is_up && !connection.is_done && connection.pipe.pending() < depth;
         let n = (self.on_ready..self.on_ready + count).map(|n| n % count).find(|n| free(&self.connections[*n]))?;
@@ -304,9 +318,11 @@ impl<'a> Worker<'a> {
 
     /// Closes a connection, fails its pending requests and schedules a reconnection.
     fn disconnect(&mut self, n: usize) {
-        let (connection, before) = (&mut self.connections[n], self.tally.failures());
+        let connection = &mut self.connections[n];
+        let before = self.tally.failures();
         connection.pipe.fail_pending(BROKEN, self.workload, &mut self.tally);
-        (connection.stream, connection.is_up) = (None, false);
+        connection.stream = None;
+        connection.is_up = false;
         connection.retry_at = self.clock.now().saturating_add(RECONNECT_EVERY);
         self.progress.errors.fetch_add(self.tally.failures() - before, Ordering::Relaxed);
     }

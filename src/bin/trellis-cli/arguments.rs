@@ -1,22 +1,32 @@
 //! Command-line arguments of `trellis-cli`.
 
 use std::ffi::OsString;
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
-use super::blob::BlobCommand;
-use super::bulk::BulkOptions;
-use super::connect_options::ConnectOptions;
-use super::history::{self, History, WriteOptions};
-use super::keyspace::KeyspaceCommand;
-use super::migrate::Migrate;
-use trellis::base::id::{ClusterName, NodeId, Zone};
+use trellis::base::id::{ClusterName, NodeId};
 use trellis::base::level::Level;
 use trellis::config::quantity::{DURATION_SYNTAX, parse_duration};
 
-use super::scheduler::arguments::{HookFields, JobCommand, Manage, RouteFields};
+use crate::commands::backup::series::SeriesOptions;
+use crate::commands::blobs::BlobCommand;
+use crate::commands::cluster::keyspace::KeyspaceCommand;
+use crate::commands::cluster::members::{PlannedChange, Share};
+use crate::commands::cluster::mode::ModeCommand;
+use crate::commands::cluster::settings::SettingsCommand;
+use crate::commands::export::ExportFormat;
+use crate::commands::export::rdb::Server;
+use crate::commands::keys::history::{self, History, WriteOptions};
+use crate::commands::migrate::Migrate;
+use crate::commands::redis::bulk::BulkOptions;
+use crate::commands::scheduler::arguments::{HookFields, JobCommand, Manage, RouteFields};
+use crate::commands::users::UsersCommand;
+use crate::connection::options::{ConnectOptions, GlobalOptions};
+use crate::formats::file_format::FileFormat;
+use crate::output::replies::Style;
 
 /// Command-line client for Trellis. Any node serves any key.
 #[derive(Debug, Parser)]
@@ -46,6 +56,28 @@ pub(crate) struct Arguments {
     pub(crate) connect: ConnectOptions,
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
+}
+
+impl Arguments {
+    pub(crate) fn global(&self) -> GlobalOptions<'_> {
+        GlobalOptions {
+            connect: &self.connect,
+            cluster_name: self.cluster_name.as_ref(),
+            consistency: self.consistency,
+            json: self.json,
+        }
+    }
+
+    /// How to print the reply of a Redis command.
+    pub(crate) fn style(&self) -> Style {
+        if self.json {
+            Style::Json
+        } else if self.no_raw || io::stdout().is_terminal() && !self.raw {
+            Style::Typed
+        } else {
+            Style::Raw
+        }
+    }
 }
 
 const AFTER_HELP: &str = "COMMAND can also be any Redis command, such as `set greeting hello`; its options come before it.\n\
@@ -150,11 +182,11 @@ pub(crate) enum Command {
     /// Show the node's status and the cluster's members
     Status,
     /// Show the mode of the cluster, lww or strong, or convert it
-    Mode(super::mode::ModeCommand),
+    Mode(ModeCommand),
     /// Show each member's run-time settings and where they come from, or reset one
     Settings {
         #[command(subcommand)]
-        command: Option<super::settings::SettingsCommand>,
+        command: Option<SettingsCommand>,
     },
     /// Show each member's share of the ring, or the replicas of one key
     Ring {
@@ -210,7 +242,7 @@ pub(crate) enum Command {
     },
     /// Import run-time users from Redis or Valkey
     #[command(subcommand)]
-    Users(super::users::UsersCommand),
+    Users(UsersCommand),
     /// Copy a running Redis or Valkey server, with all its databases and users
     ///
     /// Connects to the source as a replica. Exits 1 if anything was not copied, and lists it.
@@ -233,7 +265,7 @@ pub(crate) enum Command {
         /// A new or empty directory, or s3://BUCKET/PREFIX
         dir: PathBuf,
         #[command(flatten)]
-        series: super::backup::SeriesOptions,
+        series: SeriesOptions,
     },
     /// Restore a backup into a cluster of any size
     ///
@@ -264,7 +296,7 @@ pub(crate) enum Command {
         format: ExportFormat,
         /// The server that an RDB file is for, where servers differ [default: redis]
         #[arg(long, value_name = "SERVER")]
-        target: Option<super::export::Server>,
+        target: Option<Server>,
         /// Only keys that match this glob
         #[arg(long, default_value = "*", allow_hyphen_values = true)]
         pattern: OsString,
@@ -293,95 +325,6 @@ impl Command {
     }
 }
 
-/// A membership change to preview.
-#[derive(Debug, Subcommand)]
-pub(crate) enum PlannedChange {
-    /// Preview adding a member
-    Join {
-        /// Id of the new member, if known
-        #[arg(long)]
-        id: Option<NodeId>,
-        #[command(flatten)]
-        share: Share,
-    },
-    /// Preview a member's graceful leave
-    Leave {
-        /// Id of the member
-        node: NodeId,
-    },
-    /// Preview removing a dead member
-    Forget {
-        /// Id of the member
-        node: NodeId,
-    },
-    /// Preview changing a member's weight or zone
-    Share {
-        /// Id of the member
-        node: NodeId,
-        #[command(flatten)]
-        share: Share,
-    },
-}
-
-/// A member's share of the ring.
-#[derive(Debug, clap::Args)]
-#[group(skip)]
-pub(crate) struct Share {
-    /// Weight relative to other members; 0 stores no data
-    #[arg(long, value_name = "W")]
-    pub(crate) weight: Option<u16>,
-    /// Failure domain; replicas are spread across zones. `-` clears it
-    #[arg(long, value_name = "ZONE", allow_hyphen_values = true, value_parser = zone)]
-    pub(crate) zone: Option<String>,
-}
-
-impl Share {
-    /// Formats the share as a URL query string.
-    pub(crate) fn query(&self) -> String {
-        let weight = self.weight.map(|weight| format!("weight={weight}"));
-        let zone = self.zone.as_ref().map(|zone| format!("zone={zone}"));
-        weight.into_iter().chain(zone).collect::<Vec<_>>().join("&")
-    }
-}
-
-/// The format of an export.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum ExportFormat {
-    /// A line of JSON for each key
-    Json,
-    /// Redis commands
-    Resp,
-    /// The snapshot format of Redis and Valkey
-    Rdb,
-}
-
-/// The format of a text file of keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum FileFormat {
-    /// A line of JSON for each key
-    Json,
-    /// Redis commands
-    Resp,
-}
-
-impl FileFormat {
-    /// Returns the unit of positions in error messages.
-    pub(crate) fn unit(self) -> &'static str {
-        match self {
-            Self::Json => "line",
-            Self::Resp => "command",
-        }
-    }
-}
-
-/// Parses a zone. `-` becomes the empty string, which means no zone.
-fn zone(text: &str) -> Result<String, String> {
-    match text {
-        "-" => Ok(String::new()),
-        text => text.parse::<Zone>().map(String::from).map_err(|error| error.to_string()),
-    }
-}
-
 fn lifetime(text: &str) -> Result<Duration, String> {
     match parse_duration(text) {
         Some(Duration::ZERO) => Err("the time to live must be positive".into()),
@@ -397,7 +340,7 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Result<Arguments, clap::Error> {
-        super::super::invocation::parse(["trellis-cli"].into_iter().chain(line.split(' ')).map(OsString::from))
+        crate::invocation::parse(["trellis-cli"].into_iter().chain(line.split(' ')).map(OsString::from))
     }
 
     #[test]

@@ -1,86 +1,43 @@
 //! The command-line client.
 //!
+//! Imports go down this table, or to the right within a row.
+//!
+//! | Modules | Job |
+//! | --- | --- |
+//! | `prompt`, `offline`, `dispatch` | Choose the command to run: at the prompt, without a node, or with one |
+//! | `invocation`, `arguments` | Parse the command line |
+//! | `commands` | A folder for each group of commands |
+//! | `scan` | Reads all keys of a cluster, for backup and export |
+//! | `archive` | The files of a backup, in a directory or in S3 |
+//! | `output`, `input` | The terminal, tables, progress bars and output files |
+//! | `formats` | JSON lines, and the configuration and ACL files of Redis |
+//! | `connection` | Addresses, logins, requests and typed errors |
+//! | `failure` | The error that every command returns |
+//!
 //! Exit codes: 0 success, 1 request failed or key not found, 2 usage error, 3 node unreachable.
 
-mod address;
 mod archive;
 mod arguments;
-mod backup;
-mod blob;
-mod bulk;
-mod causal;
-mod certs;
-mod changes;
-mod cluster;
 mod commands;
-mod connect_options;
-mod disk;
-mod export;
-mod history;
-mod import;
-mod import_config;
-mod init;
-mod installed;
+mod connection;
+mod dispatch;
+mod failure;
+mod formats;
+mod input;
 mod invocation;
-mod items;
-mod keyspace;
-mod libraries;
-mod lines;
-mod main_shard;
-mod manuals;
-mod members;
-mod migrate;
-mod mode;
 mod offline;
 mod output;
-mod progress;
 mod prompt;
-mod redis;
-mod redis_files;
-mod replies;
-mod resp;
-mod scheduler;
-mod settings;
-mod show;
-mod signing;
-mod terminal;
-mod users;
-mod watch;
+mod scan;
 
 use std::process::ExitCode;
 
+use self::commands::redis::bulk;
+use self::failure::Failure;
+use self::output::terminal;
+
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// A command failure, displayed to the user.
-#[derive(Debug, thiserror::Error)]
-enum Failure {
-    /// The request failed or the key does not exist.
-    #[error("{0}")]
-    Request(String),
-    /// A negative result that has already been printed.
-    #[error("")]
-    Reported,
-    /// Invalid arguments or input.
-    #[error("trellis-cli: {0}")]
-    Usage(String),
-    /// No node was reached, or the connection broke before the answer.
-    #[error("trellis-cli: {0}")]
-    Unreachable(String),
-    /// Local I/O failed.
-    #[error("trellis-cli: {0}")]
-    Output(#[from] std::io::Error),
-}
-
-impl Failure {
-    fn exit_code(&self) -> u8 {
-        match self {
-            Self::Request(_) | Self::Reported | Self::Output(_) => 1,
-            Self::Usage(_) => 2,
-            Self::Unreachable(_) => 3,
-        }
-    }
-}
 
 fn main() -> ExitCode {
     let args: Vec<_> = std::env::args_os().collect();
@@ -88,6 +45,7 @@ fn main() -> ExitCode {
         Some(command) => command.unwrap_or_else(|error| error.exit()).run(),
         None => run_online(invocation::parse(args).unwrap_or_else(|error| error.exit())),
     };
+
     match done {
         Ok(()) => ExitCode::SUCCESS,
         // The reader closed the pipe, as `head` does.
@@ -103,8 +61,11 @@ fn main() -> ExitCode {
 fn run_online(arguments: arguments::Arguments) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match arguments.command {
-        _ if arguments.bulk.is_used() => runtime.block_on(bulk::run(&arguments)),
-        Some(_) => runtime.block_on(commands::run(arguments)),
+        Some(_) if arguments.bulk.is_used() => Err(Failure::Usage("--scan and --pipe take no command".into())),
+        None if arguments.bulk.is_used() => {
+            runtime.block_on(bulk::run(arguments.global(), arguments.style(), &arguments.bulk))
+        }
+        Some(_) => runtime.block_on(dispatch::run(arguments)),
         None => prompt::run(runtime, &arguments),
     }
 }

@@ -119,6 +119,7 @@ impl Gossip {
         if !identity::can_write_to(config.address) {
             return Err(BadTiming::Address);
         }
+
         let mut rng = StdRng::seed_from_u64(seed);
         let identity = Identity {
             node: config.node,
@@ -130,6 +131,7 @@ impl Gossip {
         let foca_rng = StdRng::seed_from_u64(rng.random());
         let stamp = Stamp { cluster: config.cluster.fingerprint(), ..Stamp::default() };
         let dirty = Arc::new(AtomicBool::new(false));
+
         let mut gossip = Self {
             foca: Foca::new(identity, timing.foca(), foca_rng, ChangeTrackingCodec { dirty: dirty.clone() }),
             dirty,
@@ -151,6 +153,7 @@ impl Gossip {
             has_rejoined: false,
             faults: 0,
         };
+
         gossip.seeds(now_ms, config.seeds);
         Ok(gossip)
     }
@@ -242,7 +245,9 @@ impl Gossip {
     /// Announces this node at addresses where members may be.
     pub(crate) fn announce_at(&mut self, mut addresses: Vec<SocketAddr>) {
         addresses.retain(|address| !self.has_left && *address != self.address() && identity::can_write_to(*address));
-        addresses.into_iter().for_each(|address| self.announce_to(address));
+        for address in addresses {
+            self.announce_to(address);
+        }
     }
 
     /// Announces this node's departure. All later input is ignored.

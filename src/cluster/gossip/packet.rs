@@ -61,12 +61,14 @@ impl Gossip {
         if self.has_left {
             return;
         }
+
         let outcome = match datagram::decode(self.buffer.stamp.cluster, bytes) {
             Ok(datagram) => self.open(datagram.kind, datagram.payload, datagram.stamp),
             Err(datagram::Refused::Garbage) => Err(Refusal::Garbage),
             Err(datagram::Refused::Version(version)) => Err(Refusal::Version(version)),
             Err(datagram::Refused::Cluster) => Err(Refusal::Cluster),
         };
+
         // A process with this node's ID does not count as a seed.
         if outcome == Ok(Sender::Heard) {
             self.heard_from(from);
@@ -81,6 +83,7 @@ impl Gossip {
             let log = due(&mut self.logged.refusals[slot], self.clock.now_ms);
             self.buffer.effects.push_back(Effect::Refused { refusal, from, log });
         }
+
         self.drain_foca();
     }
 
@@ -116,10 +119,12 @@ impl Gossip {
         if let Some(own) = self.own_name(&header.src) {
             return Ok(own);
         }
+
         let updates = decode_updates(header, &mut rest)?;
         if !self.has_room_for(header, &updates) {
             return Err(Refusal::Full);
         }
+
         let (doubted, accepted): (Vec<_>, Vec<_>) =
             updates.into_iter().partition(|update| update.id().node != header.src.node && self.doubts(update));
         let filtered = (!doubted.is_empty()).then(|| encode_packet(header, &accepted));
@@ -128,8 +133,11 @@ impl Gossip {
             Err(foca::Error::Encode(_)) => self.faults += 1,
             Err(_) => return Err(Refusal::Garbage),
         }
+
         self.heard(&header.src, stamp);
-        doubted.iter().for_each(|update| self.probe(&update.id().node, State::Down));
+        for update in &doubted {
+            self.probe(&update.id().node, State::Down);
+        }
         Ok(Sender::Heard)
     }
 
@@ -145,7 +153,8 @@ impl Gossip {
     fn challenged(&mut self, payload: &[u8], stamp: Stamp) -> Result<Sender, Refusal> {
         let mut rest = payload;
         let mut next = || Wire.decode_member(&mut rest).map_err(|_| Refusal::Garbage);
-        let (sender, subject) = (next()?, next()?);
+        let sender = next()?;
+        let subject = next()?;
         if !rest.is_empty() {
             return Err(Refusal::Garbage);
         }
@@ -175,7 +184,8 @@ impl Gossip {
             return Some(Sender::Heard);
         }
         if due(&mut self.logged.twin, self.clock.now_ms) {
-            let (address, incarnation) = (sender.address, sender.incarnation);
+            let address = sender.address;
+            let incarnation = sender.incarnation;
             self.buffer.effects.push_back(Effect::Twin { address, incarnation });
             self.announce_to(address);
         }
@@ -192,7 +202,8 @@ impl Gossip {
     /// Records a message from a member and reports a differing membership digest.
     fn heard(&mut self, sender: &Identity, stamp: Stamp) {
         self.view.heard_from(&sender.node, self.clock.awake_ms());
-        let (own, now_ms) = (self.buffer.stamp, self.clock.now_ms);
+        let own = self.buffer.stamp;
+        let now_ms = self.clock.now_ms;
         if (stamp.digest, stamp.epoch) == (own.digest, own.epoch) {
             return;
         }

@@ -53,10 +53,12 @@ impl SeedWatch {
             };
             self.silent.push(Silent { name: seed.name.clone(), address, finding });
         }
+
         if self.silent.is_empty() {
             self.next = None;
             return false;
         }
+
         let (at, pause_ms) = *self.next.get_or_insert((now_ms + FIRST_MS, FIRST_MS));
         let due = now_ms >= at;
         if due {
@@ -165,7 +167,9 @@ mod tests {
         assert_eq!(watch.line(), None);
         let many: Vec<NamedSeed> = (10..110).map(seed).collect();
         watch.look(0, &many, at(9), false);
-        watch.to_ask().iter().for_each(|address| watch.learned(*address, &"x".repeat(10_000)));
+        for address in &watch.to_ask() {
+            watch.learned(*address, &"x".repeat(10_000));
+        }
         let line = watch.line().unwrap();
         assert!(line.len() < 1_000 && line.ends_with(" and 96 more"), "{line}");
     }

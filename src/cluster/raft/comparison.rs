@@ -1,8 +1,11 @@
-//! Compares the digests of the replicas' keys and versions at one log position.
+//! Detects replicas whose data has diverged, by comparing digests (hashes of all keys and versions) at one log index.
 //!
-//! The leader names the position of its own data. No follower can have passed it, because the request precedes every
-//! message that commits more.
+//! The leader computes its digest, and sends the index that its data has reached in `Compare`. Each follower answers
+//! with `Digest` when it has applied exactly that index. It cannot have passed it, because the request precedes every
+//! message that commits more. The leader announces the result in `Compared`, and a replica that differs from a majority
+//! replaces its data with a snapshot.
 
+use super::log::Position;
 use super::{Doubt, Replica, Update};
 use crate::base::id::NodeId;
 use crate::protocol::keyspace::ReplicaId;
@@ -11,19 +14,23 @@ use crate::protocol::strong::message::{Body, Comparison};
 /// The interval between comparisons, which is also how long one waits for a slow follower.
 const EVERY_SECONDS: u64 = 10;
 
-type Digests = Vec<(ReplicaId, u64)>;
+/// A comparison for which the leader is collecting digests.
+struct OpenComparison {
+    position: Position,
+    digests: Vec<(ReplicaId, u64)>,
+}
 
 #[derive(Default)]
 pub(super) struct Comparisons {
     /// Since the last comparison began.
     seconds: u64,
-    is_due: bool,
-    /// The leader's open comparison: its term and index, and the digests so far.
-    open: Option<(u64, u64, Digests)>,
-    /// The term and index at which a follower owes its digest.
-    requested: Option<(u64, u64)>,
+    /// The next comparison need not wait for the end of the interval.
+    is_due_early: bool,
+    open: Option<OpenComparison>,
+    /// On a follower, the position at which the leader has asked for its digest.
+    requested: Option<Position>,
     /// The index of this replica's latest digest.
-    digested: u64,
+    digest_index: u64,
     last: Comparison,
 }
 
@@ -37,40 +44,59 @@ impl Replica {
 
     /// Call this when a replica may have been loaded from disk.
     pub(super) fn compare_soon(&mut self) {
-        self.comparisons.is_due = true;
+        self.comparisons.is_due_early = true;
     }
 
-    /// Call this once a second, while the data is up to date with the log.
+    /// On the leader, ends a comparison that has timed out, and begins the next one if it is due. `digest` hashes this
+    /// replica's data. Call this once a second, while the data is up to date with the log.
     pub(crate) fn compare_if_due(&mut self, digest: impl FnOnce() -> u64) {
         self.comparisons.seconds += 1;
-        let is_late = self.comparisons.seconds >= EVERY_SECONDS;
-        if is_late {
+        let has_interval_passed = self.comparisons.seconds >= EVERY_SECONDS;
+        if has_interval_passed {
+            // Decide without the followers that have not answered.
             self.finish_comparison();
         }
-        let is_open = self.comparisons.open.as_ref().is_some_and(|(term, ..)| *term == self.term());
-        let can_compare = self.is_serving()
-            && !(self.is_rewound() || self.is_executing || is_open)
-            && self.updates.is_empty()
-            && self.members().nodes.len() > 1
-            && self.placement.unchecked.is_empty();
-        if can_compare && (is_late || self.comparisons.is_due) {
-            let (term, index, own) = (self.term(), self.executed(), (self.id(), digest()));
-            let Comparisons { seconds, is_due, open, digested, .. } = &mut self.comparisons;
-            (*seconds, *is_due, *open, *digested) = (0, false, Some((term, index, vec![own])), index);
-            self.broadcast(&Body::Compare { term, index });
+
+        if self.can_begin_comparison() && (has_interval_passed || self.comparisons.is_due_early) {
+            self.begin_comparison(digest());
         }
     }
 
+    fn can_begin_comparison(&self) -> bool {
+        // A comparison from an earlier term gets no more answers, and may be replaced.
+        let is_comparing = self.comparisons.open.as_ref().is_some_and(|open| open.position.term == self.term());
+        // The digest must describe the data at the last proposed entry. So no entry may be undone for a snapshot, no
+        // call may be changing the data on another thread, and no update may be waiting to be applied.
+        let data_matches_log = !self.is_rewound() && !self.is_executing && self.updates.is_empty();
+        let has_followers = self.members().nodes.len() > 1;
+        let all_send_digests = self.placement.legacy_nodes.is_empty();
+
+        self.is_serving() && !is_comparing && data_matches_log && has_followers && all_send_digests
+    }
+
+    fn begin_comparison(&mut self, own_digest: u64) {
+        let term = self.term();
+        let index = self.executed();
+        let digests = vec![(self.id(), own_digest)];
+
+        self.comparisons.seconds = 0;
+        self.comparisons.is_due_early = false;
+        self.comparisons.open = Some(OpenComparison { position: Position { index, term }, digests });
+        self.comparisons.digest_index = index;
+        self.broadcast(&Body::Compare { term, index });
+    }
+
+    /// Handles `Compare`. A replica that waits for a snapshot has no data worth comparing.
     pub(super) fn request_digest(&mut self, leader: ReplicaId, term: u64, index: u64) {
         if (leader, term) == (self.node.raft.leader_id, self.term()) && !self.must_copy() && !self.is_empty() {
-            self.comparisons.requested = Some((term, index));
+            self.comparisons.requested = Some(Position { index, term });
             self.digest_if_requested();
         }
     }
 
     pub(super) fn digest_if_requested(&mut self) {
         let index = self.applied().index;
-        if self.comparisons.requested == Some((self.term(), index)) && self.executed() == index {
+        if self.comparisons.requested == Some(Position { index, term: self.term() }) && self.executed() == index {
             self.comparisons.requested = None;
             self.updates.push_back(Update::Digest(index));
         }
@@ -78,29 +104,29 @@ impl Replica {
 
     /// Completes an [`Update::Digest`].
     pub(crate) fn report_digest(&mut self, index: u64, digest: u64) {
-        self.comparisons.digested = index;
+        self.comparisons.digest_index = index;
         if let Some(leader) = self.leader().cloned() {
             self.send(leader, Body::Digest { index, digest });
         }
     }
 
     pub(super) fn receive_digest(&mut self, from: ReplicaId, index: u64, digest: u64) {
-        let position = (self.term(), index);
-        let Some((.., digests)) = self.comparisons.open.as_mut().filter(|open| (open.0, open.1) == position) else {
-            return;
-        };
-        digests.retain(|(id, _)| *id != from);
-        digests.push((from, digest));
+        let position = Position { index, term: self.term() };
+        let Some(open) = self.comparisons.open.as_mut().filter(|open| open.position == position) else { return };
+        open.digests.retain(|(id, _)| *id != from);
+        open.digests.push((from, digest));
+
+        let has_answered = |id: &ReplicaId| open.digests.iter().any(|(other, _)| other == id);
         let mut members = self.node.store().applied.members.nodes.iter();
-        if members.all(|(id, node)| digests.iter().any(|(other, _)| other == id) || !self.placement.is_alive(node)) {
+        if members.all(|(id, node)| has_answered(id) || !self.placement.is_alive(node)) {
             self.finish_comparison();
         }
     }
 
     fn finish_comparison(&mut self) {
-        let Some((term, index, digests)) = self.comparisons.open.take() else { return };
-        if term == self.term() && self.is_leader() && digests.len() > 1 {
-            let result = compare(index, &digests, &self.members().voters);
+        let Some(OpenComparison { position, digests }) = self.comparisons.open.take() else { return };
+        if position.term == self.term() && self.is_leader() && digests.len() > 1 {
+            let result = compare(position.index, &digests, &self.members().voters);
             self.broadcast(&Body::Compared(result.clone()));
             self.receive_comparison(self.id(), result);
         }
@@ -110,8 +136,11 @@ impl Replica {
         if from != self.node.raft.leader_id {
             return;
         }
-        // A replica that has been copied since has no digest at that index.
-        if result.has_majority && result.differing.contains(&self.id()) && result.index == self.comparisons.digested {
+
+        // This replica may have installed a snapshot since it sent its digest. The result then describes data that it
+        // no longer has, and `digest_index` does not match.
+        if result.has_majority && result.differing.contains(&self.id()) && result.index == self.comparisons.digest_index
+        {
             self.trust.doubt.get_or_insert(Doubt::Differs);
             self.wake();
         }
@@ -119,10 +148,12 @@ impl Replica {
     }
 }
 
+/// Finds the replicas that differ from a majority of the voters. Without a majority, any difference names them all.
 fn compare(index: u64, digests: &[(ReplicaId, u64)], voters: &[ReplicaId]) -> Comparison {
     let votes = |digest: u64| digests.iter().filter(|(id, other)| *other == digest && voters.contains(id)).count();
     let agreed = digests.iter().map(|(_, digest)| *digest).find(|digest| 2 * votes(*digest) > voters.len());
-    let are_equal = digests.windows(2).all(|pair| pair[0].1 == pair[1].1);
+
+    let are_equal = digests.array_windows().all(|[(_, left), (_, right)]| left == right);
     let differing = digests.iter().filter(|(_, digest)| !are_equal && Some(*digest) != agreed).map(|(id, _)| *id);
     Comparison { index, differing: differing.collect(), has_majority: agreed.is_some() }
 }

@@ -1,4 +1,7 @@
 //! Judges the health of a group from the status of its replicas.
+//!
+//! Each recovery from a lost majority starts a new *epoch*. A *fenced* replica does not vote, because it knows of a
+//! later epoch or has lost entries. During a change of members, the old (*outgoing*) voters need a majority too.
 
 use super::trust::is_joint_majority;
 use crate::base::error::OwnedError;
@@ -25,7 +28,7 @@ impl Survey {
 
     /// The group as its leader sees it, or else as the best replica does.
     pub(crate) fn status(&self) -> Option<&ReplicaStatus> {
-        self.leader().or_else(|| Some(self.best()?.1))
+        self.leader().or_else(|| self.best().map(|(_, status)| status))
     }
 
     /// The replica with the most recent log.
@@ -43,10 +46,9 @@ impl Survey {
 
     /// The nodes that answer, but no longer have the voter that the best replica knows on them.
     pub(crate) fn lost_voters(&self) -> Vec<&NodeId> {
-        let voters = self
-            .best()
-            .into_iter()
-            .flat_map(|(_, best)| best.members.iter().filter(move |member| member.is_voter && best.last_index > 0));
+        let Some((_, best)) = self.best().filter(|(_, best)| best.last_index > 0) else { return Vec::new() };
+
+        let voters = best.members.iter().filter(|member| member.is_voter);
         let is_lost = |voter: &&MemberStatus| {
             self.replicas.get(&voter.node).is_some_and(|status| status.replica != voter.replica || status.is_fenced)
         };
@@ -57,15 +59,18 @@ impl Survey {
     pub(crate) fn failures_tolerated(&self) -> usize {
         let Some(status) = self.status() else { return 0 };
         let spare = |voters: &[ReplicaId]| {
-            let can_vote = |it: &&ReplicaStatus| voters.contains(&it.replica) && !it.is_fenced;
-            self.replicas.values().filter(can_vote).count().saturating_sub(voters.len() / 2 + 1)
+            let can_vote = |status: &&ReplicaStatus| voters.contains(&status.replica) && !status.is_fenced;
+            let majority = voters.len() / 2 + 1;
+            self.replicas.values().filter(can_vote).count().saturating_sub(majority)
         };
+
         let outgoing = if status.outgoing.is_empty() { usize::MAX } else { spare(&status.outgoing) };
         spare(&status.voters).min(outgoing)
     }
 
     pub(crate) fn keeps_majority_without(&self, node: &NodeId) -> bool {
-        let is_voter = |status: &ReplicaStatus| status.members.iter().any(|it| it.is_voter && it.node == *node);
+        let is_voter =
+            |status: &ReplicaStatus| status.members.iter().any(|member| member.is_voter && member.node == *node);
         self.failures_tolerated() > 0 || !self.status().is_some_and(is_voter)
     }
 
@@ -82,12 +87,13 @@ impl Survey {
 
     /// Returns true if the node's replica votes and has nearly all of the leader's log.
     pub(crate) fn is_current(&self, node: &NodeId) -> bool {
-        self.leader().zip(self.replicas.get(node)).is_some_and(|(leader, status)| {
-            let member = leader.members.iter().find(|member| member.replica == status.replica);
-            status.term == leader.term
-                && !status.is_fenced
-                && member.is_some_and(|member| member.is_voter && member.lag.is_some_and(|lag| lag <= CURRENT_LAG_MAX))
-        })
+        let Some(leader) = self.leader() else { return false };
+        let Some(status) = self.replicas.get(node) else { return false };
+
+        let member = leader.members.iter().find(|member| member.replica == status.replica);
+        status.term == leader.term
+            && !status.is_fenced
+            && member.is_some_and(|member| member.is_voter && member.lag.is_some_and(|lag| lag <= CURRENT_LAG_MAX))
     }
 }
 
@@ -99,7 +105,8 @@ mod tests {
     fn survey(replicas: &[(ReplicaId, u64, u64)], outgoing: &[ReplicaId]) -> Survey {
         let mut survey = Survey::default();
         for &(replica, last_term, last_index) in replicas {
-            let (voters, outgoing) = (vec![1, 2, 3], outgoing.to_vec());
+            let voters = vec![1, 2, 3];
+            let outgoing = outgoing.to_vec();
             let status = ReplicaStatus { replica, last_term, last_index, voters, outgoing, ..ReplicaStatus::default() };
             survey.replicas.insert(format!("n{replica}").parse().unwrap(), status);
         }
@@ -118,7 +125,8 @@ mod tests {
             let (node, leader) = survey.replicas.iter_mut().next().unwrap();
             let member = |(replica, lag)| MemberStatus { replica, node: node.clone(), is_voter: true, lag: Some(lag) };
             leader.members = [(1, 0), (2, lag_of_second), (3, 1)].map(member).into();
-            (leader.leader, leader.commit_index) = (Some(node.clone()), 9);
+            leader.leader = Some(node.clone());
+            leader.commit_index = 9;
             survey.can_commit()
         };
         assert!(can_commit(1) && !can_commit(8));
@@ -128,7 +136,9 @@ mod tests {
     fn only_voters_that_answer_and_may_vote_tolerate_a_failure() {
         let mut all = survey(&[(1, 1, 5), (2, 1, 5), (3, 1, 5), (9, 1, 5)], &[]);
         assert_eq!(all.failures_tolerated(), 1);
-        all.replicas.values_mut().for_each(|status| status.is_fenced = status.replica == 2);
+        for status in all.replicas.values_mut() {
+            status.is_fenced = status.replica == 2;
+        }
         assert_eq!(all.failures_tolerated(), 0);
         assert_eq!(survey(&[(1, 1, 5), (2, 1, 5), (3, 1, 5)], &[1, 2, 4]).failures_tolerated(), 0);
     }

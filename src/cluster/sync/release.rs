@@ -11,7 +11,9 @@ impl Planner {
     /// Releases partitions that all their owners hold: first the claim, then the data after a grace period.
     pub(super) fn release(&mut self, view: &View, filled: &PartitionSet, now: UnixMs, steps: &mut Vec<Step>) {
         let owned = view.owned();
-        let (mut released, mut drop) = (PartitionSet::EMPTY, PartitionSet::EMPTY);
+        let mut released = PartitionSet::EMPTY;
+        let mut drop = PartitionSet::EMPTY;
+
         for partition in filled.union(&self.held).difference(&owned).iter() {
             let route = view.route(partition);
             let all_hold = !route.owners.is_empty()
@@ -19,6 +21,7 @@ impl Planner {
             if !all_hold {
                 continue;
             }
+
             let is_safe =
                 route.owners.iter().all(|owner| self.is_clean(partition, owner) && !self.is_due(partition, owner));
             if self.held.contains(partition) {
@@ -44,6 +47,7 @@ impl Planner {
                 }
             }
         }
+
         if now >= self.next_claim_ms || released == self.held.difference(&owned) {
             self.held = self.held.difference(&released);
             self.changed_ms.extend(released.iter().map(|partition| (partition, now)));
@@ -51,8 +55,11 @@ impl Planner {
                 steps.push(Step::Lapse(released));
             }
         }
+
         if !drop.is_empty() {
-            drop.iter().for_each(|partition| self.pairs.forget(partition));
+            for partition in drop.iter() {
+                self.pairs.forget(partition);
+            }
             steps.push(Step::Drop(drop));
         }
     }

@@ -119,6 +119,7 @@ fn expire(
 ) -> Result<(), ErrorText> {
     // A wrong type takes precedence over invalid arguments.
     tx.read(Hash, Access::Update)?;
+
     let now = tx.now();
     let at = format.parse(args[2], args[0], tx)?;
     let condition = ["nx", "xx", "gt", "lt"].into_iter().find(|name| is(args[3], name));
@@ -129,9 +130,11 @@ fn expire(
         Some("lt") => old.is_none_or(|old| at < old),
         _ => true,
     };
+
     let rest = &args[3 + usize::from(condition.is_some())..];
     let named = named_fields(rest, "ERR Parameter `numFields` should be greater than 0")?;
     check_memory(tx, named)?;
+
     out.array(named.len());
     update(tx, named, |hash| {
         let mut event = None;
@@ -151,6 +154,7 @@ fn expire(
                 CHANGED
             });
         }
+
         if let Some(event) = event {
             hash.notify(Classes::HASH, event);
         }
@@ -164,7 +168,9 @@ fn ttl(
     out: &mut ReplyWriter<'_>,
     format: TimeFormat,
 ) -> Result<(), ErrorText> {
-    let (now, wall, hash) = (tx.now(), tx.wall(), read(tx)?);
+    let now = tx.now();
+    let wall = tx.wall();
+    let hash = read(tx)?;
     let named = named_fields(&args[2..], BAD_FIELD_COUNT)?;
     out.array(named.len());
     for field in named {
@@ -179,7 +185,8 @@ fn ttl(
 
 fn hpersist(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     tx.read(Hash, Access::Update)?;
-    let (now, named) = (tx.now(), named_fields(&args[2..], BAD_FIELD_COUNT)?);
+    let now = tx.now();
+    let named = named_fields(&args[2..], BAD_FIELD_COUNT)?;
     out.array(named.len());
     update(tx, named, |hash| {
         let mut changed = false;

@@ -37,7 +37,9 @@ type Triple<'a> = [&'a [u8]; 3];
 
 /// `JSON.SET key path value [NX|XX] [FORMAT JSON] [FPHA type]`
 pub(super) fn set(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (mut when, mut precision, mut options) = (When::Always, None, args[4..].iter());
+    let mut when = When::Always;
+    let mut precision = None;
+    let mut options = args[4..].iter();
     while let Some(option) = options.next() {
         match option {
             _ if is(option, "nx") && when == When::Always => when = When::Absent,
@@ -111,7 +113,9 @@ fn set_inside(
         return Ok(when != When::Present && add_member(selector, editor, &steps, value)?);
     }
     check_room(selector, &locations, 0, std::slice::from_ref(value))?;
-    locations.iter().for_each(|location| edit::replace(editor, location, &value.text));
+    for location in &locations {
+        edit::replace(editor, location, &value.text);
+    }
     Ok(true)
 }
 
@@ -135,6 +139,7 @@ fn add_member(
         Step::Indices(indices) => indices.len() == 1,
         _ => false,
     };
+
     let original = selector.document;
     let (name, parents) = match steps.split_last() {
         _ if !steps.iter().all(is_single) => return Err(NOT_ONE_MEMBER.into()),
@@ -142,11 +147,13 @@ fn add_member(
         _ if selector.values(steps)?.is_empty() => return Err("ERR array index out of range".into()),
         _ => return Ok(false),
     };
+
     let Some(parent) = parents.first() else { return Ok(false) };
     let object = edit::value_at(original, parent);
     if Kind::of(object) != Kind::Object || original.find(object, name).is_some() {
         return Ok(false);
     }
+
     check_room(selector, &parents, 1, std::slice::from_ref(value))?;
     edit::append(editor, parent, &[Member { name, value: &value.text }]);
     Ok(true)
@@ -156,7 +163,9 @@ fn add_member(
 pub(crate) fn triples_by_key<'a>(args: &[&'a [u8]]) -> Result<BTreeMap<&'a [u8], Vec<Triple<'a>>>, ErrorText> {
     let (triples, []) = args[1..].as_chunks::<3>() else { return Err(wrong_arity(MSET)) };
     let mut by_key = BTreeMap::<_, Vec<_>>::new();
-    triples.iter().for_each(|triple| by_key.entry(triple[0]).or_default().push(*triple));
+    for triple in triples {
+        by_key.entry(triple[0]).or_default().push(*triple);
+    }
     Ok(by_key)
 }
 
@@ -211,24 +220,30 @@ pub(super) fn merge(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
         check_format(option.get(1).ok_or_else(|| wrong_arity(EVENT))?)?;
     }
     let value = parse(args[3], None)?;
+
     let mut merge_all = |selector: &mut Selector<'_>, editor: &mut Editor<'_>| {
         let steps = path::parse(args[2])?;
         let mut locations = selector.locations(&steps)?;
         if locations.is_empty() {
             return add_member(selector, editor, &steps, &value);
         }
+
         locations.sort_unstable();
         locations.dedup();
         check_room(selector, &locations, 0, std::slice::from_ref(&value))?;
         selector.charge(MERGE_WORK * value.text.len() * (locations.len() - 1))?;
+
         let stored = edit::build(&value.text);
         let patch = Document(stored.view());
         for location in &locations {
             selector.charge(MERGE_LEVEL_WORK * deep_levels(patch, patch.root(), location.len()))?;
         }
-        locations.iter_mut().rev().for_each(|location| edit::merge(editor, location, patch, patch.root()));
+        for location in locations.iter_mut().rev() {
+            edit::merge(editor, location, patch, patch.root());
+        }
         Ok(true)
     };
+
     let is_merged = match document(tx, Access::Update)? {
         Some(_) => apply(tx, EVENT, &mut merge_all)?,
         None => set_value(tx, args[2], &value, When::Always, EVENT)?,

@@ -126,6 +126,7 @@ impl Planner<'_> {
         } else if !self.has_transactions {
             return self.in_phases(requests, false);
         }
+
         let needs: Vec<Need> = requests.iter().map(|request| self.need(request)).collect();
         let is_on_one_store = |requests: &[Request], needs: &[Need]| {
             needs.iter().all(|need| matches!(need, Need::Store | Need::Script))
@@ -134,9 +135,12 @@ impl Planner<'_> {
         if is_on_one_store(&requests, &needs) {
             return self.without_locks(requests);
         }
+
         // One transaction takes everything from the first request that may need locks to the last.
         let may_need_locks = |need: &Need| matches!(need, Need::Script | Need::Locks);
-        let (mut steps, mut requests, mut rest) = (Vec::new(), requests.into_iter(), &needs[..]);
+        let mut steps = Vec::new();
+        let mut requests = requests.into_iter();
+        let mut rest = &needs[..];
         while let Some(first) = rest.first() {
             let count = if may_need_locks(first) {
                 let lockable = rest.iter().position(|need| *need == Need::Group).unwrap_or(rest.len());
@@ -144,8 +148,10 @@ impl Planner<'_> {
             } else {
                 rest.iter().position(may_need_locks).unwrap_or(rest.len())
             };
-            let (part, needs) = (Vec::from_iter(requests.by_ref().take(count)), &rest[..count]);
+            let part = Vec::from_iter(requests.by_ref().take(count));
+            let needs = &rest[..count];
             rest = &rest[count..];
+
             if is_on_one_store(&part, needs) {
                 steps.extend(self.without_locks(part));
             } else if may_need_locks(first) {
@@ -180,7 +186,9 @@ impl Planner<'_> {
             self.has_one_store && (self.keyspaces.is_empty() || self.need(request) != Need::Group)
                 || self.keyspaces.request_scope(request).is_some()
         };
-        let (mut steps, mut count) = (Vec::new(), 0);
+
+        let mut steps = Vec::new();
+        let mut count = 0;
         for request in requests {
             let runs_alone = match &request {
                 Request::One(op) => self.keyspaces.spans_scopes(op) && !has_scope(&request),
@@ -191,6 +199,7 @@ impl Planner<'_> {
                     ops.len() > 1 && (may_fail_halfway || is_strong()) && has_scope(&request)
                 }
             };
+
             // The operations of one request must not fall into different chunks.
             count += request.ops();
             let overflows = request.ops() > 1 && count > BATCH_OPS_MAX && !self.has_locks;

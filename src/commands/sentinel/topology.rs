@@ -44,6 +44,7 @@ impl Instance {
             (false, "master") => "s_down,o_down,master,disconnected".to_owned(),
             (false, _) => format!("s_down,{role},disconnected"),
         };
+
         let common = [
             ("name", name),
             ("ip", &self.host),
@@ -57,6 +58,7 @@ impl Instance {
             ("last-ping-reply", "0"),
             ("down-after-milliseconds", &facts.failure_timeout_ms.to_string()),
         ];
+
         // rueidis recognises a failed replica only by this field.
         let (before, after) = common.split_at(common.len() - 1);
         let down_time = (!self.is_up).then_some(("s-down-time", "0"));
@@ -132,8 +134,9 @@ impl Topology {
             names.len()
         );
         let Instance { host, port, is_up, .. } = &self.master;
-        let (status, replicas, sentinels) =
-            (if *is_up { "ok" } else { "odown" }, self.replicas.len(), self.sentinels.len() + 1);
+        let status = if *is_up { "ok" } else { "odown" };
+        let replicas = self.replicas.len();
+        let sentinels = self.sentinels.len() + 1;
         for (index, name) in names.iter().enumerate() {
             section += &format!("master{index}:name={name},status={status},address={host}:{port},");
             section += &format!("slaves={replicas},sentinels={sentinels}\r\n");
@@ -149,6 +152,7 @@ impl Topology {
         if !self.master.has_address_of(&old.master) {
             events.push(("+switch-master", format!("{name} {} {} {master}", old.master.host, old.master.port)));
         }
+
         for (added, now, before) in
             [("+slave", &self.replicas, &old.replicas), ("+sentinel", &self.sentinels, &old.sentinels)]
         {
@@ -156,7 +160,9 @@ impl Topology {
                 let was_up = before.iter().find(|known| known.has_address_of(instance)).map(|known| known.is_up);
                 let mut publish = |channel| {
                     let label = if added == "+slave" { instance.address() } else { instance.id.clone() };
-                    let (role, host, port) = (&added[1..], &instance.host, instance.port);
+                    let role = &added[1..];
+                    let host = &instance.host;
+                    let port = instance.port;
                     events.push((channel, format!("{role} {label} {host} {port} @ {name} {master}")));
                 };
                 if was_up.is_none() {

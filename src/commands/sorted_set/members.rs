@@ -39,6 +39,7 @@ impl AddOptions {
             }
             *args = rest;
         }
+
         if args.is_empty() || args.len() % 2 == 1 {
             Err(SYNTAX.into())
         } else if options.nx && options.xx {
@@ -76,8 +77,10 @@ pub(in crate::commands) fn add(
     for [score, member] in pairs.as_chunks().0 {
         members.push((double::parse(score).ok_or("ERR value is not a valid float")?, *member));
     }
+
     tx.update(SortedSet, |set| {
-        let (mut count, mut new) = (0, None);
+        let mut count = 0;
+        let mut new = None;
         for &(given, member) in &members {
             let entry = Entry::find(set.view(), member);
             new = options.new_score(entry.score, given)?;
@@ -88,6 +91,7 @@ pub(in crate::commands) fn add(
                 entry.put(set, score);
             }
         }
+
         if set.changed {
             set.notify(Classes::SORTED_SET, if options.incr { "zincr" } else { "zadd" });
         }
@@ -117,7 +121,9 @@ pub(super) fn zcard(tx: &mut dyn Transaction, _: &[&[u8]], out: &mut ReplyWriter
 
 pub(super) fn zscore(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let set = tx.read(SortedSet, Access::Read)?;
-    args[2..].iter().for_each(|member| write_score(out, sorted_set::score(set, member)));
+    for member in &args[2..] {
+        write_score(out, sorted_set::score(set, member));
+    }
     Ok(())
 }
 
@@ -139,6 +145,7 @@ pub(crate) fn rank(
         [_] => return Err(SYNTAX.into()),
         _ => return Err(wrong_arity(end.select(["zrank", "zrevrank"]))),
     };
+
     let set = tx.read(SortedSet, Access::Read)?;
     let ranking = Ranking::of(set);
     let rank = |score| end.window(0..ranking.len(), ranking.rank((score, args[2])), 1).start;
@@ -170,16 +177,20 @@ pub(super) fn zrandmember(
     if scores != Scores::Omitted && count.abs() > i64::MAX / 2 {
         return Err("ERR value is out of range".into());
     }
+
     let rng = tx.rng();
     let ranking = Ranking::of(tx.read(SortedSet, Access::Read)?);
     let members = sample(rng, count, ranking.len(), 0, |rank| ranking.range(rank..rank + 1).next())?;
     check_reply_size(members.iter().map(|(_, member)| member.len()))?;
+
     if args.len() > 2 {
         scores.write_header(out, members.len());
     } else if members.is_empty() {
         out.null();
     }
-    members.into_iter().rev().for_each(|scored| scores.write(out, scored));
+    for scored in members.into_iter().rev() {
+        scores.write(out, scored);
+    }
     Ok(())
 }
 

@@ -75,13 +75,15 @@ impl<'a> Options<'a> {
     fn parse(mut rest: &'a [&'a [u8]], is_add: bool) -> Result<Self, ErrorText> {
         let mut options = Self::default();
         let fail = |reason| Err(format!("{SYNTAX}, {reason}").into());
+
         while let Some(name) = rest.split_off_first() {
             if (is(name, "maxlen") || is(name, "minid")) && !rest.is_empty() {
                 if options.threshold.is_some() {
                     return fail("MAXLEN and MINID options at the same time are not compatible");
                 }
                 if let [b"~" | b"=", _, ..] = rest {
-                    (options.is_approximate, rest) = (rest[0] == b"~", &rest[1..]);
+                    options.is_approximate = rest[0] == b"~";
+                    rest = &rest[1..];
                 }
                 options.threshold = Some(if is(name, "maxlen") {
                     Threshold::MaxLen(non_negative(rest[0], "MAXLEN")?)
@@ -110,15 +112,18 @@ impl<'a> Options<'a> {
                         format!("{SYNTAX}, {name} requires a non-empty {} ID", ["producer", "idempotent"][at]).into()
                     );
                 }
-                (options.producer, rest) = (Some((rest[0], rest[..count].get(1).copied())), &rest[count..]);
+                options.producer = Some((rest[0], rest[..count].get(1).copied()));
+                rest = &rest[count..];
             } else {
-                (options.id, options.fields) = (NewId::parse(name)?, rest);
+                options.id = NewId::parse(name)?;
+                options.fields = rest;
                 if options.producer.is_some() && options.id != NewId::Auto {
                     return fail("IDMP/IDMPAUTO can be used only with auto-generated IDs");
                 }
                 break;
             }
         }
+
         match (options.threshold, options.limit) {
             (None, Some(1..)) => fail("LIMIT cannot be used without specifying a trimming strategy"),
             (None, _) if !is_add => fail("XTRIM must be called with a trimming strategy"),
@@ -135,6 +140,7 @@ impl<'a> Options<'a> {
             Some(Threshold::MaxLen(len)) => entries.len().saturating_sub(len),
             Some(Threshold::MinId(id)) => entries.search(&entry_key(id)).0,
         };
+
         if self.is_approximate && self.limit != Some(0) {
             count = count.min(self.limit.unwrap_or(DEFAULT_LIMIT));
         }
@@ -146,12 +152,14 @@ impl<'a> Options<'a> {
         if count == 0 {
             return 0;
         }
+
         let header = Header::load(stream.view());
         if references == References::Keep {
             stream.remove(ENTRIES, 0..count);
         } else {
             count = self.remove_released(stream, references, count);
         }
+
         if count > 0 {
             header.save(stream);
             stream.notify(Classes::STREAM, "xtrim");
@@ -165,7 +173,8 @@ impl<'a> Options<'a> {
         let read_by_all = groups(stream.view()).map(|group| group.last_id).min();
         let last = read_by_all.filter(|_| references == References::Respect).unwrap_or(Id::MAX);
         let may_go = |id: &Id| *id <= last && !matches!(self.threshold, Some(Threshold::MinId(min)) if *id >= min);
-        let (mut kept, mut removed) = (0, 0);
+        let mut kept = 0;
+        let mut removed = 0;
         while removed < count_max
             && let Some(id) = stream.section(ENTRIES).get(kept).map(entry_id).filter(may_go)
         {
@@ -190,8 +199,12 @@ fn content_id(fields: &[&[u8]]) -> Vec<u8> {
     let mut sum = [0u8; 40];
     for pair in fields.chunks(2) {
         let mut encoded = Vec::new();
-        pair.iter().for_each(|part| put_bytes(&mut encoded, part));
-        sum.iter_mut().zip(sha1_hex(&encoded)).for_each(|(sum, digit)| *sum = sum.wrapping_add(digit));
+        for part in pair {
+            put_bytes(&mut encoded, part);
+        }
+        for (sum, digit) in sum.iter_mut().zip(sha1_hex(&encoded)) {
+            *sum = sum.wrapping_add(digit);
+        }
     }
     sum.to_vec()
 }
@@ -199,13 +212,15 @@ fn content_id(fields: &[&[u8]]) -> Vec<u8> {
 /// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO producer | IDMP producer message]
 /// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value...`
 pub(super) fn xadd(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (options, now) = (Options::parse(&args[2..], true)?, tx.wall().to_wall(tx.now()));
+    let options = Options::parse(&args[2..], true)?;
+    let now = tx.wall().to_wall(tx.now());
     if options.fields.is_empty() || options.fields.len() % 2 == 1 {
         return Err(wrong_arity("xadd"));
     }
     if options.id == NewId::Exact(Id::ZERO) {
         return Err("ERR The ID specified in XADD must be greater than 0-0".into());
     }
+
     let message = options
         .producer
         .map(|(producer, id)| (producer, id.map_or_else(|| content_id(options.fields), <[u8]>::to_vec)));
@@ -216,6 +231,7 @@ pub(super) fn xadd(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrit
             id.write(out);
             return Ok(());
         }
+
         let header = Header::load(stream.view());
         let id = options.id.resolve(header.last_id, now)?;
         if stream.view().is_empty() {
@@ -225,12 +241,14 @@ pub(super) fn xadd(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWrit
             }
             header.save(stream);
         }
+
         append(stream, id, options.fields);
         if let Some((producer, message)) = &message {
             producers::remember(stream, producer, message, id, now);
         }
         stream.notify(Classes::STREAM, "xadd");
         options.trim(stream);
+
         id.write(out);
         Ok(())
     })
@@ -246,10 +264,12 @@ pub(super) fn xtrim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
 /// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`. A change forgets all message IDs.
 pub(super) fn xcfgset(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     const OPTIONS: [(&str, i64, &str); 2] = [("IDMP-DURATION", 86_400, "seconds"), ("IDMP-MAXSIZE", 10_000, "entries")];
+
     tx.update(Stream, |stream| {
         if stream.view().is_empty() {
             return Err(super::entries::NO_KEY.into());
         }
+
         let mut values = [None; 2];
         for option in args[2..].chunks(2) {
             let at = OPTIONS.iter().position(|(name, ..)| is(option[0], name) && option.len() == 2).ok_or(SYNTAX)?;
@@ -261,6 +281,7 @@ pub(super) fn xcfgset(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyW
             values[at] = Some(value.ok_or_else(|| format!("ERR {name} must be between 1 and {max} {unit}"))? as u64);
         }
         values[0].or(values[1]).ok_or("ERR At least one parameter must be specified")?;
+
         let old = Settings::load(stream.view());
         let new = Settings {
             duration_s: values[0].unwrap_or(old.duration_s),

@@ -28,7 +28,9 @@ fn existing(tx: &mut dyn Transaction) -> Result<CollectionRef<'_>, ErrorText> {
 
 /// `XINFO STREAM key [FULL [COUNT count]]`
 pub(crate) fn stream(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (now, wall, stream) = (tx.now(), tx.wall(), existing(tx)?);
+    let now = tx.now();
+    let wall = tx.wall();
+    let stream = existing(tx)?;
     let full_count = match args[3..] {
         [] => None,
         [full] if is(full, "full") => Some(FULL_COUNT_DEFAULT),
@@ -38,7 +40,11 @@ pub(crate) fn stream(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
         }),
         _ => return Err(subcommand_syntax(args)),
     };
-    let (entries, groups, progress) = (stream.section(ENTRIES), stream.section(GROUPS), Progress::of(stream));
+
+    let entries = stream.section(ENTRIES);
+    let groups = stream.section(GROUPS);
+    let progress = Progress::of(stream);
+
     // Clients of Redis 7.4 refuse unknown fields, so only a stream with idempotent producers has theirs.
     let has_producers = !stream.section(PRODUCERS).is_empty();
     out.map(if full_count.is_some() { 9 } else { 10 } + if has_producers { 6 } else { 0 });
@@ -51,9 +57,10 @@ pub(crate) fn stream(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
     progress.header.max_deleted_id.write(field(out, "max-deleted-entry-id"));
     field(out, "entries-added").int(progress.header.entries_added);
     progress.first_id.write(field(out, "recorded-first-entry-id"));
+
     if has_producers {
-        let (settings, (names, ids)) =
-            (producers::Settings::load(stream), producers::tracked(stream, wall.to_wall(now)));
+        let settings = producers::Settings::load(stream);
+        let (names, ids) = producers::tracked(stream, wall.to_wall(now));
         field(out, "idmp-duration").int(settings.duration_s);
         field(out, "idmp-maxsize").int(settings.ids_max);
         field(out, "pids-tracked").int(names);
@@ -61,12 +68,16 @@ pub(crate) fn stream(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
         field(out, "iids-added").int(settings.added);
         field(out, "iids-duplicates").int(settings.duplicates);
     }
+
     if let Some(count) = full_count {
         write_entries(field(out, "entries"), stream, entries.iter().take(count));
         field(out, "groups").array(groups.len());
-        groups.iter().for_each(|group| write_full_group(out, stream, Group::decode(group), &progress, count, wall));
+        for group in groups.iter() {
+            write_full_group(out, stream, Group::decode(group), &progress, count, wall);
+        }
         return Ok(());
     }
+
     field(out, "groups").int(groups.len());
     for (name, entry) in [("first-entry", entries.get(0)), ("last-entry", entries.last())] {
         match entry {
@@ -98,6 +109,7 @@ fn write_full_group(
     // As with the fields of producers, only a group that has released entries reports their number.
     let unowned = group.consumer(stream, b"").map(|owner| group.pending(stream, Some(owner.number), Id::ZERO));
     let released = unowned.map(|all| all.filter(|entry| entry.is_released(stream)).count()).filter(|count| *count > 0);
+
     let write_pending = |out: &mut ReplyWriter<'_>, consumer: Option<u64>| {
         let pending = group.pending(stream, consumer, Id::ZERO);
         field(out, "pel-count").int(pending.len());
@@ -115,10 +127,12 @@ fn write_full_group(
             out.int(entry.deliveries);
         }
     };
+
     out.map(7 + usize::from(released.is_some()));
     field(out, "name").bulk(group.name);
     write_progress(out, group, progress);
     write_pending(out, None);
+
     let consumers = group.visible_consumers(stream);
     field(out, "consumers").array(consumers.len());
     for consumer in consumers {
@@ -133,7 +147,8 @@ fn write_full_group(
 /// `XINFO GROUPS key`
 pub(super) fn groups(tx: &mut dyn Transaction, _: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let stream = existing(tx)?;
-    let (groups, progress) = (stream.section(GROUPS), Progress::of(stream));
+    let groups = stream.section(GROUPS);
+    let progress = Progress::of(stream);
     out.array(groups.len());
     for group in groups.iter().map(Group::decode) {
         out.map(6);
@@ -147,7 +162,8 @@ pub(super) fn groups(tx: &mut dyn Transaction, _: &[&[u8]], out: &mut ReplyWrite
 
 /// `XINFO CONSUMERS key group`
 pub(crate) fn consumers(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (now, stream) = (tx.now(), existing(tx)?);
+    let now = tx.now();
+    let stream = existing(tx)?;
     let consumers = Group::find(stream, args[3]).ok_or_else(|| no_group(args[2], args[3]))?.visible_consumers(stream);
     out.array(consumers.len());
     for consumer in consumers {

@@ -42,7 +42,10 @@ pub(super) fn xnack(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
             b"fatal" => (Some(i64::MAX as u64), 0),
             _ => return Err("ERR mode must be SILENT, FAIL, or FATAL".into()),
         };
-        let (mut rest, mut ids, mut force) = (&args[4..], None, false);
+
+        let mut rest = &args[4..];
+        let mut ids = None;
+        let mut force = false;
         while let Some(name) = rest.split_off_first() {
             if is(name, "force") {
                 force = true;
@@ -60,6 +63,7 @@ pub(super) fn xnack(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
                 return Err(format!("ERR Unrecognized XNACK option {}", quoted(name)).into());
             }
         }
+
         let mut released = 0;
         for id in Id::parse_all(ids.ok_or("ERR syntax error, expected IDS keyword")?)? {
             let old = group.find_pending(stream.view(), id);
@@ -72,6 +76,7 @@ pub(super) fn xnack(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
                 released += 1;
             }
         }
+
         out.int(released);
         Ok(())
     })
@@ -89,14 +94,20 @@ pub(super) fn xpending(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut Reply
         6..=9 => (0, &args[3..]),
         _ => return Err(SYNTAX.into()),
     };
+
     let [start, end, count, rest @ ..] = rest else { return Err(SYNTAX.into()) };
-    let (count, start, end, now) = (count_arg(count)?, Id::parse_start(start)?, Id::parse_end(end)?, tx.now());
+    let count = count_arg(count)?;
+    let start = Id::parse_start(start)?;
+    let end = Id::parse_end(end)?;
+    let now = tx.now();
+
     let stream = tx.read(Stream, Access::Read)?;
     let group = require_group(stream, args)?;
     // Numbers start at 1, so an unknown consumer matches nothing.
     let consumer = rest.first().map(|name| group.consumer(stream, name).map_or(0, |consumer| consumer.number));
     let in_range = group.pending(stream, consumer, start).take_while(|entry| entry.id <= end);
     let found: Vec<_> = in_range.filter(|entry| entry.is_idle_for(stream, min_idle_ms, now)).take(count).collect();
+
     out.array(found.len());
     for entry in found {
         out.array(4);
@@ -212,7 +223,8 @@ fn unknown_option(name: &[u8]) -> String {
 
 /// `XCLAIM key group consumer min-idle id [id ...] [IDLE ms] [TIME ms] [RETRYCOUNT n] [FORCE] [JUSTID] [LASTID id]`
 pub(super) fn xclaim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (now, wall) = (tx.now(), tx.wall());
+    let now = tx.now();
+    let wall = tx.wall();
     tx.update(Stream, |stream| {
         let group = require_group(stream.view(), args)?;
         let mut claim = Claim::new("XCLAIM", args[4], now)?;
@@ -220,7 +232,9 @@ pub(super) fn xclaim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
         claim.parse_xclaim_options(&args[5 + ids.len()..], wall)?;
         Group { last_id: group.last_id.max(claim.last_id), ..group }.save(stream);
         let consumer = open_consumer(stream, group, args[3], now);
-        ids.into_iter().for_each(|id| claim.attempt(stream, group, consumer.number, id));
+        for id in ids {
+            claim.attempt(stream, group, consumer.number, id);
+        }
         claim.finish(stream, group, consumer, out);
         Ok(())
     })
@@ -229,7 +243,9 @@ pub(super) fn xclaim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWr
 /// `XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]`
 pub(super) fn xautoclaim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let mut claim = Claim::new("XAUTOCLAIM", args[4], tx.now())?;
-    let (start, mut count, mut rest) = (Id::parse_start(args[5])?, AUTOCLAIM_COUNT_DEFAULT, args[6..].iter());
+    let start = Id::parse_start(args[5])?;
+    let mut count = AUTOCLAIM_COUNT_DEFAULT;
+    let mut rest = args[6..].iter();
     while let Some(name) = rest.next() {
         if is(name, "count")
             && let Some(value) = rest.next()
@@ -244,9 +260,11 @@ pub(super) fn xautoclaim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut Rep
             return Err(SYNTAX.into());
         }
     }
+
     tx.update(Stream, |stream| {
         let group = require_group(stream.view(), args)?;
         let consumer = open_consumer(stream, group, args[3], claim.now);
+
         // The extra ID is the cursor if the scan reaches its limit.
         let limit = count * SCAN_FACTOR;
         let ids: Vec<Id> = group.pending(stream.view(), None, start).take(limit + 1).map(|entry| entry.id).collect();
@@ -255,11 +273,14 @@ pub(super) fn xautoclaim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut Rep
             claim.attempt(stream, group, consumer.number, ids[scanned]);
             scanned += 1;
         }
+
         out.array(3);
         ids.get(scanned).unwrap_or(&Id::ZERO).write(out);
         claim.finish(stream, group, consumer, out);
         out.array(claim.deleted.len());
-        claim.deleted.iter().for_each(|id| id.write(out));
+        for id in &claim.deleted {
+            id.write(out);
+        }
         Ok(())
     })
 }

@@ -47,6 +47,7 @@ impl<'a> ReadArgs<'a> {
                 || format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.");
             has_group.then_some(()).ok_or_else(error)
         };
+
         let mut next = || rest.next().ok_or(SYNTAX);
         loop {
             match next()? {
@@ -76,6 +77,7 @@ impl<'a> ReadArgs<'a> {
                 _ => return Err(SYNTAX.into()),
             }
         }
+
         match rest.len() {
             0 => Err(SYNTAX.into()),
             len if len % 2 == 1 => {
@@ -131,11 +133,13 @@ impl<'a> ReadArgs<'a> {
         let Some((group, consumer)) = self.group else {
             return Ok(!self.write_after(out, tx.read(Stream, Access::Update)?, key, after).is_empty());
         };
+
         let now = tx.now();
         tx.update(Stream, |stream| {
             let group = find_group(stream.view(), key, group)?;
             let mut consumer = open_consumer(stream, group, consumer, now);
             let is_stale = std::mem::replace(&mut consumer.seen_at, now).abs_diff(now) >= SEEN_INTERVAL_MS;
+
             let found = if let Some(start) = after.next() {
                 let pending: Vec<_> =
                     group.pending(stream.view(), Some(consumer.number), start).take(self.count).collect();
@@ -149,6 +153,7 @@ impl<'a> ReadArgs<'a> {
                 self.deliver(stream, group, &mut consumer, range.clone());
                 !range.is_empty()
             };
+
             if found || is_stale {
                 consumer.save(stream, group);
             }
@@ -166,18 +171,21 @@ impl<'a> ReadArgs<'a> {
         key: &[u8],
         out: &mut ReplyWriter<'_>,
     ) -> bool {
-        let (view, now) = (stream.view(), consumer.seen_at);
+        let view = stream.view();
+        let now = consumer.seen_at;
         let mut idle: Vec<_> =
             group.pending(view, None, Id::ZERO).filter(|entry| entry.is_idle_for(view, min_idle_ms, now)).collect();
         idle.sort_unstable_by_key(|entry| (entry.delivered_at, entry.id));
         let idle: Vec<_> =
             idle.into_iter().filter(|entry| find_entry(view, entry.id).is_some()).take(self.count).collect();
+
         let entries = view.section(ENTRIES);
         let start = index_after(entries, &entry_key(group.last_id));
         let new = start..start.saturating_add(self.count - idle.len()).min(entries.len());
         if idle.is_empty() && new.is_empty() {
             return false;
         }
+
         write_key(out, key);
         out.array(idle.len() + new.len());
         let mut write = |id: Id, idle_ms: u64, deliveries: u64| {
@@ -185,13 +193,20 @@ impl<'a> ReadArgs<'a> {
             out.array(4);
             id.write(out);
             out.array(fields.clone().count());
-            fields.for_each(|field| out.bulk(field));
+            for field in fields {
+                out.bulk(field);
+            }
             out.int(idle_ms);
             out.int(deliveries);
         };
-        idle.iter()
-            .for_each(|old| write(old.id, if old.is_released(view) { now } else { old.idle_ms(now) }, old.deliveries));
-        entries.range(new.clone()).for_each(|entry| write(entry_id(entry), 0, 0));
+
+        for old in &idle {
+            write(old.id, if old.is_released(view) { now } else { old.idle_ms(now) }, old.deliveries);
+        }
+        for entry in entries.range(new.clone()) {
+            write(entry_id(entry), 0, 0);
+        }
+
         for old in idle {
             let deliveries = old.deliveries.saturating_add(1);
             group.put_pending(stream, Pending { id: old.id, consumer: consumer.number, delivered_at: now, deliveries });
@@ -203,7 +218,8 @@ impl<'a> ReadArgs<'a> {
 
     /// Records that the consumer received new entries at its seen time.
     fn deliver(&self, stream: &mut Editor<'_>, mut group: Group<'_>, consumer: &mut Consumer<'_>, range: Range<usize>) {
-        let (progress, now) = (Progress::of(stream.view()), consumer.seen_at);
+        let progress = Progress::of(stream.view());
+        let now = consumer.seen_at;
         let ids: Vec<Id> = stream.section(ENTRIES).range(range).map(entry_id).collect();
         for id in ids {
             progress.advance(&mut group, id);
@@ -257,7 +273,8 @@ pub(super) fn xread(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
     if read.block_ms.is_some_and(|ms| i64::try_from(ms.saturating_add(tx.now())).is_err()) {
         return Err("ERR timeout is out of range".into());
     }
-    let (keys, ids) = (&args[read.keys.clone()], &args[read.keys.end..]);
+    let keys = &args[read.keys.clone()];
+    let ids = &args[read.keys.end..];
     let mut positions = Vec::with_capacity(keys.len());
     for (key, id) in keys.iter().zip(ids) {
         positions.push(tx.on(key, |tx| read.position(tx.read(Stream, Access::Read)?, key, id))?);

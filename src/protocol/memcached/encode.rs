@@ -129,6 +129,7 @@ impl ReplyFormat {
             out.close(ReplyKind::Error);
             return true;
         }
+
         match self {
             Self::Values { keys, cas } => {
                 for (key, n) in keys.iter().zip(range) {
@@ -161,6 +162,7 @@ impl ReplyFormat {
                 put_line(if done { "TOUCHED" } else { "NOT_FOUND" }, out);
             }
         }
+
         out.close(ReplyKind::Value);
         false
     }
@@ -248,7 +250,9 @@ fn put_debug(shown: &[u8], key_len: u32, answer: Answer<'_>, out: &mut ReplyBuf)
     out.write(b"ME ");
     out.write(shown);
     let exp = item.ttl_ms.map_or_else(|| "-1".to_owned(), |ms| ms.div_ceil(1_000).to_string());
-    let (la, cas, fetch) = (item.age_ms / 1_000, item.cas_unique(), if item.was_hit { "yes" } else { "no" });
+    let la = item.age_ms / 1_000;
+    let cas = item.cas_unique();
+    let fetch = if item.was_hit { "yes" } else { "no" };
     put_line(&format!(" exp={exp} la={la} cas={cas} fetch={fetch} cls=1 size={size}"), out);
 }
 
@@ -313,6 +317,7 @@ impl Meta {
             (MetaKind::Delete, _) => ItemOutcome::Missing,
             _ => ItemOutcome::NotStored,
         };
+
         let word = match outcome {
             ItemOutcome::Done | ItemOutcome::Created if self.quiet => return,
             ItemOutcome::Done | ItemOutcome::Created => b"HD",
@@ -323,6 +328,7 @@ impl Meta {
         if self.kind == MetaKind::Delete {
             return self.put_refusal(word, out);
         }
+
         out.write(word);
         for shown in &self.shown {
             match (shown, answer) {
@@ -347,7 +353,9 @@ impl Meta {
 
     /// Writes the opaque and key flags, which every reply echoes.
     fn put_names(&self, out: &mut ReplyBuf) {
-        self.shown.iter().for_each(|shown| self.put_name(shown, out));
+        for shown in &self.shown {
+            self.put_name(shown, out);
+        }
     }
 
     fn put_name(&self, shown: &ReturnFlag, out: &mut ReplyBuf) {
@@ -375,6 +383,7 @@ impl Meta {
         } else {
             out.write(b"HD");
         }
+
         for shown in &self.shown {
             let (letter, value) = match shown {
                 // `ma` supports only the first three arms.

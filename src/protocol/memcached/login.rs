@@ -28,17 +28,20 @@ pub fn take(buf: &mut BytesMut) -> LoginInput {
         buf.advance(end + 1);
         return LoginInput::Strange("CLIENT_ERROR unauthenticated");
     };
+
     if length > BYTES_MAX {
         return LoginInput::Much;
     }
     if buf.len() < end + 1 + length + 2 {
         return LoginInput::Little;
     }
+
     buf.advance(end + 1);
     let value = buf.split_to(length + 2);
     let Some(value) = value.strip_suffix(b"\r\n") else {
         return LoginInput::Strange("CLIENT_ERROR bad command line termination");
     };
+
     let mut words = self::words(value);
     match (words.next(), words.next()) {
         (Some(user), Some(password)) => LoginInput::Login(user.to_vec(), password.to_vec()),
@@ -49,7 +52,8 @@ pub fn take(buf: &mut BytesMut) -> LoginInput {
 /// Returns the data length of a `set` line.
 fn data_length(line: &[u8]) -> Option<usize> {
     let mut words = words(line);
-    let (verb, length) = (words.next()?, words.nth(3)?);
+    let verb = words.next()?;
+    let length = words.nth(3)?;
     std::str::from_utf8(length).ok()?.parse().ok().filter(|_| verb == b"set")
 }
 
@@ -65,7 +69,8 @@ mod tests {
     use super::*;
 
     fn all(text: &[u8]) -> (Vec<LoginInput>, usize) {
-        let (mut buf, mut inputs) = (BytesMut::from(text), Vec::new());
+        let mut buf = BytesMut::from(text);
+        let mut inputs = Vec::new();
         loop {
             match take(&mut buf) {
                 LoginInput::Little => return (inputs, buf.len()),

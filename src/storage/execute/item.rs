@@ -133,6 +133,7 @@ impl Store {
             }
             _ => {}
         }
+
         let Some((data, options)) = ItemOptions::split(value) else { return sink.reply(error(MALFORMED)) };
         if options.cas.is_some_and(|cas| is_reserved_cas(cas.get())) {
             return sink.reply(error(RESERVED_CAS));
@@ -140,6 +141,7 @@ impl Store {
         if needs_string(kind, &options) && self.holds_collection(target) {
             return sink.reply(error(WRONG_TYPE));
         }
+
         let call = ItemCall { target, options: &options, sink: &mut *sink, mutated };
         let done = match kind {
             ItemOpKind::Read | ItemOpKind::Peek => Ok(()),
@@ -158,7 +160,8 @@ impl Store {
     pub(super) fn item_read(&mut self, target: Target<'_>, is_use: bool, bare: bool, sink: &mut impl ReplySink) {
         let at = self.locate(target.table, target.key, target.now, is_use);
         self.count_lookup(at.is_some());
-        let (tables, table) = (&mut self.data.tables, target.table);
+        let tables = &mut self.data.tables;
+        let table = target.table;
         let Some((was_hit, live)) = at.and_then(|at| {
             let was_hit = if is_use { tables.mark_hit(table, at) } else { tables[table].at(at)?.was_hit() };
             Some((was_hit, tables[table].at(at)?))
@@ -170,7 +173,8 @@ impl Store {
         }
         let value = || live.shared().map_or_else(|| ItemValue::Copied(live.value()), ItemValue::Shared);
         let reply = Header::of(live).reply(ItemOutcome::Done, target.now);
-        let (len, value) = (length(live.value_bytes()), (!bare).then(value));
+        let len = length(live.value_bytes());
+        let value = (!bare).then(value);
         sink.reply(ReplyRef::Item(&ItemReply { was_hit, len, value, ..reply }));
     }
 
@@ -187,6 +191,7 @@ impl Store {
             }
             None => (None, false),
         };
+
         match (state, options.vivify) {
             (None, Some(expiry)) => return self.item_vivify(ItemCall { target, options, sink, mutated }, expiry),
             (Some(_), _) if won || options.expiry != Expiry::Keep => {}
@@ -195,6 +200,7 @@ impl Store {
                 return Ok(());
             }
         }
+
         if is_use {
             self.value(target);
         }
@@ -202,12 +208,15 @@ impl Store {
             unreachable!("the item was found above");
         };
         self.count_lookup(true);
+
         let marks = state.with_explicit_cas();
         let after = ItemMetadata { is_promised: marks.is_promised || won, ..marks };
         let version = self.write_patch(target, &[], deadline, after, mutated)?;
         self.keep_hit(target.table, target.key, was_hit || is_use);
+
         let reply = ItemReply { version, marks, won, was_hit, ..state.reply(ItemOutcome::Done, target.now) };
-        let (len, value) = (length(value.len()), (!options.bare).then_some(ItemValue::Shared(&value)));
+        let len = length(value.len());
+        let value = (!options.bare).then_some(ItemValue::Shared(&value));
         sink.reply(ReplyRef::Item(&ItemReply { len, value, ..reply }));
         Ok(())
     }
@@ -216,8 +225,8 @@ impl Store {
     fn item_vivify(&mut self, call: ItemCall<'_, impl ReplySink>, expiry: Expiry) -> Result<(), OutOfMemory> {
         let ItemCall { target, options, sink, mutated } = call;
         self.count_lookup(false);
-        let (deadline, marks) =
-            (self.resolve(expiry, None, target.now), ItemMetadata { cas: options.cas, ..ItemMetadata::default() });
+        let deadline = self.resolve(expiry, None, target.now);
+        let marks = ItemMetadata { cas: options.cas, ..ItemMetadata::default() };
         let promised = ItemMetadata { is_promised: true, ..marks };
         let version = self.store(target, Value::Copied(b""), deadline, promised, mutated)?;
         self.keep_hit(target.table, target.key, !options.unseen);
@@ -241,6 +250,7 @@ impl Store {
         let ItemCall { target, options, sink, mutated } = call;
         let joins = matches!(options.mode, Mode::Append | Mode::Prepend);
         let marks = ItemMetadata { cas: options.cas, ..ItemMetadata::of(options.flags) };
+
         let Some(state) = self.peek_value(target).map(Header::of) else {
             let expiry = match (options.mode, options.only, options.vivify) {
                 (Mode::Set | Mode::Replace, Some(_), _) => return reply_outcome(ItemOutcome::Missing, sink),
@@ -250,13 +260,16 @@ impl Store {
                     return reply_outcome(ItemOutcome::NotStored, sink);
                 }
             };
+
             let deadline = self.resolve(expiry, None, target.now);
             let version = self.store(target, Value::Owned(data), deadline, marks, mutated)?;
             let reply = Header { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
             sink.reply(ReplyRef::Item(&ItemReply { len: length(data.len()), ..reply }));
             return Ok(());
         };
-        let (mut deadline, mut new_marks) = (self.resolve(options.expiry, None, target.now), marks);
+
+        let mut deadline = self.resolve(options.expiry, None, target.now);
+        let mut new_marks = marks;
         match (options.mode, options.only) {
             (Mode::Add, _) => {
                 // As in memcached, a failed `add` marks the item as recently used.
@@ -279,6 +292,7 @@ impl Store {
             }
             (Mode::Set | Mode::Replace, _) => {}
         }
+
         let (version, len) = if joins {
             let Some((splice, len)) = self.join(target, data, options) else {
                 return reply_outcome(ItemOutcome::NotStored, sink);
@@ -287,6 +301,7 @@ impl Store {
         } else {
             (self.store(target, Value::Owned(data), deadline, new_marks, mutated)?, data.len())
         };
+
         let reply = Header { version, deadline, marks: new_marks }.reply(ItemOutcome::Done, target.now);
         sink.reply(ReplyRef::Item(&ItemReply { len: length(len), ..reply }));
         Ok(())
@@ -313,17 +328,20 @@ impl Store {
             self.remove(target, mutated);
             return reply_outcome(ItemOutcome::Done, sink);
         }
+
         let Some(present) = self.present(target) else { return reply_outcome(ItemOutcome::Missing, sink) };
-        let (mut deadline, mut marks) = (state.deadline, state.marks);
+        let mut deadline = state.deadline;
+        let mut marks = state.marks;
         if options.strip {
-            (deadline, marks) =
-                (None, ItemMetadata { cas: state.with_explicit_cas().cas, ..ItemMetadata::of(options.flags) });
+            deadline = None;
+            marks = ItemMetadata { cas: state.with_explicit_cas().cas, ..ItemMetadata::of(options.flags) };
         }
         if options.stale {
             marks = ItemMetadata { is_stale: true, is_promised: false, cas: None, ..marks };
         }
         marks.cas = options.cas.or(marks.cas);
         deadline = self.resolve(options.expiry, deadline, target.now);
+
         let value = if options.strip { Bytes::new() } else { present.value };
         let version = if options.strip {
             self.store(target, Value::Owned(&value), deadline, marks, mutated)?
@@ -331,6 +349,7 @@ impl Store {
             self.write_patch(target, &[], deadline, marks, mutated)?
         };
         self.keep_hit(target.table, target.key, present.was_hit && !options.strip);
+
         let reply = Header { version, deadline, marks }.reply(ItemOutcome::Done, target.now);
         sink.reply(ReplyRef::Item(&ItemReply { len: length(value.len()), ..reply }));
         Ok(())
@@ -342,14 +361,15 @@ impl Store {
         let Some(present) = self.present(target) else {
             let Some(expiry) = options.vivify else { return reply_outcome(ItemOutcome::Missing, sink) };
             let text = unsigned_text(options.initial, &mut digits);
-            let (deadline, marks) =
-                (self.resolve(expiry, None, target.now), ItemMetadata { cas: options.cas, ..ItemMetadata::default() });
+            let deadline = self.resolve(expiry, None, target.now);
+            let marks = ItemMetadata { cas: options.cas, ..ItemMetadata::default() };
             let version = self.store(target, Value::Copied(text), deadline, marks, mutated)?;
             let reply = Header { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
             let value = (!options.bare).then_some(ItemValue::Copied(text));
             sink.reply(ReplyRef::Item(&ItemReply { len: length(text.len()), value, ..reply }));
             return Ok(());
         };
+
         let state = present.state;
         if present.value.is_empty() {
             return reply_outcome(ItemOutcome::NotNumber, sink);
@@ -358,6 +378,7 @@ impl Store {
             return reply_mismatch(state, target.now, sink);
         }
         let Some(number) = unsigned_prefix(&present.value) else { return reply_outcome(ItemOutcome::NotNumber, sink) };
+
         let counted =
             if options.down { number.saturating_sub(options.delta) } else { number.wrapping_add(options.delta) };
         let text = unsigned_text(counted, &mut digits);
@@ -365,11 +386,13 @@ impl Store {
         let in_place = text.len() <= present.value.len();
         let mut padded = text.to_vec();
         padded.resize(text.len().max(present.value.len()), b' ');
+
         let kept = if in_place { state.marks } else { ItemMetadata::of(state.marks.flags) };
         let marks = ItemMetadata { cas: options.cas, ..kept };
         let deadline = self.resolve(options.expiry, state.deadline, target.now);
         let version = self.store(target, Value::Owned(&padded.into()), deadline, marks, mutated)?;
         self.keep_hit(target.table, target.key, present.was_hit && in_place);
+
         let reply = Header { version, deadline: state.deadline, marks }.reply(ItemOutcome::Done, target.now);
         let value = (!options.bare).then_some(ItemValue::Copied(text));
         sink.reply(ReplyRef::Item(&ItemReply { len: length(text.len()), value, ..reply }));
@@ -407,7 +430,8 @@ fn reply_dump(live: PackedRef<'_>, bare: bool, now: UnixMs, wall: WallOffset, si
         Err(text) => return sink.reply(error(text)),
     };
     let estimate = live.memory().max(live.value_bytes()).min(dump::COLLECTION_BYTES_MAX);
-    let (len, value) = (length(payload.as_ref().map_or(estimate, Bytes::len)), payload.as_ref().map(ItemValue::Shared));
+    let len = length(payload.as_ref().map_or(estimate, Bytes::len));
+    let value = payload.as_ref().map(ItemValue::Shared);
     sink.reply(ReplyRef::Item(&ItemReply { len, value, ..Header::of(live).reply(ItemOutcome::Done, now) }));
 }
 

@@ -11,10 +11,9 @@ use crate::protocol::change_batch::CollectionEntry;
 use crate::protocol::delta::{Delta, DeltaChange};
 use crate::protocol::dump::WHOLE_BYTES_MAX;
 use crate::protocol::journal::Change;
-use crate::storage::observers::{Operations, gc_state};
 use crate::storage::store::Store;
 use crate::storage::table::{FieldExpiry, GcState, Packed, PackedRef, release, stub_value_len};
-use crate::storage::write::delta_record;
+use crate::storage::write::{Operations, delta_record, gc_state};
 
 /// Keys per page of [`Store::snapshot_page`], encoded in a few hundred microseconds.
 const PAGE_KEYS: usize = 1_024;
@@ -70,7 +69,9 @@ impl SnapshotCursor {
     /// Appends the next part of the current collection.
     pub(in crate::storage) fn write_part(&mut self, out: &mut Vec<u8>) {
         let Some(current) = self.collections.last() else { return };
-        let (view, mut part, mut rest) = (current.collection.view(), Vec::new(), None);
+        let view = current.collection.view();
+        let mut part = Vec::new();
+        let mut rest = None;
         for edit in view.edits_from(self.position.0, self.position.1) {
             if out.len() + part.len() >= PAGE_BYTES {
                 rest = Some((edit.section, edit.index));
@@ -89,7 +90,9 @@ impl SnapshotCursor {
 
 /// Appends a stored entry as a change. A large collection is returned instead, because encoding it may take long.
 pub(super) fn encode_entry(stored: PackedRef<'_>, out: &mut Vec<u8>) -> Option<CollectionEntry> {
-    let (key, entry, version) = (stored.key(), stored.entry(), stored.version());
+    let key = stored.key();
+    let entry = stored.entry();
+    let version = stored.version();
     if let Some(collection) = stored.large_collection() {
         return Some(CollectionEntry {
             key: key.into(),
@@ -116,7 +119,9 @@ impl Store {
     pub fn snapshot_page(&self, from: (Partition, u64), out: &mut Vec<u8>) -> Option<(Partition, u64)> {
         let mut cursor = SnapshotCursor::at(from);
         self.snapshot_entries(&mut cursor, out);
-        cursor.collections.iter().for_each(|collection| collection.encode(out));
+        for collection in &cursor.collections {
+            collection.encode(out);
+        }
         cursor.next
     }
 
@@ -170,17 +175,19 @@ impl Store {
 
     /// Starts the snapshot with this number. The journal must be drained before this call and before each page.
     pub(crate) fn begin_snapshot(&mut self, number: u64) -> SnapshotCursor {
-        self.data.journal.cold_bases.snapshot = number;
-        self.data.journal.operations = Some(Operations::default());
+        self.data.begin_snapshot_walk(number);
         SnapshotCursor::at(self.snapshot_start())
     }
 
     /// Appends the next page of a snapshot.
     pub(crate) fn continue_snapshot(&mut self, cursor: &mut SnapshotCursor, out: &mut Vec<u8>) {
-        if let (Some(operations), Some((partition, place))) = (&mut self.data.journal.operations, &mut cursor.next) {
-            let Operations { copied_to, swapped } = std::mem::take(operations);
+        if let Some((partition, place)) = &mut cursor.next
+            && let Some(Operations { copied_to, swapped }) = self.data.take_operations()
+        {
             for key in copied_to.into_iter().filter(|key| Partition::of(key) <= *partition) {
-                cursor.copied_to.extend((!cursor.copied_to.contains(&key)).then_some(key));
+                if !cursor.copied_to.contains(&key) {
+                    cursor.copied_to.push(key);
+                }
             }
             cursor.has_swapped |= !swapped.is_empty();
             if swapped.contains(partition) {
@@ -188,6 +195,7 @@ impl Store {
                 *place = 0;
             }
         }
+
         while !cursor.is_done() && out.len() < PAGE_BYTES {
             if !cursor.collections.is_empty() {
                 cursor.write_part(out);
@@ -200,11 +208,11 @@ impl Store {
                 }
             }
         }
-        self.data.journal.cold_bases.referenced(cursor.newest_cold);
+        self.data.cold_bases.referenced(cursor.newest_cold);
     }
 
     fn end_walk(&mut self, cursor: &mut SnapshotCursor) {
-        self.data.journal.operations = None;
+        self.data.end_snapshot_walk();
         for key in std::mem::take(&mut cursor.copied_to) {
             // The repeated entry replaces one that a swap may have moved to another database.
             let (own, name) = database::split(&key);

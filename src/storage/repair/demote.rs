@@ -36,8 +36,10 @@ impl Store {
             })
             .map(|(entry, _)| Bytes::copy_from_slice(entry.key()));
         let entries: Vec<_> = keys.filter_map(|key| Some((self.whole_entry(&key)?, self.is_cold(&key), key))).collect();
+
         self.drop_partition(partition);
         self.memory.free(entries.len());
+
         let mut offloaded = Vec::new();
         for (mut entry, stored_as, key) in entries {
             // A time in 1970 that keeps demoted versions in order and is the same on every replica.
@@ -48,9 +50,12 @@ impl Store {
             if let Some(mut set) = SiblingSet::of(entry.as_ref()) {
                 // The floor must not cover the winning cluster's writes.
                 set.seen.floor = Version::ZERO;
-                set.siblings.keys().for_each(|dot| set.seen.add(*dot));
+                for dot in set.siblings.keys() {
+                    set.seen.add(*dot);
+                }
                 entry = set.to_entry(entry.version);
             }
+
             match stored_as {
                 Some(stored_as) => offloaded.push(Offloaded { key, stored_as, entry }),
                 None => _ = self.restore(&key, &entry, now),

@@ -106,7 +106,7 @@ impl Store {
     pub fn raise_horizon(&mut self, partition: Partition, version: Version) {
         if version > self.table(partition).gc.evicted {
             self.gc_mut(partition).note_evicted(version);
-            self.data.journal.gc_state(partition, self.table(partition).gc);
+            self.data.log_gc_state(self.index(partition), partition);
         }
     }
 
@@ -118,7 +118,8 @@ impl Store {
         }
         let table = &self.data.tables[place.table];
         let Some(entry) = table.at((place.segment, place.slot)) else { return false };
-        let (version, has_horizon) = (entry.version(), !self.policy.is_volatile() || entry.is_volatile());
+        let version = entry.version();
+        let has_horizon = !self.policy.is_volatile() || entry.is_volatile();
         if version <= table.gc.up_to || has_horizon && version <= table.gc.evicted {
             return false;
         }
@@ -183,11 +184,13 @@ impl Store {
         if self.usage().evictable_tombstone_bytes() <= bytes_max {
             return false;
         }
+
         let is_evictable = |tombstone: &PackedRef<'_>| {
             !is_system(tombstone.key())
                 && !self.policy.keyspaces().protects(tombstone.key())
                 && (!self.policy.is_volatile() || tombstone.is_volatile())
         };
+
         for _ in 0..self.data.tables.len() {
             self.background.trim_cursor = (self.background.trim_cursor + 1) % self.data.tables.len();
             let table = &self.data.tables[self.background.trim_cursor];
@@ -196,6 +199,7 @@ impl Store {
             let mut versions: Vec<Version> = tombstones.map(PackedRef::version).collect();
             let Some(last) = versions.len().checked_sub(1) else { continue };
             let median = *versions.select_nth_unstable(last / 2).1;
+
             let is_due = |tombstone: PackedRef<'_>| tombstone.version() <= median && is_evictable(&tombstone);
             let dropped = self.data.drop_tombstones(self.background.trim_cursor, &is_due, TRIMMED_MAX);
             self.counters.add(Counter::TombstonesCollected, dropped as u64);

@@ -213,18 +213,23 @@ impl Evictor {
             self.list_segments(tables, victims);
         }
         self.draws_left -= 1;
-        let (mut seen, mut skipped) = (0, 0);
+
+        let mut seen = 0;
+        let mut skipped = 0;
         for n in 0..LINES_MAX {
             if n >= LINES_DRAWN && (seen >= SAMPLE || seen > 0 && skipped >= SKIPPED_LINES_MAX) {
                 break;
             }
+
             let Some(drawn) = self.draw(tables, victims) else { break };
             let SampledLine { table, segment, mut line } = std::mem::replace(&mut self.drawn[n % LINES_DRAWN], drawn);
             let Some(sampled) = tables.get(table).and_then(|table| table.segment(segment)) else { continue };
             if victims.is_volatile {
                 let Some(distance) = lines_to_expiry(sampled, line) else { continue };
-                (line, skipped) = ((line + distance) % sampled.live().lines(), skipped + distance);
+                line = (line + distance) % sampled.live().lines();
+                skipped += distance;
             }
+
             // Reading a key costs a cache miss.
             let victims = Victims { rules: victims.rules.filter(|_| sampled.usage().protected > 0), ..victims };
             for (slot, full) in sampled.live().line(line).filter(|(_, full)| victims.includes(full)) {
@@ -301,7 +306,8 @@ impl Evictor {
             ((table + 1) % tables.len(), 0)
         };
         if self.aging == (0, 0) {
-            (self.round, self.passed) = (self.passed, 0);
+            self.round = self.passed;
+            self.passed = 0;
         }
         (table, segment)
     }

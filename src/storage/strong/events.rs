@@ -25,8 +25,9 @@ pub(crate) struct Listeners {
 pub(crate) struct BatchEvents {
     pub(crate) notifications: Vec<KeyspaceEvent>,
     pub(crate) messages: Vec<PubSubCommand>,
-    /// For watch streams. The gap follows the changes.
+    /// For watch streams.
     pub(crate) changes: Vec<Change>,
+    /// Tells watch streams that events may be missing after `changes`, and why.
     pub(crate) gap: Option<Gap>,
     /// For `CLIENT TRACKING`.
     pub(crate) invalidated: Vec<Bytes>,
@@ -59,6 +60,7 @@ impl StateMachine {
         if !Arc::ptr_eq(&self.listeners, listeners)
             && let Some(keyspace) = self.store.policy.keyspaces().get(self.group.keyspace).cloned()
         {
+            // Two prefixes overlap if the longer one starts with the shorter one.
             let overlaps =
                 |prefix: &&Bytes| keyspace.has_database(0) && prefix.iter().zip(&keyspace.prefix).all(|(a, b)| a == b);
             self.store.watch_log().set_prefixes(listeners.watched.iter().filter(overlaps));
@@ -67,6 +69,7 @@ impl StateMachine {
             self.collect_changes();
             self.listeners = listeners.clone();
         }
+
         // Watch streams need the flushes among the invalidations.
         self.store.invalidated().is_enabled = listeners.is_tracking || self.store.watch_log().is_active();
     }
@@ -79,15 +82,21 @@ impl StateMachine {
 
     /// Returns the events of the batch. Call it before [`Self::take_effects`], because it may add hook jobs.
     pub(crate) fn take_events(&mut self, now: UnixMs) -> BatchEvents {
+        // Reporting an expiry may store hook jobs, which must be part of this batch's log entry.
         if self.store.has_expiries(now) {
             self.store.report_new_expiries(now);
             self.collect_changes();
         }
-        let (invalidated, log) = (std::mem::take(self.store.invalidated()), self.store.watch_log());
-        let ((changes, overflow), has_flushed) = (log.take_changes(), !invalidated.flushed.is_empty());
+
+        let invalidated = std::mem::take(self.store.invalidated());
+        let log = self.store.watch_log();
+        let (changes, overflow) = log.take_changes();
+        let has_flushed = !invalidated.flushed.is_empty();
+        let flush_gap = (has_flushed && log.is_active()).then_some(Gap::Flush);
+
         BatchEvents {
             changes,
-            gap: overflow.or((has_flushed && log.is_active()).then_some(Gap::Flush)),
+            gap: overflow.or(flush_gap),
             notifications: self.store.take_events(),
             messages: std::mem::take(&mut self.store.scripts.messages),
             invalidated: if self.listeners.is_tracking { invalidated.keys } else { Vec::new() },

@@ -1,9 +1,11 @@
-//! Converts selected keys of an image to the blocks of a backup. This suits leaderless stores, which also have offloaded
-//! values, siblings and records.
+//! Converts selected keys of an image to the blocks of a backup. This suits leaderless stores, which also have
+//! offloaded values, siblings and records.
+//!
+//! An *image* is a store that `trellis-cli` has rebuilt (`image.rs`). *Siblings* are the concurrent values of one key.
 
 use bytes::Bytes;
 
-use super::image::{Block, ImageBlock, ShardImage};
+use super::image::{Block, BlockFormat, ImageBlock, ShardImage};
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::UnixMs;
 use crate::base::metadata::ItemMetadata;
@@ -22,6 +24,7 @@ impl ShardImage {
             let is_flushed = !is_system(stored.key()) && stored.version() <= self.store.flush_version_for(stored.key());
             !(stored.expired(now) || stored.is_empty_set(now) || is_placeholder || is_flushed)
         };
+
         let entries = self.store.table(partition).segments().iter().flat_map(|segment| segment.iter_all());
         let live = entries.filter(|(stored, has_value)| *has_value && is_live(*stored));
         live.map(|(stored, _)| Bytes::copy_from_slice(stored.key())).collect()
@@ -31,7 +34,10 @@ impl ShardImage {
     pub(crate) fn blocks_of_keys<'a>(&'a self, keys: &'a [Bytes], now: UnixMs) -> impl Iterator<Item = Block> {
         let loaded = keys.iter().filter_map(|key| self.store.stored(key)).filter(|stored| !stored.is_cold());
         let (causal, others): (Vec<_>, Vec<_>) = loaded.partition(|stored| stored.last_sibling_expiry().is_some());
-        let (mut block, mut count) = (Vec::new(), 0);
+
+        // Each sibling becomes an entry of its own.
+        let mut block = Vec::new();
+        let mut count = 0;
         for key in causal.into_iter().map(PackedRef::key) {
             for (version, Item { value, deadline, marks }) in self.store.sibling_set(key, now).siblings {
                 let deadline = deadline.map(|at| self.store.wall.to_wall(at));
@@ -40,7 +46,8 @@ impl ShardImage {
                 count += 1;
             }
         }
+
         let siblings = (count > 0).then_some(Ok(ImageBlock::Entries(block, count)));
-        self.encode(Box::new(others.into_iter()), false).chain(siblings)
+        self.encode(Box::new(others.into_iter()), BlockFormat::Entries).chain(siblings)
     }
 }

@@ -96,7 +96,8 @@ pub(super) struct GcState {
 impl GcState {
     /// Records that entries up to `version` may have been evicted.
     pub(super) fn note_evicted(&mut self, version: Version) {
-        (self.evicted, self.write_fence) = (self.evicted.max(version), self.write_fence.max(version));
+        self.evicted = self.evicted.max(version);
+        self.write_fence = self.write_fence.max(version);
     }
 
     /// The write fence for a key. Evictions do not raise that of a key that is never evicted.
@@ -276,7 +277,11 @@ impl Table {
         edit: impl FnOnce(&mut Collection) -> Option<Version>,
     ) {
         let newest = &mut self.gc.newest;
-        self.segments[at.0].edit_collection(at.1, usage, |it| edit(it).inspect(|new| *newest = *new.max(newest)));
+        self.segments[at.0].edit_collection(at.1, usage, |collection| {
+            let version = edit(collection)?;
+            *newest = version.max(*newest);
+            Some(version)
+        });
     }
 
     /// Returns the string of `key`. A large one is taken out of its entry, so the caller must store another.
@@ -349,6 +354,7 @@ impl Table {
         let mut held: Vec<PageEntry<'_>> = Vec::new();
         let mut at = self.slot_of(from);
         let end = self.slot_of(last);
+
         while at <= end {
             let segment = &self.segments[usize::from(self.directory[at])];
             let start = held.len();
@@ -358,6 +364,7 @@ impl Table {
             }));
             held[start..].sort_unstable_by_key(|held| held.place);
             at = ((at >> (self.depth - segment.depth)) + 1) << (self.depth - segment.depth);
+
             if held.len() > limit {
                 // Keys with the same position move to the next page together, unless they fill this one.
                 let position = position_of(held[limit].place);
@@ -397,7 +404,8 @@ impl Table {
     pub(super) fn take_segments(&mut self) -> Vec<Segment> {
         self.live = 0;
         if self.system.is_none() {
-            (self.directory, self.depth) = (vec![0], 0);
+            self.directory = vec![0];
+            self.depth = 0;
             return std::mem::replace(&mut self.segments, [Segment::new(&self.hash, 0)].into()).into_vec();
         }
         let take = |segment: &mut Segment| {
@@ -410,7 +418,9 @@ impl Table {
 
     /// See [`Segment::protect`].
     pub(super) fn protect(&mut self, protection: &Protection, usage: &mut Usage) {
-        (0..self.segments.len()).for_each(|segment| self.change(segment, usage, |s| s.protect(protection)));
+        for segment in 0..self.segments.len() {
+            self.change(segment, usage, |s| s.protect(protection));
+        }
     }
 
     fn change<R>(&mut self, segment: usize, usage: &mut Usage, change: impl FnOnce(&mut Segment) -> R) -> R {

@@ -42,6 +42,15 @@ pub(in crate::storage) struct Usage {
 }
 
 impl Usage {
+    /// Asserts, in a debug build, that no part exceeds its total.
+    #[inline]
+    pub(crate) fn debug_check(&self) {
+        debug_assert!(self.with_deadline <= self.live, "more expiring keys than keys");
+        debug_assert!(self.protected <= self.live, "more protected keys than keys");
+        debug_assert!(self.protected_bytes <= self.live_bytes, "protected values outweigh all values");
+        debug_assert!(self.protected_tombstone_bytes <= self.tombstone_bytes, "protected tombstones outweigh all");
+    }
+
     pub(crate) fn unevictable_bytes(&self) -> usize {
         // Evicting a document also frees its part of the indexes.
         let indexed = match self.index_bytes {
@@ -203,11 +212,15 @@ impl Segment {
         let is_flushed =
             |entry: PackedRef<'_>| database::split(entry.key()).0 == database && entry.version() <= up_to(entry.key());
         let mut removed = self.tombstone_entries.extract(usize::MAX, Slot::is_full, is_flushed);
-        removed.iter().for_each(|tombstone| self.account_tombstone_removal(tombstone.get()));
+        for tombstone in &removed {
+            self.account_tombstone_removal(tombstone.get());
+        }
         self.tombstone_entries.fit(&self.hash);
         if self.count(database).keys > 0 {
             let values = self.live.extract(usize::MAX, Slot::is_full, is_flushed);
-            values.iter().for_each(|packed| self.account_removal(packed.get()));
+            for packed in &values {
+                self.account_removal(packed.get());
+            }
             self.fit();
             removed.extend(values);
         }
@@ -354,15 +367,20 @@ impl Segment {
         if let Some(slot) = self.live.find(key).and_then(|place| self.live.slot_mut(place)) {
             let old = version_in(slot);
             let version = stamp(old);
-            slot.get().into_iter().for_each(|entry| self.databases.remove_fields(entry));
+            if let Some(entry) = slot.get() {
+                self.databases.remove_fields(entry);
+            }
             update_slot(&mut self.usage, &mut self.databases, &self.protection, slot, |slot| {
                 slot.overwrite(&Content { version, body })
             });
-            if self.earliest_field < UnixMs::MAX {
-                slot.get().into_iter().for_each(|entry| self.databases.add_fields(entry));
+            if self.earliest_field < UnixMs::MAX
+                && let Some(entry) = slot.get()
+            {
+                self.databases.add_fields(entry);
             }
             return Put { old: Some(old), version, stamp_changed: slot.stamp_with(used.repeat_access(slot.stamp())) };
         }
+
         let is_volatile = self.protection.marks_volatile && self.find(key).is_none_or(PackedRef::is_volatile);
         let old = self.remove_tombstone(key).map(|old| old.get().version());
         let version = stamp(old.unwrap_or(Version::ZERO));
@@ -370,6 +388,7 @@ impl Segment {
         if is_volatile {
             packed.mark_volatile();
         }
+
         self.usage.live_bytes += packed.get().memory();
         self.usage.with_deadline += usize::from(packed.get().deadline().is_some());
         self.databases.add(packed.get());
@@ -377,6 +396,7 @@ impl Segment {
             self.usage.protected += 1;
             self.usage.protected_bytes += packed.get().memory();
         }
+
         self.live.insert(&self.hash, key, packed, used.first());
         Put { old, version, stamp_changed: true }
     }
@@ -402,7 +422,10 @@ impl Segment {
     ) {
         let Some(slot) = self.live.slot_mut(place) else { return };
         let is_protected = slot.get().is_some_and(|entry| self.protection.covers(entry));
-        slot.get().into_iter().for_each(|entry| self.databases.remove_fields(entry));
+        if let Some(entry) = slot.get() {
+            self.databases.remove_fields(entry);
+        }
+
         slot.edit_collection(|collection| {
             let before = collection.memory();
             let version = edit(collection);
@@ -417,8 +440,11 @@ impl Segment {
             }
             version
         });
-        if self.earliest_field < UnixMs::MAX {
-            slot.get().into_iter().for_each(|entry| self.databases.add_fields(entry));
+
+        if self.earliest_field < UnixMs::MAX
+            && let Some(entry) = slot.get()
+        {
+            self.databases.add_fields(entry);
         }
     }
 
@@ -496,17 +522,21 @@ impl Segment {
         let bit = 1u64 << (u64::BITS - 1 - u32::from(self.depth));
         let mut low = Self::new(&self.hash, self.depth + 1);
         let mut high = Self::new(&self.hash, self.depth + 1);
-        (low.earliest_field, high.earliest_field) = (self.earliest_field, self.earliest_field);
-        (low.earliest, high.earliest) = (self.earliest, self.earliest);
+        low.earliest_field = self.earliest_field;
+        high.earliest_field = self.earliest_field;
+        low.earliest = self.earliest;
+        high.earliest = self.earliest;
         // About half goes to each side.
         for side in [&mut low, &mut high] {
             side.live = Entries::with_capacity(self.live.len() / 2);
             side.tombstone_entries = Entries::with_capacity(self.tombstone_entries.len() / 2);
         }
+
         let mut sort = |full: Slot, live: bool| {
             let Some(entry) = full.get() else { return };
             let side = if place(entry.key()) & bit == 0 { &mut low } else { &mut high };
-            let (key_hash, memory) = (self.hash.of(entry.key()).hash, entry.memory());
+            let key_hash = self.hash.of(entry.key()).hash;
+            let memory = entry.memory();
             if live {
                 side.usage.live_bytes += memory;
                 side.databases.add(entry);
@@ -517,8 +547,13 @@ impl Segment {
                 side.tombstone_entries.adopt(&self.hash, key_hash, full);
             }
         };
-        std::mem::take(&mut self.live).into_slots().for_each(|full| sort(full, true));
-        std::mem::take(&mut self.tombstone_entries).into_slots().for_each(|full| sort(full, false));
+        for full in std::mem::take(&mut self.live).into_slots() {
+            sort(full, true);
+        }
+        for full in std::mem::take(&mut self.tombstone_entries).into_slots() {
+            sort(full, false);
+        }
+
         low.system = self.system.take();
         high.system = low.system.as_mut().map(|part| Box::new(part.split(place)));
         low.protect(&self.protection);
@@ -538,7 +573,9 @@ impl Segment {
         if expired.len() < limit {
             self.earliest = earliest;
         }
-        expired.iter().for_each(|packed| self.account_removal(packed.get()));
+        for packed in &expired {
+            self.account_removal(packed.get());
+        }
         self.fit();
         expired
     }
@@ -549,7 +586,9 @@ impl Segment {
             return Vec::new();
         }
         let collected = self.tombstone_entries.extract(limit, Slot::is_full, is_due);
-        collected.iter().for_each(|tombstone| self.account_tombstone_removal(tombstone.get()));
+        for tombstone in &collected {
+            self.account_tombstone_removal(tombstone.get());
+        }
         self.tombstone_entries.fit(&self.hash);
         collected
     }
@@ -632,19 +671,24 @@ fn update_slot(
 ) {
     let weigh = |slot: &Slot| (slot.get().map_or(0, PackedRef::memory), usize::from(slot.has_expiry()));
     let before = weigh(slot);
+
     if protection.is_empty() {
         change(slot);
     } else {
         let is_protected = |slot: &Slot| slot.get().is_some_and(|entry| protection.covers(entry));
-        let (was_protected, was_volatile) = (is_protected(slot), slot.get().is_some_and(PackedRef::is_volatile));
+        let was_protected = is_protected(slot);
+        let was_volatile = slot.get().is_some_and(PackedRef::is_volatile);
         change(slot);
         if was_volatile {
             slot.mark_volatile();
         }
-        let (old, new) = (usize::from(was_protected), usize::from(is_protected(slot)));
+
+        let old = usize::from(was_protected);
+        let new = usize::from(is_protected(slot));
         usage.protected = usage.protected - old + new;
         usage.protected_bytes = usage.protected_bytes - old * before.0 + new * weigh(slot).0;
     }
+
     let after = weigh(slot);
     usage.live_bytes = usage.live_bytes - before.0 + after.0;
     usage.with_deadline = usage.with_deadline - before.1 + after.1;

@@ -16,7 +16,7 @@ use crate::types::collection::{Collection, CollectionRef};
 impl Store {
     /// Returns true if replicas or the log need the content of a change. Otherwise its entry has an empty value.
     pub(in crate::storage) fn records_changes(&self) -> bool {
-        self.policy.is_replicated() || self.data.journal.is_enabled()
+        self.policy.is_replicated() || self.data.is_journal_enabled()
     }
 
     /// Like [`Store::peek_owned`], but encodes a large collection, which takes time in proportion to its size.
@@ -25,8 +25,8 @@ impl Store {
         if let Some(collection) = self.stored(key).and_then(PackedRef::large_collection)
             && let Body::Live { value, marks, .. } = &mut entry.body
         {
-            (*value, *marks) =
-                (collection.view().encode().into(), Encoding::Collection(collection.view().kind).metadata());
+            *value = collection.view().encode().into();
+            *marks = Encoding::Collection(collection.view().kind).metadata();
         }
         Some(entry)
     }
@@ -62,7 +62,8 @@ impl Store {
         at: At,
         edit: impl FnOnce(&mut Collection) -> Option<Edited<'a>>,
     ) {
-        let (table, key) = (write.table, write.key);
+        let table = write.table;
+        let key = write.key;
         let Some(entry) = self.data.tables[table].at(at) else { return };
         if entry.large_collection().is_some() {
             self.data.edit_collection(write, at, edit);
@@ -79,7 +80,11 @@ impl Store {
     /// dropped, so that it is fetched again.
     pub(in crate::storage) fn apply_delta(&mut self, write: Write<'_>, entry: EntryRef<'_>) -> Option<()> {
         let BodyRef::Live { value, deadline, .. } = entry.body else { return None };
-        let (delta, table, key, version) = (Delta::decode(value)?, write.table, write.key, entry.version);
+        let delta = Delta::decode(value)?;
+        let table = write.table;
+        let key = write.key;
+        let version = entry.version;
+
         if let DeltaChange::Copy { from } = delta.change {
             return self.apply_copy(write, from, delta.base, entry);
         }
@@ -87,6 +92,7 @@ impl Store {
         if delta.base == Version::ZERO {
             return self.apply_patch(write, delta, entry);
         }
+
         let at = self.data.tables[table].locate(key)?;
         let base = self.data.tables[table].at(at)?;
         if base.version() != delta.base && !injected_bug!(WrongDeltaBase) || base.is_cold() {
@@ -94,7 +100,9 @@ impl Store {
         } else if self.evicting() {
             self.touch(table, at);
         }
-        let (mut is_valid, mut uses_format_7) = (false, false);
+
+        let mut is_valid = false;
+        let mut uses_format_7 = false;
         match delta.change {
             DeltaChange::Restamp => {
                 self.data.restamp(write, version, deadline);
@@ -110,8 +118,9 @@ impl Store {
             }),
             DeltaChange::Copy { .. } | DeltaChange::Swap(_) | DeltaChange::Outline(_) => return None,
         }
+
         if uses_format_7 {
-            self.data.formats.insert(Formats::V7);
+            self.data.note_format(Formats::V7);
         }
         if !is_valid {
             self.counters.inc(Counter::ChecksumMismatches);

@@ -1,4 +1,7 @@
 //! Removes entries without a new version: by expiry, eviction, a flush, or because nothing needs them.
+//!
+//! Every replica has all writes up to a partition's *GC watermark*. Above it, a replica may still have an older value
+//! of a removed key, so a tombstone must keep that from coming back.
 
 use super::undo::Origin;
 use super::{Data, Write};
@@ -15,7 +18,8 @@ use crate::storage::table::{At, Filter, Packed, Usage};
 impl Data {
     /// Removes a value or tombstone.
     pub(crate) fn remove(&mut self, write: Write<'_>) {
-        self.remove_value(write, false);
+        let is_replicated = false;
+        self.remove_value(write, is_replicated);
     }
 
     /// Like [`Self::remove`]. If `is_replicated`, a value above the GC watermark leaves a tombstone.
@@ -34,7 +38,8 @@ impl Data {
     pub(crate) fn sweep(
         &mut self,
         cause: Cause,
-        (table, segment): (usize, usize),
+        table: usize,
+        segment: usize,
         now: UnixMs,
         limit: usize,
         is_replicated: bool,
@@ -79,6 +84,7 @@ impl Data {
                 memory.free_later(segment);
             }
         }
+
         self.tables.protect(table, &memory.protection);
         self.cleared(table, Keys::Users);
     }
@@ -90,6 +96,7 @@ impl Data {
             memory.free_later(segment);
         }
         self.cleared(table, Keys::System);
+
         self.clear(table, memory);
         self.note_flush(partition, Change::Given { partition: partition.0 });
     }
@@ -106,19 +113,28 @@ impl Data {
         self.update_index(table, keys == Keys::System, &mut |index, _| index.clear(table, keys));
     }
 
-    /// Tells the observers of entries that have left their table.
+    /// Updates the undo log, the indexes, the digest and the journal for entries that have left their table. Only if
+    /// `is_replicated` may they leave tombstones.
     fn removed(&mut self, cause: Cause, table: usize, entries: &[Packed], is_replicated: bool) {
+        self.tables.usage.debug_check();
+
         for old in entries.iter().map(Packed::get) {
-            let (key, version) = (old.key(), old.version());
+            let key = old.key();
+            let version = old.version();
+            debug_assert!(self.tables[table].version(self.tables[table].key(key)).is_none(), "a key had two entries");
+
             self.undo.save(Origin { cause, table, watched: None }, key, Some(old), None);
             if self.is_indexed(is_system(key), key) && !old.is_tombstone() {
                 self.update_index(table, is_system(key), &mut |index, _| index.remove(cause, table, old));
             }
+
+            // The tombstone has the version of the value, so it leaves the digest unchanged.
             if is_replicated && version > self.tables[table].gc.up_to {
                 self.tables.list[table].leave_tombstone(old, &mut self.tables.usage);
             } else {
                 self.digests.change(table, key, Some(version), None);
             }
+
             if cause == Cause::Expiry {
                 self.events.record(Classes::EXPIRED, "expired", key);
                 self.invalidated.key(key);
@@ -126,6 +142,7 @@ impl Data {
             } else if cause == Cause::Eviction {
                 self.tables.gc_mut(table).note_evicted(version);
             }
+
             if cause.is_logged() {
                 self.note_change(key);
                 self.journal.record(Change::Gone { key, version, evicted: cause == Cause::Eviction });

@@ -103,6 +103,7 @@ async fn execute_buffered(
     if state.has_deferred && !state.has_room() {
         return true;
     }
+
     if entry.session.borrow().login().needs_auth() {
         // Close if the login was revoked in mid-command: the remaining bytes could be mistaken for credentials.
         if !state.decoder.is_between_commands() || !auth::authenticate_memcached(context, entry, state).await {
@@ -112,6 +113,7 @@ async fn execute_buffered(
             return true;
         }
     }
+
     let mut commands = Vec::new();
     loop {
         let now = context.handles.clock.wall_ms();
@@ -119,12 +121,14 @@ async fn execute_buffered(
         if !commands.is_empty() {
             entry.wait_state.set(WaitState::Processing);
             auth::authorize_memcached(context, entry, &mut commands);
-            let (ops, before) = (commands.iter().map(Command::ops).sum(), state.out.remaining());
+            let ops = commands.iter().map(Command::ops).sum();
+            let before = state.out.remaining();
             if !execute(context, entry, &mut commands, &mut state.out).await {
                 return false;
             }
             state.batch_size.adapt(ops, state.out.remaining() - before);
         }
+
         if !state.has_deferred || !state.has_room() {
             return true;
         }
@@ -144,9 +148,11 @@ async fn execute(
     if drain::must_close(context, entry) {
         return false;
     }
+
     let now = context.now();
     let mut run = PendingBatch::default();
     context.counters.borrow_mut().add(Counter::Commands, commands.len() as u64);
+
     for command in commands.drain(..) {
         if command.is_too_large() {
             context.count(Counter::ItemsTooLarge);
@@ -154,6 +160,7 @@ async fn execute(
         entry.session.borrow_mut().note(command.name, now);
         run.names.push(command.name);
         run.expects_reply |= command.expects_reply();
+
         match command.asked {
             Action::Keys(ops, _) if ops.iter().any(|op| is_reserved(&op.key)) => {
                 context.count(Counter::CommandErrors);
@@ -189,6 +196,7 @@ async fn execute(
             }
         }
     }
+
     flush(context, entry, &mut run, out).await;
     !enforce_output_limit(context, out)
 }
@@ -231,17 +239,20 @@ async fn answer(
     if count == 0 {
         return ReplyBuf::new(Wire::Item);
     }
+
     let mut now = context.handles.clock.monotonic();
     if entry.freeze.is_due(&context.handles.clock, now) || entry.freeze.is_abandoned() {
         Box::pin(freeze::check(context, entry, expects_reply)).await;
         now = context.handles.clock.monotonic();
     }
+
     let room = if context.budget.is_overdrawn() {
         None
     } else {
         context.admission.admit(count.min(BATCH_INFLIGHT_OPS_MAX), bytes)
     };
     let Some(_permit) = room else { return context.refusals(Counter::Busy, BUSY, count, Wire::Item) };
+
     let level = entry.session.borrow().level();
     let batch = Batch::new(requests, Wire::Item, level, now);
     let client = super::flow::order::options(entry, false);
@@ -251,7 +262,7 @@ async fn answer(
         let answers = super::local_reads::answer(context, entry, batch, client).await;
         answers.unwrap_or_else(|_| context.refusals(Counter::Shutdown, STOPPING, count, Wire::Item))
     };
-    answers.has_short_cas = context.handles.live.has_short_cas;
+    answers.has_short_cas = context.handles.live.services.has_short_cas;
     answers
 }
 
@@ -286,6 +297,7 @@ fn schedule_flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, afte
     if after_s == 0 {
         return true;
     }
+
     let level = entry.session.borrow().level();
     let task_context = context.clone();
     let task = spawn(async move {
@@ -301,6 +313,7 @@ fn schedule_flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, afte
             tracing::warn!("delayed flush_all did not complete on all nodes");
         }
     });
+
     context.flush.replace(Some(task.abort_handle()));
     false
 }
@@ -321,6 +334,7 @@ async fn facts(context: &ConnectionContext) -> StatsFacts {
     };
     let memcached = settings.memcached.as_ref();
     let usage = process::usage();
+
     StatsFacts {
         pid: std::process::id(),
         uptime_s: report.uptime_ms / 1_000,

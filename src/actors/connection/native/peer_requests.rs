@@ -11,7 +11,8 @@ pub(super) async fn answer(
     request: PeerRequest<'_>,
     reply: &impl Fn(Answer<'_>),
 ) {
-    let (handles, user) = (&context.handles, || entry.session.borrow().login().user().cloned());
+    let handles = &context.handles;
+    let user = || entry.session.borrow().login().user().cloned();
     let encoded = |result: Result<Vec<u8>, &str>| match result {
         Ok(response) => reply(Answer::Reply(&response)),
         Err(line) => reply(Answer::Failed(line)),
@@ -19,6 +20,7 @@ pub(super) async fn answer(
     let page = |(status, body): (u16, String)| reply(Answer::Admin { status, body: body.as_bytes() });
     let json = |(status, body): backup::Response| page((status, body.to_string()));
     let either = |(Ok(response) | Err(response))| json(response);
+
     match request {
         PeerRequest::ZoneRead(body) => {
             encoded(context.router.answer_zone(body).await.ok_or("ERR the replica cannot serve local reads"))

@@ -3,7 +3,8 @@
 use std::rc::Rc;
 
 use crate::actors::connection::push::pubsub;
-use crate::actors::connection::sentinel::{SentinelPort, confirm_master};
+use crate::actors::connection::sentinel::confirm_master;
+use crate::actors::connection::services::sentinel::SentinelPort;
 use crate::actors::connection::{ConnectionContext, ConnectionState, failover, login};
 use crate::base::counters::Counter;
 use crate::base::user::Right;
@@ -55,6 +56,7 @@ pub(super) async fn batch(
                 continue;
             }
         };
+
         entry.session.borrow_mut().note(command.name, parse_context.now);
         match parsed {
             None if command.special == Special::Failover
@@ -145,6 +147,7 @@ async fn execute_session(
             _ => {}
         }
     }
+
     if let Err(refusal) = login::check_credentials(context, entry, &action).await {
         context.count(Counter::CommandErrors);
         return out.push_value(&refusal);
@@ -153,11 +156,13 @@ async fn execute_session(
         *unchecked = None;
         pubsub::reset(context, entry, out).await;
     }
+
     let facts = session::Facts { now_us: context.handles.clock.unix_us(), config: &[] };
     let outcome = entry.session.borrow_mut().execute(action, &facts);
     let (Outcome::Reply(mut reply) | Outcome::Close(mut reply)) = outcome else {
         unreachable!("the port has only commands that the session answers")
     };
+
     sentinel::adapt_hello(&mut reply);
     out.set_wire(entry.session.borrow().wire());
     out.push_value(&reply);
@@ -169,7 +174,8 @@ async fn execute_session(
 /// Without a replica port, ioredis sees in `INFO` the role that Sentinel reports, as in release 0.3.0. With
 /// `role: "slave"` it rejects a server that calls itself a master, and without Sentinel it ignores the role.
 pub(super) fn role(context: &ConnectionContext, entry: &ConnectionState, is_info: bool) -> Role {
-    let (handles, session) = (&context.handles, entry.session.borrow());
+    let handles = &context.handles;
+    let session = entry.session.borrow();
     let state = &handles.services().sentinel;
     let follows_sentinel =
         is_info && state.replica_address.get().is_none() && session.lib_name().starts_with(b"ioredis");

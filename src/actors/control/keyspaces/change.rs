@@ -70,16 +70,20 @@ async fn update(handles: &Handles, old: &Keyspace, new: Keyspace) -> Result<()> 
     push(handles).await?;
     let id = old.id;
     let set_options = move |rule: &mut Keyspace| {
-        (rule.consistency, rule.evict) = (new.consistency, new.evict);
-        (rule.history, rule.signers) = (new.history, new.signers);
+        rule.consistency = new.consistency;
+        rule.evict = new.evict;
+        rule.history = new.history;
+        rule.signers = new.signers;
     };
     change_rules(handles, move |rules| rules.update(id, set_options)).await?.then_some(()).ok_or_else(dropped)?;
     push(handles).await.map_err(in_doubt)
 }
 
 pub(super) async fn delete(handles: Handles, rule: Arc<Keyspace>, force: bool) -> Result<()> {
-    let (change, id) = (Change::new(&handles), rule.id);
+    let change = Change::new(&handles);
+    let id = rule.id;
     let force = force && !rule.is_built_in();
+
     if rule.is_built_in() && handles.view.load().rules.final_built_in().is_some() {
         return Err(Error::conflict("the rule of strong mode cannot be dropped; restore a backup into a new cluster"));
     } else if rule.is_converting || rule.is_built_in() || force && (rule.mode == Mode::Strong || !rule.is_active) {
@@ -91,10 +95,14 @@ pub(super) async fn delete(handles: Handles, rule: Arc<Keyspace>, force: bool) -
         let lock = Keyspace { shards: 0, ..Keyspace::clone(&rule) };
         let lock = change.lock(lock, async |_| change.check_droppable(&rule, force).await).await?;
         let remove = change_rules(&handles, move |rules| {
-            rules.stage(lock).map(|_| [id, lock].into_iter().for_each(|id| rules.remove(id)))
+            rules.stage(lock)?;
+            rules.remove(id);
+            rules.remove(lock);
+            Some(())
         });
         remove.await?.ok_or_else(dropped)?;
     }
+
     exchange(&handles).await;
     tracing::info!(keyspace = rule.name, "keyspace dropped");
     Ok(())
@@ -125,6 +133,7 @@ impl<'a> Change<'a> {
         if copies_keys {
             self.await_convertible().await?;
         }
+
         let prepare = async |pending: &Keyspace| {
             let start = async {
                 if copies_keys && self.owner_of_range(rule).is_some() {
@@ -138,6 +147,7 @@ impl<'a> Change<'a> {
             if !copies_keys {
                 return start.await;
             }
+
             tracing::info!(keyspace = rule.name, "converting keys");
             Conversion::new(self.handles, pending).run(start).await.inspect_err(|error| {
                 if self.existing(rule).is_none() {
@@ -146,6 +156,7 @@ impl<'a> Change<'a> {
                 }
             })
         };
+
         let mut pending = Keyspace { is_converting: copies_keys, ..rule.clone() };
         if let Some(since) = &mut pending.immutable_since {
             if !self.handles.view.load().is_standalone() {
@@ -154,12 +165,14 @@ impl<'a> Change<'a> {
             }
             *since = Version::earliest_at(self.handles.clock.unix_ms() + 1);
         }
+
         let id = self.lock(pending, prepare).await?;
         advance(self.handles, id, Stage::Prepared).await?;
         activate(self.handles, id).await?;
         if copies_keys {
             conversion::drop_stale_copies(self.handles).await;
         }
+
         tracing::info!(keyspace = rule.name, "keyspace created");
         Ok(())
     }
@@ -230,11 +243,13 @@ impl<'a> Change<'a> {
 
     /// Adds `rule` as pending on every member and runs `work`. Returns the rule's ID, or drops the rule on failure.
     async fn lock(&self, mut rule: Keyspace, work: impl AsyncFn(&Keyspace) -> Result<()>) -> Result<u64> {
-        let (handles, identity) = (self.handles, &self.handles.identity);
+        let handles = self.handles;
+        let identity = &self.handles.identity;
         loop {
             rule.id = 0;
             self.wait_for_turn(&rule).await?;
-            let (pending, origin) = (rule.clone(), encode_payload(&(&identity.node, identity.incarnation)));
+            let pending = rule.clone();
+            let origin = encode_payload(&(&identity.node, identity.incarnation));
             let id = change_rules(handles, move |rules| rules.add(pending, &origin)).await?;
             rule.id = id;
             let attempt = async {

@@ -74,7 +74,8 @@ pub(super) struct Conversion<'a> {
 
 impl<'a> Conversion<'a> {
     pub(super) fn new(handles: &'a Handles, rule: &'a Keyspace) -> Self {
-        let (members, epoch) = (members(handles).into_iter().collect(), handles.view.load().epoch);
+        let members = members(handles).into_iter().collect();
+        let epoch = handles.view.load().epoch;
         Self { handles, rule, members, epoch, throttle: Cell::new(0), pages: Cell::new(0) }
     }
 
@@ -98,13 +99,17 @@ impl<'a> Conversion<'a> {
     }
 
     async fn copy_all(&self) -> Result<()> {
-        let (clock, mut previous, mut round) = (self.handles.clock, Duration::MAX, 0);
+        let clock = self.handles.clock;
+        let mut previous = Duration::MAX;
+        let mut round = 0;
         let short = clock.allow(SHORT_ROUND, 8);
+
         loop {
             let started = clock.monotonic();
             self.copy_round(round).await?;
             let took = clock.monotonic() - started;
             round += 1;
+
             let is_overdue = round >= ROUNDS_MAX;
             if (took <= short || is_overdue) && self.stop_writes(is_overdue).await? {
                 break;
@@ -113,6 +118,7 @@ impl<'a> Conversion<'a> {
             }
             previous = took;
         }
+
         self.throttle.set(0);
         let started = clock.monotonic();
         let keep_clients_waiting = async {
@@ -126,6 +132,7 @@ impl<'a> Conversion<'a> {
             result = self.copy_round(round) => result?,
             never = keep_clients_waiting => never,
         }
+
         let view = self.handles.view.load();
         if view.epoch == self.epoch && is_stable(&view) {
             return Ok(());
@@ -137,7 +144,8 @@ impl<'a> Conversion<'a> {
     /// false if a request is still in flight, unless `force` is set: that request may then fail.
     async fn stop_writes(&self, force: bool) -> Result<bool> {
         let pauses: Vec<(UnixMs, bool)> = self.ask_all(ConversionRequest::PauseClients).await?;
-        let (id, proceeds) = (self.rule.id, force || pauses.iter().all(|(_, is_drained)| *is_drained));
+        let id = self.rule.id;
+        let proceeds = force || pauses.iter().all(|(_, is_drained)| *is_drained);
         if proceeds {
             change_rules(self.handles, move |rules| rules.advance(id, Stage::Pending)).await?;
             push(self.handles).await?;
@@ -151,17 +159,20 @@ impl<'a> Conversion<'a> {
     }
 
     async fn copy_round(&self, round: u32) -> Result<()> {
-        let (rule, range) = (self.rule.id, KeyRange::of(self.rule, &self.handles.view.load().keyspaces));
+        let rule = self.rule.id;
+        let range = KeyRange::of(self.rule, &self.handles.view.load().keyspaces);
         // All stores begin the round before any key is read, so one read of a key covers its changes on all of them.
         let stores: Vec<usize> = self.ask_all(ConversionRequest::BeginRound { rule, range, round }).await?;
+
         let mut copied = HashSet::default();
-        for (node, store) in
-            self.members.iter().zip(stores).flat_map(|(node, count)| (0..count).map(move |n| (node, n)))
-        {
+        let member_stores =
+            self.members.iter().zip(stores).flat_map(|(node, count)| (0..count).map(move |n| (node, n)));
+        for (node, store) in member_stores {
             loop {
                 if self.handles.view.load().keyspaces.is_dropped(rule) {
                     return Err(Error::conflict("the conversion was cancelled"));
                 }
+
                 let page = self.pages.replace(self.pages.get() + 1);
                 let KeysToCopy { mut keys, is_last } =
                     self.ask(node, ConversionRequest::NextKeys { rule, store, page }).await?;

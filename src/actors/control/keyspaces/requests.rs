@@ -154,6 +154,7 @@ async fn answer_values(handles: &Handles, request: ValueRequest) -> Response {
 async fn answer_conversion(handles: &Handles, request: ConversionRequest) -> Response {
     const MISSED_CHANGES: &str = "ERR the node restarted, or keys were flushed or moved, during the conversion";
     let local = &handles.local;
+
     match request {
         ConversionRequest::Heartbeat { rule, pause_writes_ms } => {
             handles.live.keyspaces.lock().heartbeats.insert(rule, handles.clock.monotonic());
@@ -181,7 +182,8 @@ async fn answer_conversion(handles: &Handles, request: ConversionRequest) -> Res
 }
 
 async fn capacity(handles: &Handles) -> Option<Capacity> {
-    let (live, owned) = (&handles.live, handles.view.load().owned());
+    let live = &handles.live;
+    let owned = handles.view.load().owned();
     let sizes = handles.local.sizes(owned).await.ok()?;
     let free_memory = |limit| unevictable_bytes_max(limit).saturating_sub(live.memory.total().bytes) as u64;
     Some(Capacity {

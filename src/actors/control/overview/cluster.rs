@@ -24,14 +24,17 @@ enum Severity {
 
 /// Builds the page, with the samples that are later than `since`.
 pub(crate) async fn cluster(handles: &Handles, since: UnixMs) -> Value {
-    let (view, now) = (handles.view.load_full(), handles.clock.unix_ms());
+    let view = handles.view.load_full();
+    let now = handles.clock.unix_ms();
     let mut parts = Vec::new();
     for (id, answer) in ask_members(handles, &view, CLUSTER, &since.to_string()).await {
         parts.push((id, parsed::<Part>(answer)));
     }
+
     let until = now.saturating_sub(SAMPLE_AGE_MIN_MS);
     let member = |(id, part): &(&NodeId, Result<Part, Absence>)| {
-        let (error, part) = (part.as_ref().err(), part.as_ref().ok());
+        let error = part.as_ref().err();
+        let part = part.as_ref().ok();
         json!({
             "id": id.as_str(),
             "error": error.map(|absence| absence.text()),
@@ -40,6 +43,7 @@ pub(crate) async fn cluster(handles: &Handles, since: UnixMs) -> Value {
             "history": history(part.into_iter(), until),
         })
     };
+
     json!({
         "now_ms": now,
         "interval_ms": INTERVAL_MS,
@@ -91,6 +95,7 @@ fn problems(parts: &[(&NodeId, Result<Part, Absence>)]) -> Value {
             }
         }
     }
+
     // Every member counts the same partitions, so the counts must not be added.
     let lacking = match parts.iter().flat_map(|(_, part)| part).map(|part| part.under_replicated).max() {
         None | Some(0) => None,
@@ -98,6 +103,7 @@ fn problems(parts: &[(&NodeId, Result<Part, Absence>)]) -> Value {
         Some(count) => Some(format!("{count} partitions lack a copy")),
     };
     all.extend(lacking.map(|message| ((Severity::Warning, message), BTreeSet::new())));
+
     let describe = |((severity, message), nodes)| json!({ "severity": severity, "message": message, "nodes": nodes });
     all.into_iter().map(describe).collect()
 }

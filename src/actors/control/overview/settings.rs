@@ -31,6 +31,7 @@ impl Handles {
             && (view.bootstrap().is_none() || view.supports(Feature::LargeValues));
         let is_shared = |name: &str| is_cluster_wide(name, shares_limit);
         let shared: Vec<_> = values.iter().filter(|(name, _)| is_shared(name)).cloned().collect();
+
         if !shared.is_empty() {
             let is_over = || self.view.load().bootstrap().is_some() || self.clock.uptime() >= FORMING_MAX;
             wait_until(POLL_INTERVAL, &is_over).await;
@@ -43,10 +44,12 @@ impl Handles {
                 Err(error) => tracing::warn!(%error, "CONFIG SET changes only this node"),
             }
         }
+
         if !values.is_empty() {
             let applied = self.change_settings(&|setting| {
-                let value = values.iter().find(|(name, _)| *name == setting.name);
-                value.map(|(_, value)| setting.node = Some(value.clone())).is_some()
+                let Some((_, value)) = values.iter().find(|(name, _)| *name == setting.name) else { return false };
+                setting.node = Some(value.clone());
+                true
             });
             let _ = timeout(REQUEST_TIMEOUT, applied).await;
         }
@@ -118,7 +121,8 @@ async fn store(handles: &Handles, changes: Vec<Change>) -> Result<(), OwnedError
 
 /// Lists the settings with which the members answer.
 async fn ask(handles: &Handles, question: &str, names: &str) -> Value {
-    let (view, mut members) = (handles.view.load_full(), Vec::new());
+    let view = handles.view.load_full();
+    let mut members = Vec::new();
     for (id, part) in ask_members(handles, &view, question, names).await {
         let error = part.as_ref().err().map(|absence| absence.text());
         members.push(json!({ "id": id.as_str(), "error": error, "settings": part.ok() }));

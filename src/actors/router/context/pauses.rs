@@ -24,6 +24,7 @@ impl Pauses {
         if self.reported.is_some_and(|reported| now.saturating_duration_since(reported) < LOG_INTERVAL) {
             return None;
         }
+
         let reported = (self.count, self.longest);
         *self = Self { reported: Some(now), ..Self::default() };
         Some(reported)
@@ -36,7 +37,8 @@ mod tests {
 
     #[test]
     fn pauses_are_summarized_once_per_second() {
-        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let start = Instant::now();
+        let ms = Duration::from_millis;
         let mut pauses = Pauses::default();
         let mut record = |at, paused| pauses.record(start + ms(at), ms(paused));
         assert_eq!(record(0, 200), Some((1, ms(200))));

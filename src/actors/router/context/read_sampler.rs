@@ -25,12 +25,16 @@ impl ReadSampler {
 
     /// Returns the index of the sampled operation, if any, in a batch of `ops` operations.
     pub(crate) fn choose(&self, ops: usize) -> Option<usize> {
-        let (left, ops) = (self.left.get(), ops as u64);
+        let left = self.left.get();
+        let ops = ops as u64;
         if left > ops {
             self.left.set(left - ops);
             return None;
         }
-        self.left.set(self.rng.borrow_mut().random_range(1..2 * OPS_PER_CHECK));
+
+        // The gaps are uniformly random, with a mean of `OPS_PER_CHECK`.
+        let gap = self.rng.borrow_mut().random_range(1..2 * OPS_PER_CHECK);
+        self.left.set(gap);
         usize::try_from(left - 1).ok()
     }
 }

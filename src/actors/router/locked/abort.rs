@@ -5,7 +5,7 @@ use crate::base::level::Level;
 use crate::commands::ErrorText;
 use crate::protocol::resp::encode::ReplyBuf;
 
-pub(super) const TOO_LATE: RequestError<'_> = Kind::Timeout.not_applied("the transaction timed out before its commit");
+pub(super) const TIMED_OUT: RequestError<'_> = Kind::Timeout.not_applied("the transaction timed out before its commit");
 
 /// Why an attempt has ended before its commit. Nothing was applied.
 pub(super) enum Abort {
@@ -17,8 +17,9 @@ pub(super) enum Abort {
     NeedsLevel(Level),
     OutOfMemory,
     Failed(ErrorText),
-    /// A script of this unit was killed or has used up its time. It must not run again.
+    /// A script was killed or has used up its time. It must not run again.
     Stopped {
+        /// The index of its `MULTI` or pipelined command in the transaction.
         unit: usize,
         reason: ErrorText,
     },
@@ -38,11 +39,13 @@ impl From<RequestError<'_>> for Abort {
 
 /// The error of a commit whose `writes` have these replies, if one failed for a reason other than its command.
 pub(super) fn commit_error(replies: &ReplyBuf, mut writes: impl Iterator<Item = usize> + Clone) -> Option<OwnedError> {
-    let failure = |n| replies.error(n).filter(|error| error.kind.is_transient());
+    let failure = |index| replies.error(index).filter(|error| error.kind.is_transient());
     let error = writes.clone().find_map(failure)?;
-    if writes.all(|n| failure(n).is_some_and(|error| error.applied() == Applied::No)) {
+    let is_nothing_applied = writes.all(|index| failure(index).is_some_and(|error| error.applied() == Applied::No));
+    if is_nothing_applied {
         return Some(error.into());
     }
+
     let message = format!("the commit failed for some keys with {} {}", error.kind.word(), error.message);
     Some(Kind::NoQuorum.maybe_applied(&message).into())
 }

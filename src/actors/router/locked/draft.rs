@@ -1,4 +1,4 @@
-//! A run of a transaction without effects, which logs its writes.
+//! A *draft* is a trial run of a transaction. It changes no store, and logs its writes for the commit.
 //!
 //! Operations run on copies in a workspace. One whose value is too large to copy from another node is tried there, and
 //! undone.
@@ -14,8 +14,8 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::abort::{Abort, TOO_LATE};
-use super::values::{KeyMap, Values, found};
+use super::abort::{Abort, TIMED_OUT};
+use super::values::{KeyMap, ReadValue, Values};
 use crate::actors::router::spanning::{Isolated, Source};
 use crate::base::database::RESERVED_KEY;
 use crate::base::feature::Feature;
@@ -41,12 +41,17 @@ use crate::storage::Workspace;
 const WORKSPACES_MAX: usize = 8;
 /// The cost of one remote operation, in equivalent bytes copied.
 const TRY_COST_BYTES: usize = 16 * 1024;
+/// The further cost of each earlier write that the operation must repeat, apart from its value.
+const REPLAY_COST_BYTES: usize = 4 * ITEM_BYTES;
 /// The writes of a partition must fit one operation.
 const LOG_BYTES_MAX: usize = VALUE_BYTES_MAX - 1024 * 1024;
 /// The memory of a key or a logged write, apart from its bytes.
 const ITEM_BYTES: usize = 128;
 
 pub(super) const TOO_LARGE: &str = "ERR the transaction reads or writes too much data, nothing was done";
+
+/// The stored keys of one operation.
+type OpKeys = smallvec::SmallVec<[Bytes; 2]>;
 
 /// The idle workspaces of a router, each with the stack on which its scripts run.
 pub(super) struct Workspaces {
@@ -96,7 +101,7 @@ pub(super) struct Draft<'d, 'a> {
     copied_bytes: usize,
     pub(super) log: Log,
     pub(super) rng: SmallRng,
-    /// The time of the current unit.
+    /// The time at which the current unit, a `MULTI` or one command of a pipeline, began.
     pub(super) now: UnixMs,
     /// The index of the current unit.
     pub(super) unit: usize,
@@ -110,10 +115,14 @@ pub(super) fn replay(values: &Values<'_>, writes: Vec<Step>, ending: Ending) -> 
     match &ending {
         Ending::Commit => {}
         Ending::Try(step) => keys.extend(generic::stored_keys(&step.op)),
-        Ending::Read { key, .. } => _ = keys.insert(key.clone()),
+        Ending::Read { key, .. } => {
+            keys.insert(key.clone());
+        }
     }
+
     let bases = keys.into_iter().map(|key| (key.clone(), values.bases[&key].version)).collect();
-    Replay { bases, writes, ending }.to_op(false)
+    let takes_leases = false;
+    Replay { bases, writes, ending }.to_op(takes_leases)
 }
 
 impl Isolated for Draft<'_, '_> {
@@ -122,13 +131,16 @@ impl Isolated for Draft<'_, '_> {
         Box::pin(async move {
             let mut replies = ReplyBuf::new(wire);
             if self.abort.is_none() {
-                self.abort = self.locate(&Vec::from_iter(ops.iter().flat_map(generic::stored_keys))).await.err();
+                let keys = Vec::from_iter(ops.iter().flat_map(generic::stored_keys));
+                self.abort = self.locate(&keys).await.err();
             }
-            for (n, op) in ops.into_iter().enumerate() {
+
+            for (index, op) in ops.into_iter().enumerate() {
                 if self.abort.is_none() {
                     self.abort = self.apply(op, &mut replies).await.err();
                 }
-                if replies.replies() == n {
+                let lacks_reply = replies.replies() == index;
+                if lacks_reply {
                     replies.push_error(b"ERR the transaction was aborted");
                 }
             }
@@ -144,10 +156,12 @@ impl Isolated for Draft<'_, '_> {
             if let Location::Remote { bytes, .. } = self.locations.get(key)? {
                 return Some(Source { bytes: *bytes, version: None });
             }
+
             let (version, bytes) = self.workspace.describe(key, self.now)?;
-            // With two such copies, each might have to commit before the other.
-            let is_usable = self.log.copies_to.is_none() && !self.log.keys.contains(key);
-            Some(Source { bytes, version: is_usable.then_some(version) })
+            // A copy that only names its source must commit before the source changes. With two such copies, each might
+            // have to commit first. If this draft has written the source, no store has that value yet.
+            let may_copy_by_version = self.log.copies_to.is_none() && !self.log.keys.contains(key);
+            Some(Source { bytes, version: may_copy_by_version.then_some(version) })
         })
     }
 }
@@ -155,21 +169,39 @@ impl Isolated for Draft<'_, '_> {
 impl<'d, 'a> Draft<'d, 'a> {
     /// Waits for a free workspace.
     pub(super) async fn new(workspaces: &'d Workspaces, values: &'d mut Values<'a>, seed: u64) -> Result<Self, Abort> {
-        let (router, deadline) = (values.locks.router, values.locks.options.deadline);
-        let Ok(Ok(_permit)) = router.clock.timeout_at(deadline, workspaces.permits.acquire()).await else {
-            return Err(TOO_LATE.into());
+        let router = values.locks.router;
+        let deadline = values.locks.options.deadline;
+        let Ok(Ok(permit)) = router.clock.timeout_at(deadline, workspaces.permits.acquire()).await else {
+            return Err(TIMED_OUT.into());
         };
+
         let idle = workspaces.idle.borrow_mut().pop();
         let (mut workspace, stack) = idle.unwrap_or_else(|| (Workspace::new(router.value_bytes_max.get(), seed), None));
-        let (keyspaces, rng) = (router.view.load().keyspaces.clone(), SmallRng::seed_from_u64(seed));
+        let keyspaces = router.view.load().keyspaces.clone();
+        let rng = SmallRng::seed_from_u64(seed);
         workspace.begin(keyspaces.clone(), router.clock.wall_offset(), router.spare_bytes());
-        let (locations, copied_bytes, log, now, unit, abort) = Default::default();
-        Ok(Self { values, keyspaces, workspace, stack, _permit, locations, copied_bytes, log, rng, now, unit, abort })
+
+        Ok(Self {
+            values,
+            keyspaces,
+            workspace,
+            stack,
+            _permit: permit,
+            locations: KeyMap::default(),
+            copied_bytes: 0,
+            log: Log::default(),
+            rng,
+            now: 0,
+            unit: 0,
+            abort: None,
+        })
     }
 
     /// Gives the workspace back.
     pub(super) fn finish(mut self, workspaces: &Workspaces) -> Log {
-        self.locations.keys().for_each(|key| self.workspace.remove(key));
+        for key in self.locations.keys() {
+            self.workspace.remove(key);
+        }
         workspaces.idle.borrow_mut().push((self.workspace, self.stack));
         self.log
     }
@@ -181,6 +213,7 @@ impl<'d, 'a> Draft<'d, 'a> {
         if op.act.writes() || !generic::pattern_prefixes(op).is_empty() || !keys.iter().all(is_plain) {
             return Ok(false);
         }
+
         Box::pin(self.locate(&keys)).await?;
         Ok(keys.iter().all(|key| self.locations[key] == Location::Workspace))
     }
@@ -191,22 +224,36 @@ impl<'d, 'a> Draft<'d, 'a> {
             check_copies(ROUTED_COPIES, op.value.len(), self.values.locks.router.spare_bytes())
                 .map_err(ErrorText::from)?;
         }
-        let keys: smallvec::SmallVec<[Bytes; 2]> = generic::stored_keys(&op).collect();
-        let is_in_workspace =
-            |draft: &Self| keys.iter().all(|key| draft.locations.get(key) == Some(&Location::Workspace));
-        let is_local = is_in_workspace(self) || {
+
+        let keys: OpKeys = generic::stored_keys(&op).collect();
+        let mut is_local = self.are_in_workspace(&keys);
+        if !is_local {
             Box::pin(self.locate(&keys)).await?;
-            is_in_workspace(self) || {
-                Box::pin(self.copy_if_cheaper(&keys)).await?;
-                is_in_workspace(self)
-            }
-        };
+            is_local = self.are_in_workspace(&keys);
+        }
+        if !is_local {
+            Box::pin(self.copy_if_cheaper(&keys)).await?;
+            is_local = self.are_in_workspace(&keys);
+        }
+
         let step = Step { op, now: self.now, seed: self.rng.random() };
-        let growth = match is_local {
-            true => self.workspace.execute(&step, out),
-            false => Box::pin(self.try_remote(&step, &keys, out)).await?,
+        let growth = if is_local {
+            self.workspace.execute(&step, out)
+        } else {
+            Box::pin(self.try_remote(&step, &keys, out)).await?
         };
-        let Some(growth) = growth else { return Ok(()) };
+        match growth {
+            Some(growth) => self.log_write(step, keys, growth),
+            None => Ok(()),
+        }
+    }
+
+    fn are_in_workspace(&self, keys: &[Bytes]) -> bool {
+        keys.iter().all(|key| self.locations.get(key) == Some(&Location::Workspace))
+    }
+
+    /// Logs a write whose keys have grown by `growth` bytes. Fails if the transaction cannot commit such a write.
+    fn log_write(&mut self, step: Step, keys: OpKeys, growth: i64) -> Result<(), Abort> {
         if keys.iter().any(|key| self.keyspaces.group_of(key).is_some()) {
             return Err(ErrorText::from(self.keyspaces.cross_slot(&keys)).into());
         }
@@ -214,6 +261,7 @@ impl<'d, 'a> Draft<'d, 'a> {
         if !view.supports(Feature::ExtendedCommands) && needs_extended_commands(&step.op) {
             return Err(ErrorText::from("ERR this command needs every member to be upgraded, nothing was done").into());
         }
+
         self.log.bytes += 2 * step.op.key.len() + step.op.value.len() + ITEM_BYTES;
         if local_copy::source(&step.op).is_some() {
             self.log.copies_to = Some(Partition::of(&step.op.key));
@@ -226,35 +274,45 @@ impl<'d, 'a> Draft<'d, 'a> {
 
     /// Records where each new key is, and copies its value into the workspace if possible.
     pub(super) async fn locate(&mut self, keys: &[Bytes]) -> Result<(), Abort> {
-        let new: BTreeSet<&Bytes> = keys.iter().filter(|key| !self.locations.contains_key(*key)).collect();
-        if new.iter().any(|key| is_system(key)) {
+        let new_keys: BTreeSet<&Bytes> = keys.iter().filter(|key| !self.locations.contains_key(*key)).collect();
+        if new_keys.iter().any(|key| is_system(key)) {
             return Err(ErrorText::from(RESERVED_KEY).into());
         }
+
         let unknown: Vec<Bytes> =
-            new.iter().filter(|key| !self.values.bases.contains_key(**key)).map(|key| (*key).clone()).collect();
+            new_keys.iter().filter(|key| !self.values.bases.contains_key(**key)).map(|key| (*key).clone()).collect();
         if !unknown.is_empty() {
             if self.values.locks.router.clock.is_past(self.values.locks.options.deadline) {
-                return Err(TOO_LATE.into());
+                return Err(TIMED_OUT.into());
             }
             self.values.load(unknown).await?;
         }
-        for key in new {
+
+        for key in new_keys {
             let base = &self.values.bases[key];
             if let Some(copy) = base.copy() {
                 self.copied_bytes += copy.bytes().min(LARGE_VALUE_BYTES);
                 self.workspace.insert(copy);
             }
             self.copied_bytes += key.len() + ITEM_BYTES;
-            let remote = Location::Remote { bytes: base.bytes.unwrap_or(0), cost: 0 };
-            self.locations.insert(key.clone(), if base.is_remote() { remote } else { Location::Workspace });
+
+            let location = if base.is_remote() {
+                Location::Remote { bytes: base.bytes.unwrap_or(0), cost: 0 }
+            } else {
+                Location::Workspace
+            };
+            self.locations.insert(key.clone(), location);
         }
+
         if self.copied_bytes > TRANSACTION_BYTES_MAX { Err(ErrorText::from(TOO_LARGE).into()) } else { Ok(()) }
     }
 
     /// The logged writes that an operation on this key must follow.
     fn earlier_writes(&self, key: &[u8]) -> Vec<Step> {
-        let steps = self.log.steps.get(&Partition::of(key)).filter(|_| self.keyspaces.group_of(key).is_none());
-        steps.cloned().unwrap_or_default()
+        match self.log.steps.get(&Partition::of(key)) {
+            Some(steps) if self.keyspaces.group_of(key).is_none() => steps.clone(),
+            _ => Vec::new(),
+        }
     }
 
     /// Copies a remote value once that is cheaper than trying further operations there, each after all earlier writes.
@@ -262,23 +320,28 @@ impl<'d, 'a> Draft<'d, 'a> {
         for key in keys {
             let Location::Remote { bytes, cost } = self.locations[key] else { continue };
             let writes = self.earlier_writes(key);
-            let cost =
-                cost + TRY_COST_BYTES + writes.iter().map(|step| step.op.value.len() + 4 * ITEM_BYTES).sum::<usize>();
-            let mut location = Location::Remote { bytes, cost };
-            if cost >= bytes && bytes <= COPIED_BYTES_MAX {
-                let ending = Ending::Read { key: key.clone(), now: Some(self.now), bytes_max: COPIED_BYTES_MAX };
-                let reply = self.values.send(vec![replay(self.values, writes, ending)], Wire::Resp2).await?;
-                ErrorText::check(&reply)?;
-                location = match found(key, &reply, 0)? {
-                    (Some(_), bytes, None) => Location::Remote { bytes, cost },
-                    (_, bytes, copy) => {
-                        self.copied_bytes += bytes;
-                        copy.iter().for_each(|copy| self.workspace.insert(copy));
-                        Location::Workspace
-                    }
-                };
+            let replay_cost: usize = writes.iter().map(|step| step.op.value.len() + REPLAY_COST_BYTES).sum();
+            let cost = cost + TRY_COST_BYTES + replay_cost;
+            if cost < bytes || bytes > COPIED_BYTES_MAX {
+                self.locations.insert(key.clone(), Location::Remote { bytes, cost });
+                continue;
             }
-            self.locations.insert(key.clone(), location);
+
+            let ending = Ending::Read { key: key.clone(), now: Some(self.now), bytes_max: COPIED_BYTES_MAX };
+            let reply = self.values.send(vec![replay(self.values, writes, ending)], Wire::Resp2).await?;
+            ErrorText::check(&reply)?;
+            let ReadValue { version, bytes, copy } = ReadValue::decode(key, &reply, 0)?;
+            let is_too_large = version.is_some() && copy.is_none();
+            if is_too_large {
+                self.locations.insert(key.clone(), Location::Remote { bytes, cost });
+                continue;
+            }
+
+            self.copied_bytes += bytes;
+            if let Some(copy) = &copy {
+                self.workspace.insert(copy);
+            }
+            self.locations.insert(key.clone(), Location::Workspace);
         }
         Ok(())
     }
@@ -289,13 +352,18 @@ impl<'d, 'a> Draft<'d, 'a> {
         let reply = self.values.send(vec![op], out.wire()).await?;
         let wrote = step.op.act.writes() && reply.kind(0) != Some(ReplyKind::Error);
         out.append_all(reply);
-        for key in keys.iter().filter(|_| wrote) {
+        if !wrote {
+            return Ok(None);
+        }
+
+        for key in keys {
             if self.locations[key] == Location::Workspace {
-                // The copy lacks this write.
+                // The write ran only on the coordinator, so the copy is stale. A size of 0 makes the next use of the
+                // key try to copy it again.
                 self.workspace.remove(key);
                 self.locations.insert(key.clone(), Location::Remote { bytes: 0, cost: 0 });
             }
         }
-        Ok(wrote.then(|| estimate_growth(&step.op)))
+        Ok(Some(estimate_growth(&step.op)))
     }
 }

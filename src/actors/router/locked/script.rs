@@ -1,8 +1,11 @@
 //! Runs a script as part of a transaction. The interpreter has its own stack, so that it can be suspended while a call
 //! waits for a key, and so that a long script lets the thread serve others and renew its locks.
+//!
+//! A [`Draft`] is a trial run on copies of the values, which logs its writes for the commit.
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use corosensei::stack::DefaultStack;
@@ -10,7 +13,7 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::abort::{Abort, TOO_LATE};
+use super::abort::{Abort, TIMED_OUT};
 use super::command;
 use super::draft::Draft;
 use crate::actors::runtime::clock::Clock;
@@ -44,6 +47,8 @@ enum Suspension {
 
 /// The buffer of a request, or `None` if the script must stop.
 type Resumption = Option<ReplyBuf>;
+/// A running script, which returns its encoded reply.
+type Interpreter = Coroutine<Resumption, Suspension, Result<Vec<u8>, Failure>>;
 
 struct SuspendingHost<'a> {
     yielder: &'a Yielder<Resumption, Suspension>,
@@ -58,7 +63,7 @@ struct SuspendingHost<'a> {
 
 impl SuspendingHost<'_> {
     fn suspend(&self, reason: Suspension) -> Result<ReplyBuf, ErrorText> {
-        // The driver has the actual reason.
+        // This error only stops the script. `run` reports the actual reason to the client.
         self.yielder.suspend(reason).ok_or_else(|| TIME_LIMIT.into())
     }
 }
@@ -71,12 +76,15 @@ impl Host for SuspendingHost<'_> {
                 let mut replies = std::mem::take(&mut self.replies);
                 replies.set_wire(wire);
                 self.replies = self.suspend(Suspension::Request(request, replies))?;
-                self.replies.slices(0..1).for_each(|slice| reply.extend_from_slice(slice));
+                for slice in self.replies.slices(0..1) {
+                    reply.extend_from_slice(slice);
+                }
                 self.replies.clear();
                 return Ok(());
             }
             Called::Publish { message, bytes, receivers } => {
-                self.suspend(Suspension::Publish(message, bytes)).map(|_| Value::Int(receivers))?
+                self.suspend(Suspension::Publish(message, bytes))?;
+                Value::Int(receivers)
             }
             // As in Redis, the time stands still during a script.
             Called::Time => time_reply(*self.time_us.get_or_insert(self.clock.wall_us())),
@@ -91,7 +99,10 @@ impl Host for SuspendingHost<'_> {
 
     fn check_time(&mut self) -> Result<(), ErrorText> {
         self.checks = (self.checks + 1) % CHECKS_PER_SUSPENSION;
-        if self.checks == 0 { self.suspend(Suspension::Check).map(drop) } else { Ok(()) }
+        if self.checks == 0 {
+            self.suspend(Suspension::Check)?;
+        }
+        Ok(())
     }
 
     fn now_us(&self) -> u64 {
@@ -105,57 +116,87 @@ impl Host for SuspendingHost<'_> {
 
 /// Awaits `work`, and adds the time from its first wait to `waited`. Waiting for keys is not part of a script's time.
 async fn measure_wait<T>(clock: Clock, waited: &mut Duration, work: impl Future<Output = T>) -> T {
-    let (mut work, mut since) = (pin!(work), None);
+    let mut work = pin!(work);
+    let mut since = None;
     let poll = poll_fn(|cx| {
         let poll = work.as_mut().poll(cx);
-        if poll.is_pending() {
-            since.get_or_insert_with(|| clock.monotonic());
+        if poll.is_pending() && since.is_none() {
+            since = Some(clock.monotonic());
         }
         poll
     });
+
     let output = poll.await;
-    *waited += since.map_or(Duration::ZERO, |since| clock.monotonic() - since);
+    if let Some(since) = since {
+        *waited += clock.monotonic() - since;
+    }
     output
 }
 
-/// Runs a script and appends its reply. A script that exceeds a limit aborts the transaction.
-pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) -> Result<(), Abort> {
-    let (router, deadline) = (draft.values.locks.router, draft.values.locks.options.deadline);
+/// Prepares a script on the draft's stack. It starts when it is first resumed.
+fn new_interpreter(
+    draft: &mut Draft<'_, '_>,
+    op: &Op,
+    wire: Wire,
+    control: Arc<ScriptControl>,
+) -> Result<Interpreter, ErrorText> {
     let stack = draft.stack.take().map_or_else(|| DefaultStack::new(STACK_BYTES), Ok);
     let stack = stack.map_err(|error| ErrorText::from(format!("BUSY cannot allocate a script's stack: {error}")))?;
+
+    let router = draft.values.locks.router;
     let context = Context { now: draft.now, value_bytes_max: router.value_bytes_max.get() };
-    let (owned, clock, wire, rng) = (op.clone(), router.clock, out.wire(), SmallRng::seed_from_u64(draft.rng.random()));
-    let control = router.groups.get().map(|client| client.groups.settings.scripts.clone()).unwrap_or_default();
-    let shared = control.clone();
-    let interpreter = Coroutine::with_stack(stack, move |yielder, _: Resumption| {
-        let call = Call::decode(&owned).ok_or_else(|| Failure::Raised("ERR malformed operation".into()))?;
-        let (calls, replies, mut reply) = (Calls::new(&owned, &call, context), ReplyBuf::default(), Vec::new());
+    let op = op.clone();
+    let clock = router.clock;
+    let rng = SmallRng::seed_from_u64(draft.rng.random());
+
+    Ok(Coroutine::with_stack(stack, move |yielder, _: Resumption| {
+        let call = Call::decode(&op).ok_or_else(|| Failure::Raised("ERR malformed operation".into()))?;
+        let calls = Calls::new(&op, &call, context);
+        let replies = ReplyBuf::default();
         let mut host =
-            SuspendingHost { yielder, calls, control: &shared, clock, rng, replies, time_us: None, checks: 0 };
+            SuspendingHost { yielder, calls, control: &control, clock, rng, replies, time_us: None, checks: 0 };
+
+        let mut reply = Vec::new();
         let result = script::execute(&call, Some(&mut host), wire, &mut reply);
-        host.calls.report_counts(&shared);
+
+        host.calls.report_counts(&control);
         if let Some(message) = host.calls.monitor_message() {
             yielder.suspend(Suspension::Publish(message, 0));
         }
         result.map(|()| reply)
-    });
+    }))
+}
+
+/// Runs a script and appends its reply. A script that exceeds a limit aborts the transaction.
+pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) -> Result<(), Abort> {
+    let router = draft.values.locks.router;
+    let clock = router.clock;
+    let deadline = draft.values.locks.options.deadline;
+    let control = router.groups.get().map(|client| client.groups.settings.scripts.clone()).unwrap_or_default();
+
+    let interpreter = new_interpreter(draft, op, out.wire(), control.clone())?;
     let mut interpreter = scopeguard::guard(interpreter, |mut interpreter| {
         // A node that stops drops this future. Dropping a suspended coroutine unwinds it, which Lua does not allow.
         while !interpreter.done() {
             interpreter.resume(None);
         }
     });
-    let (mut resumption, mut abort, effect_bytes_max) = (None, None, draft.log.bytes + ATOMIC_BATCH_BYTES_MAX);
-    let (started, mut waited, mut timer) = (clock.monotonic(), Duration::ZERO, Timer::default());
+
+    let mut resumption = None;
+    let mut abort = None;
+    let effect_bytes_max = draft.log.bytes + ATOMIC_BATCH_BYTES_MAX;
+    let started = clock.monotonic();
+    let mut waited = Duration::ZERO;
+    let mut timer = Timer::default();
     let mut slice_ends = started + TIME_SLICE;
+
     let result = loop {
         let step = match interpreter.resume(resumption) {
             CoroutineResult::Return(result) => break result,
             CoroutineResult::Yield(_) if abort.is_some() => Ok(None),
             CoroutineResult::Yield(Suspension::Request(request, mut replies)) => {
-                measure_wait(clock, &mut waited, command::run(draft, request, &mut replies))
-                    .await
-                    .map(|()| Some(replies))
+                let result = measure_wait(clock, &mut waited, command::run(draft, request, &mut replies)).await;
+                result.map(|()| Some(replies))
             }
             CoroutineResult::Yield(Suspension::Publish(message, bytes)) => {
                 draft.log.bytes += bytes;
@@ -165,23 +206,32 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
             CoroutineResult::Yield(Suspension::Check) => {
                 let now = clock.monotonic();
                 if now >= slice_ends {
+                    // Keep this request, and those that wait for it, from timing out.
                     clock.note_progress(draft.values.locks.started);
                     tokio::task::yield_now().await;
                     slice_ends = clock.monotonic() + TIME_SLICE;
                 }
-                match timer.check(&control, op, (now - started).saturating_sub(waited)) {
+
+                let run_time = (now - started).saturating_sub(waited);
+                match timer.check(&control, op, run_time) {
                     Err(reason) => Err(Abort::Stopped { unit: draft.unit, reason }),
-                    Ok(()) if now >= clock.extend(deadline) => Err(TOO_LATE.into()),
+                    Ok(()) if now >= clock.extend(deadline) => Err(TIMED_OUT.into()),
                     Ok(()) => Ok(Some(ReplyBuf::default())),
                 }
             }
         };
         let step = if draft.log.bytes > effect_bytes_max { Err(ErrorText::from(MEMORY_LIMIT).into()) } else { step };
-        resumption = step.unwrap_or_else(|reason| {
-            abort.get_or_insert(reason);
-            None
-        });
+
+        // After an abort, the interpreter is resumed with `None` until it returns. The first reason counts.
+        resumption = match step {
+            Ok(resumption) => resumption,
+            Err(reason) => {
+                abort.get_or_insert(reason);
+                None
+            }
+        };
     };
+
     draft.stack = Some(scopeguard::ScopeGuard::into_inner(interpreter).into_stack());
     match (abort, result) {
         (Some(abort), _) => return Err(abort),

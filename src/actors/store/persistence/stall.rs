@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use actix::prelude::*;
 
-use super::{DeferredReply, Persistence, ReplyState, StoreActor};
+use super::{Persistence, StoreActor};
 use crate::actors::replication::AwaitDelivery;
+use crate::actors::store::deferred::OnStall;
 use crate::base::level::Level;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, View};
@@ -16,31 +17,16 @@ use crate::disk::PersistError;
 
 /// How long one check waits for the other replicas. The next tick checks again.
 const DELIVERY_MAX: Duration = Duration::from_millis(100);
-
-/// What happens to a waiting reply when the disk stalls.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::actors::store) enum OnStall {
-    Wait,
-    /// Reply as if the disk had failed. For requests that the sender retries.
-    Decline,
-    /// Reply normally once other replicas have persisted this shard's writes at this level.
-    UseReplicas(Level),
-}
-
-impl<M: Message> DeferredReply<M> {
-    pub(in crate::actors::store) fn on_stall(mut self, action: OnStall) -> Self {
-        if let ReplyState::Answer(_, Some(gate)) = &mut self.0 {
-            gate.on_stall = action;
-        }
-        self
-    }
-}
+/// Round trips by which `DELIVERY_MAX` grows between distant sites.
+const DELIVERY_ROUND_TRIPS: u64 = 2;
 
 impl Persistence {
     /// Sends the selected replies of all commit batches up to `last`.
     fn release(&self, last: u64, result: Result<(), PersistError>, select: impl Fn(OnStall) -> bool) {
         for (_, replies) in self.waiting.borrow_mut().range_mut(..=last) {
-            replies.extract_if(.., |(action, _)| select(*action)).for_each(|(_, send)| send(result));
+            for (_, send) in replies.extract_if(.., |(action, _)| select(*action)) {
+                send(result);
+            }
         }
     }
 }
@@ -53,16 +39,19 @@ pub(crate) struct DiskStalled;
 handlers!(
     fn handle(self: &mut StoreActor, _: DiskStalled, ctx: &mut Context<Self>) {
         let Some(persistence) = &self.persistence else { return };
-        let (last, failed) = (persistence.submitted, persistence.is_failed());
+        let last = persistence.submitted;
+        let failed = persistence.is_failed();
         persistence.release(last, Err(PersistError), |action| failed || action == OnStall::Decline);
+
         let view = self.view.load_full();
         let partitions: PartitionSet = self.core.partitions().filter(|partition| view.serves(*partition)).collect();
         if failed || partitions.is_empty() {
             return;
         }
+
         let peers = view.others().filter(|(_, peer)| peer.member.durable).map(|(peer, _)| peer).collect();
-        let delivered =
-            self.replication.send(AwaitDelivery { peers, partitions, timeout: self.clock.allow(DELIVERY_MAX, 2) });
+        let timeout = self.clock.allow(DELIVERY_MAX, DELIVERY_ROUND_TRIPS);
+        let delivered = self.replication.send(AwaitDelivery { peers, partitions, timeout });
         ctx.spawn(delivered.into_actor(self).map(move |peers, store, _| {
             let (Ok(peers), Some(persistence)) = (peers, &store.persistence) else { return };
             for level in [Level::One, Level::Quorum] {

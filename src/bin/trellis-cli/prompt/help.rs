@@ -3,9 +3,15 @@
 use bytes::Bytes;
 use clap::CommandFactory;
 
-use super::super::arguments::Arguments;
-use super::BUILT_IN;
 use trellis::commands::lookup;
+
+use crate::arguments::Arguments;
+
+/// Built-in commands available at the prompt. Others, such as `get` and `keys`, are sent as Redis commands.
+pub(super) const BUILT_IN: [&str; 17] = [
+    "put", "delete", "health", "status", "ring", "plan", "leave", "share", "forget", "import", "export", "job",
+    "route", "hook", "history", "keyspace", "blob",
+];
 
 /// Each line has the names of Redis commands, a colon, and their arguments.
 const SYNTAX: &str = include_str!("syntax.txt");
@@ -19,6 +25,7 @@ pub(super) fn about(name: Option<&Bytes>) -> String {
              \"double\" and 'single' quotes work as in redis-cli. Tab completes commands and keys."
         );
     };
+
     let text = String::from_utf8_lossy(name).to_lowercase();
     if BUILT_IN.contains(&text.as_str()) {
         let mut command = Arguments::command();
@@ -26,10 +33,13 @@ pub(super) fn about(name: Option<&Bytes>) -> String {
             .find_subcommand_mut(&text)
             .map_or(text, |found| found.render_help().to_string().trim_end().to_owned());
     }
+
     let Some(command) = lookup(name) else { return format!("there is no command `{text}`") };
     let name = command.name.to_uppercase();
     let mut lines = vec![format!("{name}: {}", command.summary)];
-    lines.extend(syntax(command.name).map(|syntax| format!("  {name} {syntax}")));
+    if let Some(syntax) = syntax(command.name) {
+        lines.push(format!("  {name} {syntax}"));
+    }
     let subcommands = command.subcommands.iter();
     lines.extend(subcommands.map(|it| format!("  {}: {}", it.name.replace('|', " ").to_uppercase(), it.summary)));
     lines.join("\n")

@@ -4,21 +4,22 @@ use std::io::{self, IsTerminal};
 
 use bytes::Bytes;
 
-use super::super::Failure;
-use super::super::arguments::Arguments;
-use super::super::cluster::Cluster;
-use super::super::redis::STREAMING;
-use super::super::replies::{json, show};
-use super::super::resp::{Args, Connection, Endpoint, args};
-use super::super::terminal::{line, report};
 use trellis::base::user::DEFAULT_USER;
 use trellis::client::{Client, Value};
 use trellis::config::redact;
 
+use crate::commands::redis::command::STREAMING;
+use crate::connection::cluster::Cluster;
+use crate::connection::options::GlobalOptions;
+use crate::connection::resp::{Args, Connection, Endpoint, args};
+use crate::failure::Failure;
+use crate::output::replies::{json, show};
+use crate::output::terminal::{line, report};
+
 const LOST: &str = "EXECABORT the transaction was lost with its connection; EXEC or DISCARD ends it";
 
 pub(super) struct Session<'a> {
-    arguments: &'a Arguments,
+    global: GlobalOptions<'a>,
     /// Has the current login.
     endpoint: Endpoint,
     database: u8,
@@ -48,21 +49,16 @@ fn login_of(name: &str, args: &[Bytes]) -> Option<(String, String)> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) async fn open(arguments: &'a Arguments) -> Result<Self, Failure> {
-        let (endpoint, database) = arguments.connect.resolve()?;
-        let mut session = Self {
-            arguments,
-            endpoint,
-            database,
-            connection: None,
-            transaction: None,
-            is_watching: false,
-            cluster: None,
-        };
-        if arguments.cluster_name.is_some() {
+    pub(super) async fn open(global: GlobalOptions<'a>) -> Result<Self, Failure> {
+        let (endpoint, database) = global.connect.resolve()?;
+        let mut session =
+            Self { global, endpoint, database, connection: None, transaction: None, is_watching: false, cluster: None };
+
+        if global.cluster_name.is_some() {
             // Only the native protocol checks the name.
             session.cluster().await?;
         }
+
         session.connection = Some(session.connect().await?);
         session.prepare_completion().await;
         Ok(session)
@@ -81,7 +77,7 @@ impl<'a> Session<'a> {
         if self.database != 0 {
             connection.call(args!["SELECT", self.database.to_string()]).await?;
         }
-        if let Some(level) = self.arguments.consistency {
+        if let Some(level) = self.global.consistency {
             connection.call(args!["TRELLIS", "CONSISTENCY", level.to_string()]).await?;
         }
         Ok(connection)
@@ -90,7 +86,7 @@ impl<'a> Session<'a> {
     pub(super) async fn cluster(&mut self) -> Result<Cluster, Failure> {
         let cluster = match self.cluster.take() {
             Some(cluster) => cluster,
-            None => Cluster::connect_to(self.arguments, self.endpoint.clone(), 0).await?,
+            None => Cluster::connect_to(self.global, self.endpoint.clone(), 0).await?,
         };
         Ok(Cluster { database: self.database, ..self.cluster.insert(cluster).clone() })
     }
@@ -118,7 +114,9 @@ impl<'a> Session<'a> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None if self.is_in_transaction() => {
-                self.transaction.take_if(|_| ["exec", "discard", "reset"].contains(&name));
+                if ["exec", "discard", "reset"].contains(&name) {
+                    self.transaction = None;
+                }
                 return self.print(&Value::error(LOST));
             }
             None => {
@@ -128,6 +126,7 @@ impl<'a> Session<'a> {
                 self.connect().await?
             }
         };
+
         connection.send([args.clone()]).await?;
         // An unsubscription is confirmed for each channel, and has no other reply.
         let mut confirmations = if name.ends_with("unsubscribe") { args.len().max(2) - 1 } else { usize::MAX };
@@ -144,14 +143,17 @@ impl<'a> Session<'a> {
                 break reply;
             }
         };
+
         let is_done = !matches!(reply, Value::Error(_));
         if let Some(login) = login_of(name, &args).filter(|_| is_done && !self.is_in_transaction()) {
-            (self.endpoint.login, self.cluster) = (Some(login), None);
+            self.endpoint.login = Some(login);
+            self.cluster = None;
             if name == "auth" {
                 connection.pipeline(vec![args!["HELLO", "3"]]).await?;
             }
             self.prepare_completion().await;
         }
+
         self.connection = Some(connection);
         self.follow(name, &args, &reply);
         Ok(())
@@ -169,10 +171,14 @@ impl<'a> Session<'a> {
                 *self.transaction.as_mut().unwrap_or(&mut self.database) = database;
             }
             ("reset", _) => {
-                (self.database, self.transaction, self.endpoint.login, self.cluster) = (0, None, None, None)
+                self.database = 0;
+                self.transaction = None;
+                self.endpoint.login = None;
+                self.cluster = None;
             }
             _ => {}
         }
+
         self.is_watching =
             name == "watch" || self.is_watching && !["exec", "discard", "unwatch", "reset"].contains(&name);
     }
@@ -186,6 +192,6 @@ impl<'a> Session<'a> {
             }
             reply => reply,
         };
-        line(&if self.arguments.json { json(reply).to_string() } else { show(reply) })
+        line(&if self.global.json { json(reply).to_string() } else { show(reply) })
     }
 }

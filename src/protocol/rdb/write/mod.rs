@@ -195,9 +195,12 @@ impl<W: Write> Writer<W> {
         self.out.string(name)
     }
 
-    fn strings<'a>(&mut self, mut strings: impl ExactSizeIterator<Item = &'a [u8]>) -> Result<()> {
+    fn strings<'a>(&mut self, strings: impl ExactSizeIterator<Item = &'a [u8]>) -> Result<()> {
         self.out.count(strings.len())?;
-        strings.try_for_each(|string| self.out.string(string))
+        for string in strings {
+            self.out.string(string)?;
+        }
+        Ok(())
     }
 
     fn sorted_set(&mut self, set: CollectionRef<'_>) -> Result<()> {
@@ -230,16 +233,19 @@ impl<W: Write> Writer<W> {
         if fields.len() == 0 {
             return Ok(Written::Nothing);
         }
+
         let earliest = fields.iter().filter_map(|pair| fields.expires_at(pair.key)).min();
         let kind = match (earliest, self.target) {
             (None, _) => HASH,
             (Some(_), Target::Redis7 | Target::Redis8) => REDIS_EXPIRING_HASH,
             (Some(_), Target::Valkey) => VALKEY_EXPIRING_HASH,
         };
+
         self.key(head, kind)?;
         if kind == REDIS_EXPIRING_HASH {
             self.out.time(earliest)?;
         }
+
         self.out.count(fields.len())?;
         for pair in fields.iter() {
             let at = fields.expires_at(pair.key);
@@ -252,6 +258,7 @@ impl<W: Write> Writer<W> {
                 self.out.time(at)?;
             }
         }
+
         Ok(if kind == HASH { Written::Portable } else { Written::FieldExpiry })
     }
 }
@@ -262,11 +269,14 @@ fn assemble(payloads: Vec<Bytes>) -> Option<Collection> {
     if let Some(whole) = dump::unpack_collection(first) {
         return Some(whole.to_collection());
     }
-    let (mut collection, mut checksum, mut wall_ms) = (Collection::new(dump::collection_type(first)?), None, 0);
+    let mut collection = Collection::new(dump::collection_type(first)?);
+    let mut checksum = None;
+    let mut wall_ms = 0;
     for payload in payloads {
         let (_, part) = Part::unpack(&payload)?;
         collection.apply_encoded(part.edits)?;
-        (checksum, wall_ms) = (part.checksum, part.wall.0);
+        checksum = part.checksum;
+        wall_ms = part.wall.0;
     }
     (checksum? == collection.view().checksum()).then_some(())?;
     shift_times(&mut collection.edit(None), wall_ms);

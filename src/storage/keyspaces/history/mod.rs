@@ -40,9 +40,11 @@ impl Store {
         let Some(rule) = self.policy.keyspaces().of(&op.key).filter(|rule| rule.history > 0).cloned() else {
             return self.execute_observed(to, op, out, mutated);
         };
+
         // A transaction holds the whole string.
         self.policy.has_string_deltas = false;
         self.value_bytes_max = self.value_bytes_max.min(BYTES_MAX);
+
         if !rule.signers.is_empty() && op.act == (OpKind::System { writes: true }) {
             // A transient hook may not delete a signed key. It gets the reply to a read, since it would retry an error.
             self.execute_observed(to, &SystemOp::VersionOf(Bytes::new()).on(op.key.clone()), out, mutated);
@@ -81,7 +83,8 @@ impl Store {
         out: &mut ReplyBuf,
         mutated: Mutated<'_>,
     ) {
-        let (mut changes, now) = (Vec::new(), to.now);
+        let mut changes = Vec::new();
+        let now = to.now;
         self.execute_observed(to, op, out, &mut |key, entry| {
             changes.push((key.to_vec(), describe(entry, now)));
             mutated(key, entry);
@@ -105,7 +108,8 @@ impl Store {
         for (rule, key) in expired.collect::<Vec<_>>() {
             StoredChain::load(self, &rule, &key).expire(self, UnixMs::MAX);
         }
-        (self.execution.history_bytes, self.execution.is_history_full) = (0, false);
+        self.execution.history_bytes = 0;
+        self.execution.is_history_full = false;
     }
 }
 

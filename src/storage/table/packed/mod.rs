@@ -86,7 +86,8 @@ unsafe fn mark_volatile(at: NonNull<u8>) {
     // SAFETY: guaranteed by the caller. Every entry has flags, and an expiry time follows the key.
     unsafe {
         let entry = PackedRef::new(at);
-        let (flags, (key_at, key_len)) = (entry.flags(), entry.key_span());
+        let flags = entry.flags();
+        let (key_at, key_len) = entry.key_span();
         if flags & TOMBSTONE != 0 {
             at.add(FLAGS_AT).write(flags | HIT);
         } else if let Some(bits) = entry.deadline_bits() {
@@ -424,6 +425,7 @@ unsafe fn write_body(at: NonNull<u8>, shape: &Shape, content: &Content<'_>) {
             next.add(1).cast().write(marks.cas.map_or(0, NonZeroU64::get).to_le_bytes());
             next = next.add(MARKED_BYTES);
         }
+
         if shape.flags & SHARED != 0 {
             let bytes = match value {
                 Value::Collection(collection) => return at.add(shape.value_at).cast().write(collection.clone()),

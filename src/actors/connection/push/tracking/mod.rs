@@ -3,18 +3,15 @@
 //! connections lock the table.
 
 mod poller;
-mod table;
 
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use self::poller::Poller;
-use self::table::Table;
-use super::mailbox::{Mailbox, StaleKeys};
+use crate::actors::connection::services::mailbox::{Mailbox, StaleKeys};
+use crate::actors::connection::services::tracking::Poller;
 use crate::actors::connection::{ConnectionContext, ConnectionState, Connections};
 use crate::base::database;
-use crate::base::mutex::lock;
 use crate::base::op::{Op, OpKind, SetReply};
 use crate::base::reply::{ReplyKind, Wire};
 use crate::commands::properties::{Flag, Special};
@@ -24,19 +21,6 @@ use crate::commands::tracking::Options;
 use crate::commands::{Command, ErrorText, generic, tracking as syntax};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
-
-/// The tracking state of a node.
-#[derive(Debug, Default)]
-pub(in crate::actors::connection) struct Tracking {
-    table: Mutex<Table>,
-    poller: tokio::sync::Mutex<Weak<Poller>>,
-}
-
-impl Tracking {
-    pub(in crate::actors::connection) fn table(&self) -> MutexGuard<'_, Table> {
-        lock(&self.table)
-    }
-}
 
 /// The commands to which `CLIENT CACHING` applies.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,7 +48,8 @@ pub(in crate::actors::connection) async fn switch(
         stop(context, entry);
         return Ok(Value::OK);
     };
-    let mailbox = Mailbox::of(entry).ok_or("ERR CLIENT TRACKING needs a Redis connection")?;
+
+    let mailbox = entry.open_mailbox().ok_or("ERR CLIENT TRACKING needs a Redis connection")?;
     let mut redirect = None;
     if let Some(id) = options.redirect {
         let user = entry.session.borrow().login().name().to_owned();
@@ -72,8 +57,10 @@ pub(in crate::actors::connection) async fn switch(
         redirect =
             Some(found.into_iter().flatten().next().ok_or("ERR The client ID you want redirect to does not exist")?);
     }
+
     let options = options.merge(entry.tracking.borrow().as_ref().map(|client| &client.options))?;
-    let _poller = Poller::shared(&context.handles).await;
+    let _poller = poller::shared(&context.handles).await;
+
     let mut session = entry.session.borrow_mut();
     if session.is_in_transaction() {
         // The reads of an atomic transaction have already run.
@@ -103,10 +90,11 @@ pub(in crate::actors::connection) fn query(
     let options = client.as_ref().map(|client| &client.options);
     if let [arg] = args {
         syntax::check_caching(options, arg)?;
-        client
-            .iter_mut()
-            .filter(|client| client.caching == Caching::None)
-            .for_each(|client| client.caching = Caching::Next);
+        if let Some(client) = client.as_mut()
+            && client.caching == Caching::None
+        {
+            client.caching = Caching::Next;
+        }
         Ok(Value::OK)
     } else if command.special == Special::GetRedirect {
         Ok(syntax::redirect(options))
@@ -136,7 +124,7 @@ pub(in crate::actors::connection) struct Write {
     from_end: usize,
     /// The reply is the old value, which does not show whether the key changed.
     returns_old: bool,
-    /// Each key with the result of [`Table::begin_write`].
+    /// Each key with the result of `Table::begin_write`.
     keys: Vec<(Bytes, bool)>,
 }
 
@@ -159,15 +147,19 @@ pub(in crate::actors::connection) fn begin(
     commands: &[&'static Command],
 ) -> Vec<Write> {
     let Some(client) = &mut *entry.tracking.borrow_mut() else { return Vec::new() };
-    let (id, mut table, mut writes) =
-        (entry.session.borrow().id(), context.handles.services().tracking.table(), Vec::new());
-    for (n, (request, command)) in
-        requests[requests.len().saturating_sub(commands.len())..].iter().zip(commands).enumerate()
-    {
+    let id = entry.session.borrow().id();
+    let mut table = context.handles.services().tracking.table();
+    let mut writes = Vec::new();
+
+    let requests = &requests[requests.len().saturating_sub(commands.len())..];
+    for (n, (request, command)) in requests.iter().zip(commands).enumerate() {
         let is_cached = !client.options.broadcast && client.options.opt_in == (client.caching != Caching::None);
         if is_cached && !command.writes() {
-            keys_of(request).for_each(|key| table.begin_read(id, &key));
+            for key in keys_of(request) {
+                table.begin_read(id, &key);
+            }
         }
+
         if may_write(command) {
             let keys = keys_of(request).map(|key| (key.clone(), table.begin_write(id, &key))).collect();
             let returns_old = matches!(
@@ -179,6 +171,7 @@ pub(in crate::actors::connection) fn begin(
             );
             writes.push(Write { command, returns_old, from_end: commands.len() - n, keys });
         }
+
         if client.caching == Caching::Next {
             client.caching = Caching::None;
         }
@@ -202,13 +195,16 @@ pub(in crate::actors::connection) fn finish(
     out: &ReplyBuf,
 ) {
     let no_loop = entry.tracking.borrow().as_ref().is_some_and(|client| client.options.no_loop);
-    let (id, mut table) = (entry.session.borrow().id(), context.handles.services().tracking.table());
+    let id = entry.session.borrow().id();
+    let mut table = context.handles.services().tracking.table();
+
     for Write { command, from_end, returns_old, keys } in writes {
         let reply = out.replies().checked_sub(from_end).and_then(|n| out.kind(n)).unwrap_or(ReplyKind::Error);
         let has_changed = !returns_old && syntax::proves_change(command, keys.len(), reply);
         if command.has(Flag::Flushes) {
             table.invalidate_all();
         }
+
         for (key, is_skipped) in keys {
             if is_skipped && !has_changed {
                 table.cancel_write(id, &key);
@@ -246,8 +242,10 @@ pub(in crate::actors::connection) fn deliver(
             None => stale.merge(&own),
         }
     }
+
     let allowed = stale.keys.into_iter().filter(|key| session.login().user().is_none_or(|user| user.may_track(key)));
-    for keys in allowed.map(|key| Value::Array(vec![Value::Bulk(key)])).chain(stale.all.then_some(Value::Null)) {
+    let invalidations = allowed.map(|key| Value::Array(vec![Value::Bulk(key)])).chain(stale.all.then_some(Value::Null));
+    for keys in invalidations {
         if is_resp3 {
             out.push_value(&Value::Push(vec![Value::bulk("invalidate"), keys]));
         } else if session.is_subscribed() {
@@ -262,5 +260,5 @@ fn find_mailbox(Connections { context }: &mut Connections, id: i64, user: &str) 
     // A connection to the Sentinel port may have the user's name without its restrictions.
     let entry = clients.get(&id.try_into().ok()?).filter(|entry| !entry.is_sentinel())?;
     let entry = Some(entry).filter(|entry| entry.session.borrow().login().name() == user)?;
-    Mailbox::of(entry).as_ref().map(Arc::downgrade)
+    entry.open_mailbox().as_ref().map(Arc::downgrade)
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::actors::connection::handles::Handles;
+use crate::actors::connection::services::tracking::Poller;
 use crate::actors::runtime::task::{join_all, spawn};
 use crate::cluster::view::PeerIx;
 use crate::protocol::watch::{INVALIDATIONS, MemberCursor, Page, Poll, Position};
@@ -17,29 +17,17 @@ use crate::protocol::watch::{INVALIDATIONS, MemberCursor, Page, Poll, Position};
 /// The interval between checks for new members, and the minimum between polls that find nothing.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// Polls until it is dropped.
-#[derive(Debug)]
-pub(super) struct Poller(AbortHandle);
-
-impl Drop for Poller {
-    fn drop(&mut self) {
-        self.0.abort();
+/// Returns the node's poller once every reachable member logs its changes.
+pub(super) async fn shared(handles: &Handles) -> Arc<Poller> {
+    let mut shared = handles.services().tracking.poller.lock().await;
+    if let Some(poller) = shared.upgrade() {
+        return poller;
     }
-}
-
-impl Poller {
-    /// Returns the node's poller once every reachable member logs its changes.
-    pub(super) async fn shared(handles: &Handles) -> Arc<Self> {
-        let mut shared = handles.services().tracking.poller.lock().await;
-        if let Some(poller) = shared.upgrade() {
-            return poller;
-        }
-        let first = members(handles).into_iter().map(|peer| poll(handles, peer, MemberCursor::default()));
-        let cursors = join_all(first).await;
-        let poller = Arc::new(Self(spawn(run(handles.clone(), cursors)).abort_handle()));
-        *shared = Arc::downgrade(&poller);
-        poller
-    }
+    let first = members(handles).into_iter().map(|peer| poll(handles, peer, MemberCursor::default()));
+    let cursors = join_all(first).await;
+    let poller = Arc::new(Poller(spawn(run(handles.clone(), cursors)).abort_handle()));
+    *shared = Arc::downgrade(&poller);
+    poller
 }
 
 /// The members that can coordinate.
@@ -73,8 +61,10 @@ async fn run(handles: Handles, cursors: Vec<(PeerIx, MemberCursor)>) {
 
 /// Invalidates the keys that a member has logged since `cursor`, or all keys if some may be missing.
 async fn poll(handles: &Handles, peer: PeerIx, cursor: MemberCursor) -> (PeerIx, MemberCursor) {
-    let (started, tracking) = (handles.clock.monotonic(), &handles.services().tracking);
+    let started = handles.clock.monotonic();
+    let tracking = &handles.services().tracking;
     let poll = Poll { prefix: Bytes::from_static(INVALIDATIONS), from: cursor.position, waits: true };
+
     let Some(pages) = handles.poll_member(peer, &poll).await else {
         // A member that is not down may still answer reads.
         if !cursor.is_unreachable || handles.view.load().may_answer(peer) {
@@ -83,14 +73,18 @@ async fn poll(handles: &Handles, peer: PeerIx, cursor: MemberCursor) -> (PeerIx,
         sleep(INTERVAL).await;
         return (peer, MemberCursor { position: None, is_unreachable: true });
     };
+
     if poll.from.is_none() || pages.iter().any(|page| page.gap.is_some()) {
         tracking.table().invalidate_all();
     } else if pages.iter().all(Page::is_empty) {
         sleep_until(started + INTERVAL).await;
     } else {
         let mut table = tracking.table();
-        pages.iter().flat_map(|page| &page.changes).for_each(|(_, change)| table.changed(&change.key));
+        for (_, change) in pages.iter().flat_map(|page| &page.changes) {
+            table.changed(&change.key);
+        }
     }
+
     let position = Position { origin: pages[0].origin, next: pages.iter().map(|page| page.end).collect() };
     (peer, MemberCursor { position: Some(position), is_unreachable: false })
 }
