@@ -147,7 +147,7 @@ pub struct Config {
     pub client_timeout: Option<Duration>,
     /// Keyspace events sent to this node's subscribers. Default: none, as in Redis, because they slow down writes.
     pub notify: Classes,
-    /// Data threads, each with a router and a store shard. The server's default is 1.
+    /// Data threads, each with a router and a store. The server's default is 1.
     pub threads: usize,
     /// Virtual nodes per unit of weight. Default: 128. More improve balance but make the ring slower to build.
     pub vnodes: u16,

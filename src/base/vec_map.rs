@@ -2,7 +2,7 @@
 //!
 //! Each type of `BTreeMap` compiles to about 6,000 lines of LLVM IR, and this map to a few hundred. Inserting and
 //! removing take linear time, so use it only where a limit keeps the map to a few thousand entries, as for members,
-//! partitions, shards and the operations of one batch.
+//! partitions, stores and the operations of one batch.
 
 use std::borrow::Borrow;
 use std::ops::Index;

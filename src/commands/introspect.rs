@@ -103,7 +103,7 @@ fn words(list: &'static str) -> impl Iterator<Item = &'static str> {
     list.split(' ').filter(|word| !word.is_empty())
 }
 
-/// Returns the command's tips, except those for querying every shard: any node answers for the whole cluster.
+/// Returns the command's tips, except those for querying every Redis shard: any node answers for the whole cluster.
 fn tips(command: &Command) -> impl Iterator<Item = &'static str> {
     let asks_all = ["request_policy:all_shards", "request_policy:special"].iter().any(|tip| command.tips.contains(tip));
     words(command.tips).filter(move |tip| !asks_all || !tip.contains("_policy:"))

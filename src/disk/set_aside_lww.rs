@@ -27,7 +27,7 @@ pub(crate) enum LwwSetAsideCause {
     Forgotten(u32),
 }
 
-/// A request to the log writer. Each shard sends one for the same cause, and only the first counts.
+/// A request to the log writer. Each store sends one for the same cause, and only the first counts.
 pub(crate) struct SetAside {
     pub(crate) cause: LwwSetAsideCause,
     pub(crate) data_dir: PathBuf,

@@ -29,7 +29,7 @@ pub type PersistCallback = Box<dyn FnOnce(Result<(), PersistError>) + Send>;
 pub(super) enum WriterMessage {
     /// Encoded changes and an optional completion callback.
     Changes { batch: ChangeBatch, callback: Option<PersistCallback> },
-    /// A snapshot page. `last` marks the shard's final page.
+    /// A snapshot page. `last` marks the store's final page.
     Page { snapshot: u64, bytes: Vec<u8>, last: bool, taken: Arc<AtomicBool> },
     /// The encoded node record: identity and known members.
     Node(Vec<u8>),
@@ -58,7 +58,7 @@ pub(super) struct State {
     /// `BGREWRITEAOF` has asked for a snapshot that has not started yet.
     pub(super) wants_snapshot: AtomicBool,
     pub(super) reason: Mutex<String>,
-    /// Number of the latest snapshot requested from the shards, or 0.
+    /// Number of the latest snapshot requested from the stores, or 0.
     pub(super) snapshot: AtomicU64,
     pub(super) installed_snapshot: AtomicU64,
     /// Bytes written but not synced.
@@ -69,7 +69,7 @@ pub(super) struct State {
     pub(super) data_bytes: AtomicU64,
     /// Size of the snapshot that is being written.
     pub(super) unfinished_bytes: AtomicU64,
-    /// Memory in use by each shard; `u64::MAX` until the shard reports it.
+    /// Memory in use by each store; `u64::MAX` until the store reports it.
     pub(super) memory_bytes: Vec<AtomicU64>,
     pub(super) syncs: AtomicU64,
     pub(super) errors: AtomicU64,
@@ -151,7 +151,7 @@ impl Disk {
         self.send(WriterMessage::Node(node));
     }
 
-    /// Number of the latest requested snapshot, or 0. Each shard must supply its pages once per snapshot.
+    /// Number of the latest requested snapshot, or 0. Each store must supply its pages once per snapshot.
     pub fn snapshot(&self) -> u64 {
         self.state.snapshot.load(Ordering::Acquire)
     }
@@ -161,7 +161,7 @@ impl Disk {
         self.send(WriterMessage::Page { snapshot, bytes, last, taken });
     }
 
-    /// Reports the memory that a shard uses, from which the writer estimates the size of a new snapshot.
+    /// Reports the memory that a store uses, from which the writer estimates the size of a new snapshot.
     pub(crate) fn report_memory(&self, shard: usize, bytes: usize) {
         if let Some(reported) = self.state.memory_bytes.get(shard) {
             reported.store(bytes as u64, Ordering::Relaxed);

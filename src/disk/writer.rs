@@ -1,11 +1,11 @@
-//! The log writer thread. Batches changes into blocks, appends them and reports completion. It never blocks on a shard.
+//! The log writer thread. Batches changes into blocks, appends them and reports completion. It never blocks on a store.
 //!
 //! Two helper threads sync the log (for `everysec`) and snapshots. When the log outgrows the last snapshot, the writer
-//! starts a new log and requests a snapshot from the shards. Once that is durable, older files are removed. A snapshot
+//! starts a new log and requests a snapshot from the stores. Once that is durable, older files are removed. A snapshot
 //! is also the way to recover from a disk failure: writes are refused until one completes. `space` keeps room for it.
 //!
 //! Senders wait for acknowledgement, so client admission control and peer send queues bound the writer's queue. Each
-//! shard sends one snapshot page at a time.
+//! store sends one snapshot page at a time.
 
 use std::collections::VecDeque;
 use std::io;
@@ -56,7 +56,7 @@ const SHRUNK_BYTES_MIN: u64 = 1024 * 1024;
 pub struct WriterConfig {
     /// The fsync policy.
     pub fsync: Fsync,
-    /// Number of shards.
+    /// Number of stores.
     pub stores: usize,
     /// The node's clock.
     pub now: Box<dyn Fn() -> UnixMs + Send>,
@@ -69,7 +69,7 @@ struct Snapshot {
     number: u64,
     nonce: u64,
     sink: Arc<dyn Sink>,
-    /// Shards that have not sent their last page.
+    /// Stores that have not sent their last page.
     stores: usize,
     bytes: u64,
     counted: Counted,
@@ -509,7 +509,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Starts a new log and requests a snapshot from the shards.
+    /// Starts a new log and requests a snapshot from the stores.
     fn begin_snapshot(&mut self) -> io::Result<()> {
         let number = self.next;
         self.last_snapshot = number;

@@ -128,7 +128,7 @@ impl Connector {
         self.connect_from(Shard::ONLY, address, node, timeout).await
     }
 
-    /// Like [`Self::connect`], but asks for the thread of the same `shard` on the other node.
+    /// Like [`Self::connect`], but asks for the thread of the same store (`shard`) on the other node.
     pub(crate) async fn connect_from(
         &self,
         shard: Shard,

@@ -1,33 +1,35 @@
-//! Encodes a shard index in a connection's source port, so that a link arrives on the thread that owns its data.
+//! Encodes a store index in a connection's source port, so that a link arrives on the thread that owns its data.
 //!
-//! Linux gives even ports to `connect` and odd ports to `bind`, so ordinary clients select no shard. The choice only
+//! Linux gives even ports to `connect` and odd ports to `bind`, so ordinary clients select no store. The choice only
 //! affects speed: any thread can serve any connection.
+//!
+//! In the names here, `shard` means a data thread's store or its index, not a Raft shard.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use tokio::net::{TcpSocket, TcpStream};
 
-/// Ports to try, per shard of the node. With random ports, fewer than one search in a million fails.
+/// Ports to try, per store of the node. With random ports, fewer than one search in a million fails.
 const ATTEMPTS_PER_SHARD: usize = 16;
 
-/// One of a node's shards.
+/// One of a node's stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shard {
     pub(crate) index: usize,
     pub(crate) count: usize,
 }
 
-/// Returns the index of the shard, out of `count`, that a source port selects.
+/// Returns the index of the store, out of `count`, that a source port selects.
 pub(crate) fn selected_by(port: u16, count: usize) -> Option<usize> {
     (port % 2 == 1).then(|| usize::from(port / 2) % count)
 }
 
 impl Shard {
-    /// The shard of a single-threaded node, which needs no particular port.
+    /// The store of a single-threaded node, which needs no particular port.
     pub(crate) const ONLY: Self = Self { index: 0, count: 1 };
 
-    /// Connects from a port that selects this shard or, if none is found, from any port.
+    /// Connects from a port that selects this store or, if none is found, from any port.
     pub(super) async fn connect(self, address: SocketAddr) -> io::Result<TcpStream> {
         let attempts = if self == Self::ONLY { 0 } else { self.count * ATTEMPTS_PER_SHARD };
         let mut sockets = (0..attempts).map_while(|_| bind_any_port(address).ok());

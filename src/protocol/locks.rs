@@ -36,7 +36,7 @@ pub(crate) struct Acquire {
 pub(crate) struct Grant {
     /// One for each key of the request.
     pub(crate) keys: Vec<KeyState>,
-    /// One for each shard of the node; `None` if it has none of the slots.
+    /// One for each store of the node; `None` if it has none of the slots.
     pub(crate) capacities: Vec<Option<Capacity>>,
 }
 
@@ -60,7 +60,7 @@ impl KeyState {
     }
 }
 
-/// The writes that a node can take, as one of its shards sees it.
+/// The writes that a node can take, as one of its stores sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Capacity {
     /// The bytes by which ordinary keys may grow.

@@ -31,7 +31,7 @@ pub(crate) enum Message {
     /// A packet relayed from this member.
     From(SocketAddr, Packet),
     /// Asks for a leg, which the member that dialled the control connection dials too. The receiver serves the leg on
-    /// this shard, or joins it to a leg of its own to `target`.
+    /// the thread of the store with index `shard`, or joins it to a leg of its own to `target`.
     Connect { token: Token, target: Option<SocketAddr>, shard: u16 },
 }
 

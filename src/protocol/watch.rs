@@ -98,9 +98,9 @@ impl Event {
 /// A position in the logs of one member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Position {
-    /// The version origin of the member's first shard, which changes with each restart.
+    /// The version origin of the member's first store, which changes with each restart.
     pub(crate) origin: u32,
-    /// The next sequence number to read, by shard.
+    /// The next sequence number to read, by store.
     pub(crate) next: Vec<u64>,
 }
 
@@ -114,7 +114,7 @@ pub(crate) struct Poll {
     pub(crate) waits: bool,
 }
 
-/// The matching changes with sequence numbers in `start..end` of one shard. A poll is answered with a page per shard.
+/// The matching changes with sequence numbers in `start..end` of one store. A poll is answered with a page per store.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Page {
     pub(crate) origin: u32,

@@ -84,6 +84,7 @@ impl<'a> Context<'a> {
         corpus: Option<&Corpus>,
         visit: &mut dyn FnMut(Candidate<'a>) -> Result<(), ErrorText>,
     ) -> Result<(), ErrorText> {
+        // For each `VECTOR_RANGE` clause, the documents within its radius.
         let ranges = self.ranges(plan)?;
         let totals = match corpus {
             Some(corpus) => Totals { documents: corpus.documents, length: corpus.length },

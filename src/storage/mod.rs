@@ -1,4 +1,4 @@
-//! The in-memory storage engine of one shard. It performs no I/O and takes the current time as an argument.
+//! The in-memory storage engine. It performs no I/O and takes the current time as an argument.
 
 mod background;
 pub(crate) mod concurrency;

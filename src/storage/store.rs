@@ -1,4 +1,6 @@
-//! A shard's store: its parts, and the lookup of single keys.
+//! A store: its parts, and the lookup of single keys.
+//!
+//! In the names here, `shard` means a data thread's store or its index, not a Raft shard.
 
 use bytes::Bytes;
 
@@ -25,9 +27,9 @@ const CLOCK_SPEEDUP_MAX: usize = 32;
 /// Configuration of a [`Store`].
 #[derive(Clone, Copy, Debug)]
 pub struct StoreConfig {
-    /// Index of this shard, below `shards`.
+    /// Index of this store, below `shards`.
     pub shard: u16,
-    /// Number of shards on the node. This shard holds each partition `p` with `p % shards == shard`.
+    /// Number of stores on the node. This store holds each partition `p` with `p % shards == shard`.
     pub shards: u16,
     /// Memory limit for entries, tombstones and hash tables; 0 for none. Excludes a fixed overhead of about 300 bytes
     /// per partition and 512 bytes per digest.
@@ -47,7 +49,7 @@ impl StoreConfig {
     }
 }
 
-/// One shard's partitions, with their memory accounting and version clock.
+/// One store's partitions, with their memory accounting and version clock.
 pub struct Store {
     pub(super) shard: u16,
     pub(super) shards: u16,
@@ -137,7 +139,7 @@ impl Store {
         }
     }
 
-    /// The partitions of this shard.
+    /// The partitions of this store.
     pub fn partitions(&self) -> impl Iterator<Item = Partition> + use<> {
         (self.shard..PARTITIONS).step_by(usize::from(self.shards)).map(Partition)
     }

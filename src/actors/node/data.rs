@@ -1,4 +1,6 @@
 //! Starts the actors of the data arbiters: replication, stores, repair, routers and the pub/sub broker.
+//!
+//! In the names here, `shard` means a data thread's store or its index, not a Raft shard.
 
 use std::sync::Arc;
 
@@ -25,7 +27,7 @@ use crate::disk::Disk;
 use crate::net::shard_port::Shard;
 use crate::storage::{Leases, Store};
 
-/// The data arbiters, by shard, and what their actors need to start.
+/// The data arbiters, by store index, and what their actors need to start.
 pub(super) struct DataArbiters<'a> {
     pub(super) placements: Vec<Placement>,
     pub(super) config: &'a Config,
@@ -38,7 +40,7 @@ pub(super) struct DataArbiters<'a> {
 }
 
 impl DataArbiters<'_> {
-    /// Returns the shards, the repair actor, and the replication actor for bulk transfers.
+    /// Returns the stores, the repair actor, and the replication actor for bulk transfers.
     pub(super) fn start_shards(
         &self,
         cores: Vec<Store>,

@@ -1,4 +1,6 @@
 //! Converts the node's configuration into the settings of each component.
+//!
+//! In the names here, `shard` means a data thread's store or its index, not a Raft shard.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,7 +32,7 @@ use crate::storage::{Store, StoreConfig};
 /// The outboxes for one member may use the memory limit divided by this.
 const OUTBOX_SHARE: usize = 2;
 const OUTBOX_BYTES_MIN: usize = 16 << 20;
-/// Shards of a simulated node: enough for messages to cross between them.
+/// Stores of a simulated node: enough for messages to cross between them.
 const SIMULATED_SHARDS_MAX: usize = 4;
 
 pub(super) fn settings(config: &Config, address: SocketAddr, memcached: Option<&Listener>) -> Settings {
@@ -47,7 +49,7 @@ pub(super) fn settings(config: &Config, address: SocketAddr, memcached: Option<&
     }
 }
 
-/// Creates one shard's hint store with an equal part of the budget.
+/// Creates the hint store of one data thread, with an equal part of the budget.
 pub(super) fn hints(config: &Config, shards: usize, hash_seed: u64) -> Hints {
     Hints::new((config.hints_bytes_max / shards as u64) as usize, hash_seed)
 }
@@ -155,7 +157,7 @@ pub(super) fn member(
     me
 }
 
-/// The capacity of one shard's outbox for one member: `bytes_max`, or less on a node with little memory.
+/// The capacity of one store's outbox for one member: `bytes_max`, or less on a node with little memory.
 pub(super) fn outbox_bytes(memory: &NodeMemory, shards: usize, bytes_max: usize) -> usize {
     memory.share(OUTBOX_SHARE * shards, OUTBOX_BYTES_MIN, bytes_max)
 }

@@ -106,7 +106,7 @@ pub(super) async fn start(
         ring.do_send(PersistTo(disk.clone()));
     }
 
-    // 5. Start the shards, the Raft groups and the routers.
+    // 5. Start the stores, the Raft groups and the routers.
     let data = DataArbiters {
         placements,
         config,

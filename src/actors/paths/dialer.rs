@@ -34,7 +34,7 @@ impl Dialer {
         Self { table, actor: Some(actor), ..self }
     }
 
-    /// Connects to the same `shard` of the member at `to`. TLS is end to end on every path.
+    /// Connects to the same store (`shard`) of the member at `to`. TLS is end to end on every path.
     pub(crate) async fn connect(
         &self,
         to: SocketAddr,

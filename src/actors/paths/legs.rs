@@ -1,5 +1,7 @@
 //! Reversed and relayed connections. Each consists of *legs*: plain TCP connections between two members that have a
 //! control connection, matched by a token. A relay copies bytes between two legs, as in TURN (RFC 6062).
+//!
+//! In the names here, `shard` means a data thread's store or its index, not a Raft shard.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

@@ -15,7 +15,7 @@ use crate::protocol::paths::{self, Token};
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Recipients {
-    /// Serves a connection on a shard, as if the listener had accepted it.
+    /// Serves a connection on a store's thread, as if the listener had accepted it.
     pub(crate) serve: Arc<dyn Fn(Handover, usize) + Send + Sync>,
     pub(crate) gossip: Recipient<Tunnelled>,
     pub(crate) links: Vec<Recipient<PathChanged>>,

@@ -19,7 +19,7 @@ use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::native::{RecordRef, frame};
 
-/// Keys per page. One page per 40 ms is 25,000 keys/s per member and shard, which leaves capacity for clients.
+/// Keys per page. One page per 40 ms is 25,000 keys/s per member and store, which leaves capacity for clients.
 const PAGE_KEYS: usize = 1_024;
 /// Size at which a partial page is sent, followed by a pause. This allows about 13 MB/s, unless single values are
 /// larger.

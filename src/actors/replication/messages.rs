@@ -160,7 +160,7 @@ pub struct ReportTo {
     pub doubts: Recipient<ProbeMember>,
     /// Supplies entries for hinted handoff.
     pub store: Recipient<Peek>,
-    /// The store's partitions. Repair also sends entries of other shards; those get no hints, because repair retries by
+    /// The store's partitions. Repair also sends entries of other stores; those get no hints, because repair retries by
     /// itself.
     pub partitions: PartitionSet,
 }

@@ -8,7 +8,7 @@ use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
 
-/// The partitions in which one replica lacks writes of this shard.
+/// The partitions in which one replica lacks writes of this store.
 #[derive(Default)]
 pub(super) struct Missed {
     unrepaired: PartitionSet,
@@ -46,7 +46,7 @@ handlers!(
     }
 );
 
-/// Whether a peer has the writes that this shard has sent it.
+/// Whether a peer has the writes that this store has sent it.
 pub(super) enum Delivery {
     Complete,
     AwaitsRepair,

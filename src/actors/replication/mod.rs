@@ -7,6 +7,8 @@
 //! A *link* is the connection to a peer, and its *outbox* has the records that are not yet acknowledged. A record that
 //! a request waits for has a *ticket*, which identifies its batch and its index there. A *hint* is a key that a peer
 //! has missed. A *call* is any other request on the link.
+//!
+//! In the names here, `shard` means a data thread's store or its index, not a Raft shard.
 
 mod call;
 mod channel;
@@ -59,7 +61,7 @@ use crate::protocol::native::{Message as Native, frame};
 /// Interval between link checks while work is outstanding.
 pub(super) const WATCH_EVERY: Duration = Duration::from_millis(40);
 
-/// Sends one shard's writes and calls to peers.
+/// Sends one store's writes and calls to peers.
 pub struct Replication {
     dialer: Dialer,
     outbox_bytes_max: usize,
@@ -105,7 +107,7 @@ impl Replication {
         }
     }
 
-    /// Connects the links to the same shard on each peer.
+    /// Connects the links to the same store on each peer.
     pub(crate) fn for_shard(self, shard: Shard, dialer: Dialer) -> Self {
         Self { shard, dialer, ..self }
     }

@@ -3,6 +3,8 @@
 //!
 //! A *lane* combines the operations of several connections for one destination. [`Batch::together`] marks a
 //! transaction.
+//!
+//! In the names here, `shard` means a data thread's store or its index, not a Raft shard.
 
 use std::rc::Rc;
 
@@ -186,7 +188,7 @@ impl RouterHandle {
         view.keyspaces.is_empty() && self.context.has_one_store(&view)
     }
 
-    /// Returns the local shard that can answer a batch whose scripts omit these sources. If none can, adds the sources.
+    /// Returns the local store that can answer a batch whose scripts omit these sources. If none can, adds the sources.
     pub(crate) fn shard_or_restore(
         &self,
         batch: &mut Batch,
@@ -334,7 +336,7 @@ impl RouterHandle {
         transport::destination(&self.context, view, &op.key)
     }
 
-    /// Returns the local shard that can answer a whole batch alone.
+    /// Returns the local store that can answer a whole batch alone.
     fn only_shard(&self, destinations: &[Destination], level: Level) -> Option<usize> {
         let [first @ Destination::Shard(shard), rest @ ..] = destinations else { return None };
         let is_alone =

@@ -40,7 +40,7 @@ enum Replica {
     Peer(PeerIx),
 }
 
-/// The local shard or the member of this zone that answers each request, or `None` for its coordinator.
+/// The local store or the member of this zone that answers each request, or `None` for its coordinator.
 type Replicas = SmallVec<[Option<Replica>; 32]>;
 
 /// Returns true for a read that has the same reply on every replica with the same entry.

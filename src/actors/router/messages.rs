@@ -109,7 +109,7 @@ pub(crate) struct CallGroup(pub(crate) GroupId, pub(crate) Task);
 #[rtype(result = "Result<Status, ErrorText>")]
 pub(crate) struct DescribeIndex(pub(crate) std::sync::Arc<Definition>);
 
-/// Fetches keys of one shard that this replica has evicted and that clients still read on another.
+/// Fetches keys of one store that this replica has evicted and that clients still read on another.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Refill {

@@ -65,7 +65,7 @@ pub(crate) fn join_all<'a, F: Future + 'a>(futures: impl IntoIterator<Item = F>)
     })
 }
 
-/// Like [`future::try_join_all`], for few futures, such as one per shard or member: each wake-up polls all unfinished
+/// Like [`future::try_join_all`], for few futures, such as one per store or member: each wake-up polls all unfinished
 /// ones.
 pub(crate) fn try_join_all<T, E, F: Future<Output = Result<T, E>>>(
     futures: impl IntoIterator<Item = F>,

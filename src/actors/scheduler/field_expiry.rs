@@ -2,6 +2,8 @@
 //!
 //! A removal gives the hash a new version. It runs at `quorum`, because a version derived from a stale copy would
 //! replace acknowledged writes.
+//!
+//! In the names here, `shard` means a data thread's store or its index, not a Raft shard.
 
 use std::time::Duration;
 

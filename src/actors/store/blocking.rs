@@ -1,4 +1,4 @@
-//! Registers and wakes the clients that are blocked on this shard's keys. The rules are in
+//! Registers and wakes the clients that are blocked on this store's keys. The rules are in
 //! `storage::concurrency::waiters`.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Garbage collection of the cold store: a shard scans the keys on disk and removes the versions it no longer holds.
+//! Garbage collection of the cold store: removes from disk the versions that a store no longer holds.
 
 use std::io;
 
@@ -31,7 +31,7 @@ struct Activity {
     written_bytes: u64,
 }
 
-/// The garbage collection state of one shard.
+/// The garbage collection state of one store.
 #[derive(Default)]
 pub(super) struct ColdGc {
     /// Start time of the running scan.

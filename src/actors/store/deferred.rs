@@ -104,7 +104,7 @@ pub(super) enum OnStall {
     Wait,
     /// Reply as if the disk had failed. For requests that the sender retries.
     Decline,
-    /// Reply normally once other replicas have persisted this shard's writes at this level.
+    /// Reply normally once other replicas have persisted this store's writes at this level.
     UseReplicas(Level),
 }
 

@@ -1,4 +1,4 @@
-//! Decides when a shard runs a defragmentation pass: when the process's resident size grows beyond what the stores
+//! Decides when a store runs a defragmentation pass: when the process's resident size grows beyond what the stores
 //! account for. It is off unless the program enables it, so the simulator and embedders never depend on resident size.
 
 use std::sync::OnceLock;
@@ -21,7 +21,7 @@ const EXCESS_BYTES_MIN: usize = 64 << 20;
 
 static PURGE: OnceLock<fn()> = OnceLock::new();
 static SET_EAGER_PURGING: OnceLock<fn(bool)> = OnceLock::new();
-/// Memory accounted for by all shards of the process.
+/// Memory accounted for by all stores of the process.
 static STORED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// Enables defragmentation in this process. `purge` must return the calling thread's free pages to the system.
@@ -52,12 +52,12 @@ pub(crate) fn adjust_purging(limit: Option<usize>) {
     }
 }
 
-/// The defragmentation schedule of one shard.
+/// The defragmentation schedule of one store.
 #[derive(Default)]
 pub(crate) struct Defrag {
     /// The running pass and its start time.
     pass: Option<(DefragPass, UnixMs)>,
-    /// This shard's part of `STORED_BYTES`.
+    /// This store's part of `STORED_BYTES`.
     reported_bytes: usize,
     /// `STORED_BYTES` at the last check. An idle node does not read its resident size.
     checked_bytes: usize,

@@ -148,11 +148,14 @@ impl StoreActor {
             let base =
                 if *key == op.key { std::mem::replace(&mut next_meta.base, entry.version) } else { Version::ZERO };
             let meta = QuorumWriteMeta { base, ..*next_meta };
+            // The key's lease tracks an unbroken chain of writes, which shows whether a retried request has run. `link`
+            // is the base, or zero for a write without a lease, which starts a new chain.
             self.leases.record_write(key, meta.link(), entry.version);
 
             // The replicas get every write, but the coordinator follows only the last one of each key.
             let is_overwritten = !is_single_write && final_versions[&key[..]] != entry.version;
             if is_overwritten {
+                // Sent like any other entry, but left out of `out.written`.
                 out.unlisted_entry(number, key, entry.as_ref(), cached_reply, Some(meta));
             } else {
                 out.entry(number, key, entry.as_ref(), cached_reply, Some(meta));

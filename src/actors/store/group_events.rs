@@ -1,4 +1,4 @@
-//! Tells the Raft groups on this arbiter which events are wanted, and adds theirs to this shard's logs and sinks.
+//! Tells the Raft groups on this arbiter which events are wanted, and adds theirs to this store's logs and sinks.
 
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use crate::storage::WatchLog;
 #[derive(Default)]
 pub(super) struct Invalidations {
     pub(super) log: WatchLog,
-    /// The partitions that this shard coordinates in `view`.
+    /// The partitions that this store coordinates in `view`.
     coordinated: Vec<Partition>,
     view: Weak<View>,
     /// Set during local reads, which tracking clients never use.
@@ -48,7 +48,7 @@ impl StoreActor {
         changes.is_enabled = log.is_active();
     }
 
-    /// Invalidates all keys if a new view has changed the partitions that this shard coordinates.
+    /// Invalidates all keys if a new view has changed the partitions that this store coordinates.
     fn follow_coordinated(&mut self) {
         let view = self.view.load();
         let state = &mut self.watchers.invalidations;

@@ -1,4 +1,4 @@
-//! Grants transaction locks on one shard, and holds back the batches that they exclude. The rules are in
+//! Grants transaction locks on one store, and holds back the batches that they exclude. The rules are in
 //! `storage::concurrency::locks`. Admission control bounds the waiters.
 //!
 //! A *holder* here is the ID of a transaction that has locks, not a replica. Its *driver* is the router task that runs
@@ -47,19 +47,19 @@ enum Work {
     Restamp(Restamp, oneshot::Sender<Executed>),
 }
 
-/// Locks slots of this shard. Drops `to` if it fails.
+/// Locks slots of this store. Drops `to` if it fails.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(super) struct Lock {
     pub(super) request: Acquire,
     /// The driver runs on this node, and gets copies of the values.
     pub(super) is_local: bool,
-    /// The age that the request has reached on other shards.
+    /// The age that the request has reached on other stores.
     pub(super) age: u32,
     pub(super) to: oneshot::Sender<Locked>,
 }
 
-/// The state of a shard under the locks.
+/// The state of a store under the locks.
 pub(super) struct Locked {
     pub(super) keys: Vec<(KeyState, Option<ValueCopy>)>,
     pub(super) capacity: Capacity,
@@ -99,7 +99,7 @@ handlers!(
 
         let mut is_admitted = self.locks.table.admits(&claim);
         if !is_admitted {
-            // Expire overdue locks now. A dead driver may have locks on every shard, and this transaction would
+            // Expire overdue locks now. A dead driver may have locks on every store, and this transaction would
             // otherwise wait for a tick on each in turn.
             self.expire(self.locks.table.overdue(&claim));
             is_admitted = self.locks.table.admits(&claim);

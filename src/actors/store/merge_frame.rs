@@ -1,4 +1,4 @@
-//! One shard's records of a `Replicate` frame, in a form that can cross threads without copying them.
+//! One store's records of a `Replicate` frame, in a form that can cross threads without copying them.
 
 use std::ops::Range;
 

@@ -108,7 +108,7 @@ pub(crate) use persistence::stall::DiskStalled;
 /// Maximum interval between background ticks.
 const TICK_EVERY_MS: u64 = 100;
 
-/// Executes operations and merges replicated entries for one shard.
+/// Executes operations and merges replicated entries for one store.
 pub struct StoreActor {
     core: Store,
     /// The replies to recent writes by request ID, so that a retry is not executed again.

@@ -1,6 +1,8 @@
-//! Locks slots on all shards of this node, in an order that rules out deadlocks.
+//! Locks slots on all stores of this node, in an order that rules out deadlocks.
 //!
 //! [`super::locks`] defines *holder* and *driver*.
+//!
+//! In the names here, `shard` means a data thread's store or its index, not a Raft shard.
 
 use std::cell::Cell;
 
@@ -16,7 +18,7 @@ use crate::base::slot::Partition;
 use crate::protocol::locks::{Acquire, Grant, KeyState};
 use crate::storage::ValueCopy;
 
-/// Locks all `targets`, such as shards, which are in an order that every transaction shares. `lock` gets a target and
+/// Locks all `targets`, such as stores, which are in an order that every transaction shares. `lock` gets a target and
 /// whether to wait. Returns `None` if it fails, and the caller must then release all targets.
 ///
 /// All targets are tried at once. To wait for one, the transaction first releases the later ones, so no cycle of
@@ -52,7 +54,7 @@ pub(crate) async fn lock_in_order<P, G>(
 }
 
 impl Local {
-    /// The slots of each shard that has any.
+    /// The slots of each store that has any.
     fn by_shard(&self, slots: &SlotSet) -> Vec<(usize, SlotSet)> {
         let mut shards = vec![Vec::new(); self.stores.len()];
         for slot in slots.iter() {
@@ -70,7 +72,7 @@ impl Local {
             key_shards.iter().enumerate().filter(move |(_, key_shard)| **key_shard == shard).map(|(index, _)| index)
         };
 
-        // A request expires at a certain age unless its driver renews it. The age carries over between shards, or a
+        // A request expires at a certain age unless its driver renews it. The age carries over between stores, or a
         // dead driver's request would get a full lifetime on each.
         let age = Cell::new(0);
         let lock = async |(shard, slots): &(usize, SlotSet), waits| {
@@ -91,7 +93,7 @@ impl Local {
             return None;
         };
 
-        // Put the shards' results back in the order of the request's keys.
+        // Put the stores' results back in the order of the request's keys.
         let mut grant =
             Grant { keys: vec![KeyState::default(); key_shards.len()], capacities: vec![None; self.stores.len()] };
         let mut copies = Vec::from_iter(key_shards.iter().map(|_| None));

@@ -1,4 +1,4 @@
-//! Persistence for one shard. Sends changes to the log writer, delays replies until those changes are persisted, and
+//! Persistence for one store. Sends changes to the log writer, delays replies until those changes are persisted, and
 //! supplies snapshot pages.
 //!
 //! A reply waits for all earlier changes, including those of other clients, so that reads do not expose unpersisted

@@ -99,7 +99,7 @@ impl StoreActor {
 }
 
 impl Local {
-    /// Returns each shard's reply for these partitions.
+    /// Returns each store's reply for these partitions.
     pub(crate) async fn search(&self, request: &Arc<Request>, partitions: PartitionSet) -> Result<Vec<Reply>, Gone> {
         let search = || Search { query: Some((request.clone(), partitions)), keys: Vec::new(), fetches: 0 };
         self.ask_all(search).await?.into_iter().map(|reply| reply.map_err(|Unread| Gone)).collect()

@@ -1,4 +1,6 @@
-//! Fans requests out to all shards of this node and combines their replies.
+//! Fans requests out to all stores of this node and combines their replies.
+//!
+//! In the names here, `shard` means a data thread's store or its index, not a Raft shard.
 
 use std::time::Duration;
 
@@ -22,7 +24,7 @@ use crate::cluster::view::PeerIx;
 use crate::protocol::native::{PartitionDigest, roots};
 use crate::storage::Store;
 
-/// Keys per shard that one step of `FLUSHDB` examines.
+/// Keys per store that one step of `FLUSHDB` examines.
 const FLUSH_STEP_KEYS: usize = 8_192;
 /// Bounds the steps, because each may wait for the disk.
 const FLUSH_STEPS_MAX: usize = 256;
@@ -48,7 +50,7 @@ struct FlushOutcome {
     newest: Version,
 }
 
-/// One shard's share of a list of keys.
+/// One store's share of a list of keys.
 #[derive(Clone, Default)]
 struct ShardKeys {
     keys: Vec<Bytes>,
@@ -82,7 +84,7 @@ pub(crate) fn read_store<T: Send + 'static>(
     visit(store, |actor| read(&actor.core, actor.clock.unix_ms()))
 }
 
-/// Addresses of the actors of every data arbiter, by shard.
+/// Addresses of the actors of every data arbiter, by store index.
 #[derive(Clone)]
 pub struct Local {
     /// The stores.
@@ -92,7 +94,7 @@ pub struct Local {
 }
 
 impl Local {
-    /// The shard that holds a partition.
+    /// The store that holds a partition.
     pub fn shard_of(&self, partition: Partition) -> usize {
         partition.index() % self.stores.len()
     }
@@ -118,7 +120,7 @@ impl Local {
         Ok(try_join_all(self.stores.iter().map(|store| visit(store, run.clone()))).await?)
     }
 
-    /// The size of a database in these partitions, by shard.
+    /// The size of a database in these partitions, by store.
     async fn sizes_in(&self, database: u8, partitions: PartitionSet) -> Result<Vec<KeyCount>, Gone> {
         self.visit_all(move |StoreActor { core, .. }| {
             core.partitions().filter(|p| partitions.contains(*p)).map(|p| core.count_in(database, p)).sum()
@@ -176,7 +178,7 @@ impl Local {
             store.send(store::Peek(keys)).await.map(|reply| (reply, indexes))
         });
 
-        // The result ends before the first key that any shard has left out.
+        // The result ends before the first key that any store has left out.
         let mut prefix_len = entries.len();
         for (reply, indexes) in try_join_all(replies).await? {
             let Ok(shard_entries) = reply else { return Ok(Err(store::Unread)) };
@@ -247,7 +249,7 @@ impl Local {
         let counts: Vec<u64> = counts.iter().map(|count| count.keys as u64).collect();
         let first = weighted(&counts, draw);
 
-        // Fall back to other shards, because all keys of the chosen one may have expired.
+        // Fall back to other stores, because all keys of the chosen one may have expired.
         for store in self.stores[first..].iter().chain(&self.stores[..first]) {
             let pick =
                 move |core: &Store, now| core.random_key_in(database, |p| partitions.contains(p), remix(draw), now);

@@ -46,7 +46,7 @@ impl Polls {
     }
 }
 
-/// The readers of this shard's logs: key watches, and `CLIENT TRACKING`.
+/// The readers of this store's logs: key watches, and `CLIENT TRACKING`.
 #[derive(Default)]
 pub(super) struct Waiters {
     watching: Polls,
@@ -102,7 +102,7 @@ handlers!(
 );
 
 impl Local {
-    /// Answers a poll with a page per shard.
+    /// Answers a poll with a page per store.
     pub(crate) async fn poll_watch(&self, Poll { prefix, from, waits }: &Poll) -> Result<Vec<Page>, Gone> {
         let Some(from) = from else {
             let (pages, _) = self.read_logs(prefix, &[]).await?;
@@ -132,7 +132,7 @@ impl Local {
         Ok(pages)
     }
 
-    /// Returns a page per shard and, if all are empty and the caller may wait, a signal that a log has grown.
+    /// Returns a page per store and, if all are empty and the caller may wait, a signal that a log has grown.
     async fn read_logs(&self, prefix: &Bytes, next: &[u64]) -> Result<(Vec<Page>, Option<Arc<Notify>>), Gone> {
         let wake = Arc::new(Notify::new());
         let read = |shard: usize| {

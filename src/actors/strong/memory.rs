@@ -63,9 +63,14 @@ impl Group {
         let log_bytes_max = self.log_bytes_max(data_bytes);
         let catch_up_share = self.memory.node.limit().unwrap_or(0) / CATCH_UP_SHARE;
         self.replica.set_limits(Limits {
+            // Only the simulator sets the second bound, so that its followers often need snapshots.
             log_bytes_max: log_bytes_max.min(self.groups.kept_log_bytes_max),
+            // The log may grow to outlast a snapshot transfer, within its share of memory. Beyond the size of the data,
+            // another snapshot is cheaper. Catching up never lowers the usual limit.
             catch_up_bytes_max: log_bytes_max.max(data_bytes.min(catch_up_share)),
+            // Full: clients cannot add data here and another voter should lead, but a follower still takes entries.
             is_disk_full: self.machine.store.is_disk_full,
+            // Exhausted: what is left is kept for the node's own log, so a follower takes no entries.
             is_disk_exhausted: space.is_some_and(|space| space.is_exhausted()),
         });
 

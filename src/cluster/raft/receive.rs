@@ -106,6 +106,7 @@ impl Replica {
 
         if matches!(message.msg_type, MsgAppend | MsgHeartbeat | MsgSnapshot) && message.term >= self.term() {
             match self.judge_leader(&node, &message) {
+                // A trusted leader supplies the current term, so no terms need to be skipped (see below).
                 Verdict::Follow => self.election.forget_restart(),
                 Verdict::Ignore => return None,
                 Verdict::Copy => {
@@ -123,6 +124,8 @@ impl Replica {
             // A replica that grants the leader a read lease promises not to vote or campaign until the lease ends.
             MsgTimeoutNow if !self.may_lead() || self.has_promised() => return None,
             MsgRequestPreVote | MsgRequestVote if self.abstains() || self.has_promised() => return None,
+            // Votes reach the library only once this replica's own term and vote are on disk. Otherwise it could lead,
+            // crash and vote again in the same term.
             MsgRequestVoteResponse if message.term == self.term() => {
                 self.receive_vote(message);
                 return None;
@@ -146,6 +149,8 @@ impl Replica {
         // The library refuses responses from former members.
         let _ = self.node.step(message);
         if term != self.term() {
+            // The first campaign after a restart skips a random number of terms. A disk restored from an older copy
+            // could otherwise repeat a term with different entries.
             self.skip_terms_if_restarted();
         }
         None

@@ -1,4 +1,4 @@
-//! One shard's transaction locks, and the queue of those who wait for them. See ADR 0011.
+//! One store's transaction locks, and the queue of those who wait for them. See ADR 0011.
 //!
 //! A lock that its holder stops renewing expires. Time is counted in ticks, so that a pause of this thread does not
 //! count against holders whose renewals are still unread.

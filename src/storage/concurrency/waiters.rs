@@ -1,4 +1,4 @@
-//! The queues of clients that are blocked on one shard's keys.
+//! The queues of clients that are blocked on one store's keys.
 //!
 //! When a key changes, the first client of each queue is woken and runs its command. The next one is woken when that
 //! client's wait ends. Every replica keeps the queues, so their order survives a change of coordinator. A needless

@@ -85,7 +85,7 @@ impl Store {
     /// Locates and prefetches up to [`PREFETCH_BATCH`] keys. Writes the locations to the caller's buffer to avoid a copy.
     ///
     /// # Panics
-    /// If there are more keys, or a key belongs to another shard.
+    /// If there are more keys, or a key belongs to another store.
     pub fn prefetch_keys<'a, 'k>(
         &self,
         keys: impl Iterator<Item = &'k Bytes> + Clone,

@@ -1,4 +1,4 @@
-//! Shard-wide queries over the job indexes: due jobs, listings and statistics.
+//! Store-wide queries over the job indexes: due jobs, listings and statistics.
 
 pub(crate) mod finished;
 mod system;
@@ -108,7 +108,7 @@ impl Store {
         (selected, next)
     }
 
-    /// One page of this shard's jobs or routes.
+    /// One page of this store's jobs or routes.
     pub(crate) fn list_jobs(&self, query: &Query) -> BTreeSet<Position> {
         if matches!(query.subject, Subject::AllJobs) {
             return self.list_by_partition(query);

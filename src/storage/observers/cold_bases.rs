@@ -17,7 +17,7 @@ pub(in crate::storage) fn base_of(entry: EntryRef<'_>) -> Option<Version> {
 pub(in crate::storage) struct ColdBases {
     /// The newest offloaded version that a snapshot refers to. Later versions can be rebuilt from the log.
     newest: Version,
-    /// The latest snapshot that this shard has started.
+    /// The latest snapshot that this store has started.
     snapshot: u64,
     /// Each version, with the latest snapshot that may refer to it.
     needed: BTreeMap<Version, u64>,

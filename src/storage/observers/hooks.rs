@@ -1,4 +1,4 @@
-//! A shard's write hooks, and the expiries that have yet to be reported to them.
+//! A store's write hooks, and the expiries that have yet to be reported to them.
 
 use std::collections::VecDeque;
 
@@ -60,7 +60,7 @@ pub(in crate::storage) struct CatchUp {
     adopted: Version,
 }
 
-/// The hooks of a shard, and the expiries that have yet to be reported.
+/// The hooks of a store, and the expiries that have yet to be reported.
 #[derive(Default)]
 pub(in crate::storage) struct Hooks {
     pub(crate) watch_log: WatchLog,

@@ -1,4 +1,4 @@
-//! A shard's bounded log of the changes that it coordinated under watched prefixes. It is empty while nobody watches.
+//! A store's bounded log of the changes that it coordinated under watched prefixes. It is empty while nobody watches.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Included, Unbounded};

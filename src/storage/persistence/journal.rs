@@ -102,13 +102,13 @@ impl Store {
         }
     }
 
-    /// The formats of everything that the shard has held.
+    /// The formats of everything that the store has held.
     pub(crate) fn formats(&self) -> Formats {
         self.data.formats()
     }
 
-    /// Applies a logged change if its partition belongs to this shard. The log may have been written with a different
-    /// shard count.
+    /// Applies a logged change if its partition belongs to this store. The log may have been written with a different
+    /// store count.
     pub fn replay(&mut self, change: &Change<'_>, now: UnixMs) {
         let Some(partition) = change.partition().filter(|partition| self.has_partition(*partition)) else { return };
         self.recovery.replayed_at = now;

@@ -20,7 +20,7 @@ const PAGE_KEYS: usize = 1_024;
 /// Soft size limit of a snapshot page.
 pub(in crate::storage) const PAGE_BYTES: usize = 128 * 1024;
 
-/// The progress of one shard's snapshot.
+/// The progress of one store's snapshot.
 #[derive(Default)]
 pub(crate) struct SnapshotCursor {
     /// The partition and key hash at which the walk continues.
@@ -138,7 +138,7 @@ impl Store {
         }
     }
 
-    /// The index of this shard.
+    /// The index of this store.
     pub(crate) fn shard(&self) -> usize {
         usize::from(self.shard)
     }

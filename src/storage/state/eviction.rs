@@ -35,7 +35,7 @@ const POOL: usize = 32;
 /// An entry's location, valid until its segment changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::storage) struct EntryLocation {
-    /// Index of its table in the shard.
+    /// Index of its table in the store.
     pub(crate) table: usize,
     /// Index of its segment in the table.
     pub(crate) segment: usize,
@@ -133,7 +133,7 @@ struct SampledLine {
     line: usize,
 }
 
-/// The eviction sampler of one shard.
+/// The eviction sampler of one store.
 #[derive(Debug)]
 pub(in crate::storage) struct Evictor {
     /// State of Marsaglia's xorshift generator ("Xorshift RNGs", 2003).

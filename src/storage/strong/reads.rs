@@ -63,6 +63,7 @@ impl StateMachine {
         let counts = [Counter::Hits, Counter::Misses].map(|counter| (counter, self.store.counters.count(counter)));
 
         self.limit_time(Thread::Data, now + BLOCKING_MS_MAX);
+        // `Keep` hides expired keys without removing them. The store changes it to `Kept` when it finds one.
         self.store.reads.expired = ExpiredKeys::Keep;
         let replies = self.execute_reads(ops, wire, now);
         self.store.reads.expired = ExpiredKeys::Remove;
@@ -91,6 +92,8 @@ impl StateMachine {
                 if replies.remaining() > BATCH_REPLY_BYTES_MAX {
                     return None;
                 }
+                // "Nested" is ordinary execution, compiled once for callers within the storage engine. The callback
+                // receives writes, and these reads make none.
                 self.store.execute_nested_on(Target::at(*location, &op.key, now), op, &mut replies, &mut |_, _| {});
                 if self.store.reads.expired == ExpiredKeys::Kept {
                     return None;

@@ -193,7 +193,7 @@ impl Table {
         self.segments[self.segment_of(key)].live().prefetch_line(key.hash);
     }
 
-    /// Prefetches this struct. A shard has too many tables for the cache.
+    /// Prefetches this struct. A store has too many tables for the cache.
     #[inline]
     pub(super) fn prefetch(&self) {
         prefetch_all(self);

@@ -18,7 +18,7 @@ use crate::types::collection::Collection;
 /// Freeing this much of a collection takes about as long as freeing an entry.
 const COLLECTION_BYTES_PER_ENTRY: usize = 512;
 
-/// Entry counts and memory usage of a segment or shard.
+/// Entry counts and memory usage of a segment or store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::storage) struct Usage {
     /// Live entries, expired ones included until they are swept.
@@ -33,7 +33,7 @@ pub(in crate::storage) struct Usage {
     pub(crate) tombstone_bytes: usize,
     /// Memory of system keys, their tombstones and their index. The other fields exclude them.
     pub(crate) system_bytes: usize,
-    /// Memory of search indexes. Only a shard's total has it.
+    /// Memory of search indexes. Only a store's total has it.
     pub(crate) index_bytes: usize,
     /// The parts of `live`, `live_bytes` and `tombstone_bytes` that may not be evicted.
     pub(crate) protected: usize,

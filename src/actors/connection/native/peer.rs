@@ -1,4 +1,6 @@
 //! Dispatches native protocol frames to their handlers and queues the responses.
+//!
+//! In the names here, `shard` means a data thread's store or its index, not a Raft shard.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,5 +1,7 @@
 //! Serves anti-entropy requests from peers. The stores compute the responses, and the repair actor decides whether a
 //! partition may be compared now.
+//!
+//! In the names here, `shard` means a data thread's store or its index, not a Raft shard.
 
 use bytes::Bytes;
 

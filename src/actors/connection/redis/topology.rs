@@ -89,7 +89,7 @@ pub(in crate::actors::connection) async fn answer(handles: &Handles, ask: Cluste
     }
 }
 
-/// Each member is its own shard, because no two members have the same roles for all slots.
+/// Each member is its own Redis shard, because no two members have the same roles for all slots.
 fn shard_id(node: &NodeId) -> String {
     let mut id = node.cluster_id().into_bytes();
     id.reverse();

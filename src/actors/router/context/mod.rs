@@ -57,7 +57,7 @@ pub(crate) struct RouterContext {
     pub(super) id: u64,
     next_sequence: Cell<u64>,
     pub(super) me: PeerIx,
-    /// The shard whose links this router uses. It is on this arbiter, unless that is an I/O arbiter.
+    /// The store whose links this router uses. It is on this arbiter, unless that is an I/O arbiter.
     pub(super) shard: usize,
     pub(super) is_on_io_thread: Cell<bool>,
     standby: Arc<Standby>,

@@ -1,4 +1,6 @@
 //! Executes the operations that this node coordinates. At `one`, this takes a single message to the store.
+//!
+//! In the names here, `shard` means a data thread's store or its index, not a Raft shard.
 
 mod causal;
 mod immutable;

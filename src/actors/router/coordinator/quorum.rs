@@ -106,7 +106,7 @@ impl ReadAttempts {
     }
 }
 
-/// Operations on one shard that this node coordinates.
+/// Operations on one store that this node coordinates.
 #[derive(Clone, Copy)]
 pub(super) struct Quorum<'a> {
     pub(super) router: &'a RouterContext,

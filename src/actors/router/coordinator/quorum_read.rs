@@ -235,7 +235,7 @@ struct RepairOutcome {
     is_accepted: bool,
 }
 
-/// Reads keys of one shard, with this node as coordinator.
+/// Reads keys of one store, with this node as coordinator.
 #[derive(Clone, Copy)]
 pub(super) struct Reader<'a> {
     pub(super) router: &'a RouterContext,
@@ -439,7 +439,7 @@ impl<'a> Reader<'a> {
     /// Sends the newest version to stale replicas and checks that a quorum has it, so that later quorum reads cannot
     /// return an older one.
     ///
-    /// Repairs queue behind the shard's own writes. If they arrived first, those writes would appear to conflict with a
+    /// Repairs queue behind the store's own writes. If they arrived first, those writes would appear to conflict with a
     /// newer write from another coordinator.
     async fn repair(self, keys: &[KeyState<'_>], ballot: Version) -> Result<(), QuorumError> {
         let Self { router, view, shard, .. } = self;

@@ -1,5 +1,7 @@
 //! Combines the small transactions of one router that would otherwise wait for the same lock one by one. They share
 //! their locks and their commit, so a hot key costs one round of messages per group.
+//!
+//! These groups of transactions are not Raft groups.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -220,7 +220,7 @@ impl<'a> Locks<'a> {
         outcome
     }
 
-    /// Updates the capacities of a node's shards. A shard that the grant omits keeps its earlier capacity.
+    /// Updates the capacities of a node's stores. A store that the grant omits keeps its earlier capacity.
     fn record_capacities(&self, peer: PeerIx, grant: &Grant) {
         let mut nodes = self.nodes.borrow_mut();
         let capacities = &mut nodes.entry(peer).or_default().capacities;

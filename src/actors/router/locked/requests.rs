@@ -35,6 +35,7 @@ pub(super) async fn run_units(draft: &mut Draft<'_, '_>, units: &Units) -> Resul
         let (monotonic, unix_ms) = locks.router.clock.both();
         draft.now = unix_ms;
         draft.unit = unit;
+        // Long requests postpone the deadline, so that neither they nor the requests behind them time out.
         if monotonic >= locks.router.clock.extend(locks.options.deadline) {
             return Err(TIMED_OUT.into());
         }
@@ -48,6 +49,7 @@ pub(super) async fn run_units(draft: &mut Draft<'_, '_>, units: &Units) -> Resul
                 _ if as_condition(request).is_some() => out.reply(ReplyRef::Int(1)),
                 Request::One(op) if is_script(op) => {
                     has_script = true;
+                    // A batch may carry a repeated script's source only once. `complete` puts it back.
                     script::run(draft, &sources.complete(op), &mut out).await?;
                     // Keeps a long transaction, and the requests that wait for it, from timing out.
                     locks.router.clock.note_progress(locks.started);
@@ -55,6 +57,7 @@ pub(super) async fn run_units(draft: &mut Draft<'_, '_>, units: &Units) -> Resul
                 Request::One(op) if !units.is_multi(unit) && must_queue(draft, op) => out.push_null_array(),
                 request => command::run(draft, request.clone(), &mut out).await?,
             }
+            // `remaining` is the size of the replies so far, not the room that is left.
             if out.remaining() > BATCH_REPLY_BYTES_MAX {
                 return Err(ErrorText::from(TOO_LARGE).into());
             }

@@ -109,7 +109,7 @@ pub(super) async fn send_to(
     (ops.ops, replies)
 }
 
-/// Like [`send_to`], for a local shard and operations that need no other replica. It does not copy them.
+/// Like [`send_to`], for a local store and operations that need no other replica. It does not copy them.
 pub(super) async fn send_to_store(
     router: &Rc<RouterContext>,
     shard: usize,
