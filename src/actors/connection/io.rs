@@ -199,7 +199,7 @@ pub(super) async fn wait_for_io<D: StreamDecoder>(
                 push::deliver(entry, &mut state.out);
             }
             if state.out.has_remaining()
-                && let Poll::Ready(written) = poll_write(stream, cx, &mut state.out)
+                && let Poll::Ready(written) = poll_write(entry, stream, cx, &mut state.out)
             {
                 return Poll::Ready(written.map(IoEvent::Written));
             }
@@ -235,8 +235,26 @@ pub(super) async fn wait_for_io<D: StreamDecoder>(
 }
 
 /// Writes as much as the stream accepts. Contiguous output, the common case, avoids setting up a vectored write.
-fn poll_write(stream: &mut Stream, cx: &mut Context<'_>, out: &mut ReplyBuf) -> Poll<io::Result<usize>> {
+fn poll_write(
+    entry: &ConnectionState,
+    stream: &mut Stream,
+    cx: &mut Context<'_>,
+    out: &mut ReplyBuf,
+) -> Poll<io::Result<usize>> {
     let mut stream = Pin::new(stream);
+
+    let unconfirmed = &entry.subscriber.unconfirmed;
+    if let Some(limit) = unconfirmed.write_limit(cx) {
+        if limit == 0 {
+            return Poll::Pending;
+        }
+        let chunk = out.chunk();
+        let written = ready!(stream.poll_write(cx, &chunk[..limit.min(chunk.len())]))?;
+        out.advance(written);
+        unconfirmed.note_written(written);
+        return Poll::Ready(Ok(written));
+    }
+
     if !out.is_one_piece() {
         return poll_write_buf(stream, cx, out);
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use super::inbox::Inbox;
 use crate::base::channel::Kind;
@@ -30,6 +31,11 @@ pub struct Subscribe {
     /// Channel names or patterns, without duplicates.
     pub names: Vec<Bytes>,
 }
+
+/// Like [`Subscribe`], but completes as soon as this node has the subscriptions. The receiver reports the confirmation.
+#[derive(Message)]
+#[rtype(result = "Result<oneshot::Receiver<()>, Full>")]
+pub(crate) struct Register(pub(crate) Subscribe);
 
 /// Removes a client's subscriptions. After completion, no more messages for them are added to its inbox.
 #[derive(Message)]

@@ -113,6 +113,26 @@ impl Broker {
         self
     }
 
+    /// Adds subscriptions and advertises them. The receiver completes when they are confirmed.
+    fn register(&mut self, request: Subscribe, ctx: &mut Context<Self>) -> Result<oneshot::Receiver<()>, Full> {
+        let bytes: usize = request.names.iter().map(Bytes::len).sum();
+        if self.subscriptions.subscriptions() + request.names.len() > NODE_SUBSCRIPTIONS_MAX
+            || self.subscriptions.bytes() + bytes > NODE_SUBSCRIPTIONS_BYTES_MAX
+        {
+            self.counters.inc(Counter::SubscriptionsRefused);
+            return Err(Full);
+        }
+
+        let mut added: Vec<Name> = Vec::new();
+        for name in request.names {
+            self.subscriptions.add((request.kind, &name), request.id, request.inbox.clone());
+            added.push((request.kind, name));
+        }
+
+        let version = self.changed(&added, ctx);
+        Ok(self.confirmed(version, ctx))
+    }
+
     /// Delivers a message to local subscribers and returns their number.
     fn deliver(&mut self, kind: Kind, channel: &Bytes, payload: &Bytes) -> u64 {
         if kind == Kind::MONITOR {
@@ -277,25 +297,16 @@ impl Actor for Broker {
 
 handlers!(
     fn handle(self: &mut Broker, request: Subscribe, ctx: &mut Context<Self>) -> ResponseFuture<Result<(), Full>> {
-        let bytes: usize = request.names.iter().map(Bytes::len).sum();
-        if self.subscriptions.subscriptions() + request.names.len() > NODE_SUBSCRIPTIONS_MAX
-            || self.subscriptions.bytes() + bytes > NODE_SUBSCRIPTIONS_BYTES_MAX
-        {
-            self.counters.inc(Counter::SubscriptionsRefused);
-            return Box::pin(async { Err(Full) });
-        }
-        let mut added: Vec<Name> = Vec::new();
-        for name in request.names {
-            self.subscriptions.add((request.kind, &name), request.id, request.inbox.clone());
-            added.push((request.kind, name));
-        }
-        let version = self.changed(&added, ctx);
-        let confirmed = self.confirmed(version, ctx);
+        let registered = self.register(request, ctx);
         Box::pin(async move {
             // This fails only if the node is shutting down.
-            let _ = confirmed.await;
+            let _ = registered?.await;
             Ok(())
         })
+    }
+
+    fn handle(self: &mut Broker, Register(request): Register, ctx: &mut Context<Self>) -> MessageResult<Register> {
+        MessageResult(self.register(request, ctx))
     }
 
     fn handle(self: &mut Broker, request: Unsubscribe, ctx: &mut Context<Self>) {

@@ -1,8 +1,9 @@
-//! The Rust client, Sentinel, memcached, tracking, the watch stream and the dashboard.
+//! The Rust client, Sentinel, memcached, pub/sub, tracking, the watch stream and the dashboard.
 
 mod dashboard;
 mod memcached;
 mod memcached_binary;
+mod pubsub;
 pub(crate) mod rust;
 mod sentinel;
 mod stock;

@@ -4,6 +4,7 @@ pub(super) mod monitor;
 pub(super) mod pubsub;
 pub mod subscriptions;
 pub(super) mod tracking;
+mod unconfirmed;
 
 use std::sync::Arc;
 

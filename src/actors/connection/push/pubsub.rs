@@ -4,12 +4,15 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use super::subscriptions::{self, MemberUnreachable};
+use super::unconfirmed::Unconfirmed;
 use crate::actors::connection::{ConnectionContext, ConnectionState, Failed};
 use crate::actors::pubsub as hub;
-use crate::actors::pubsub::{Broadcast, Counts, Deliver, Feed, Names, Publish, Subscribe, Unsubscribe, UpdateInterest};
+use crate::actors::pubsub::{
+    Broadcast, Counts, Deliver, Feed, Names, Publish, Register, Subscribe, Unsubscribe, UpdateInterest,
+};
 use crate::base::channel::Kind;
 use crate::base::counters::Counter;
 use crate::base::limits::PUSH_BYTES_AHEAD;
@@ -34,6 +37,7 @@ pub(in crate::actors::connection) struct Subscriber {
     subscriptions: RefCell<Subscriptions>,
     /// Made by the first subscription.
     feed: OnceCell<Feed>,
+    pub(in crate::actors::connection) unconfirmed: Unconfirmed,
 }
 
 impl Subscriber {
@@ -123,7 +127,8 @@ pub(in crate::actors::connection) async fn reset(
     }
 }
 
-/// Executes a pub/sub command and appends its reply.
+/// Executes a pub/sub command and appends its reply. Unless `out` is the connection's output, the caller must then call
+/// [`Unconfirmed::wait`].
 pub(in crate::actors::connection) async fn execute(
     context: &Rc<ConnectionContext>,
     entry: &ConnectionState,
@@ -223,13 +228,9 @@ async fn subscribe(
         subscriber.subscriptions.borrow_mut().subscribe(kind, names, new_names.clone(), &mut confirmations);
 
         // The broker does not know the subscribers on the Sentinel port, so no user's message can reach them.
-        let registered = if entry.is_sentinel() { Ok(Ok(())) } else { context.handles.hub.send(request).await };
-        let refused = match registered {
-            Ok(Ok(())) => None,
-            Ok(Err(full)) => Some(full.to_string()),
-            Err(_) => Some(STOPPING.to_owned()),
-        };
-        if let Some(text) = refused {
+        if !entry.is_sentinel()
+            && let Err(text) = register(context, subscriber, request, out.remaining()).await
+        {
             subscriber.subscriptions.borrow_mut().unsubscribe(kind, &new_names, &mut confirmations);
             return out.push_error(text.as_bytes());
         }
@@ -239,6 +240,19 @@ async fn subscribe(
     }
 
     subscriber.subscriptions.borrow_mut().subscribe(kind, names, new_names, out);
+}
+
+/// Adds subscriptions to this node's broker without waiting for the other members. Fails with the error reply.
+async fn register(
+    context: &ConnectionContext,
+    subscriber: &Subscriber,
+    request: Subscribe,
+    bytes_before: usize,
+) -> Result<(), String> {
+    let registered = context.handles.hub.send(Register(request)).await.map_err(|_| STOPPING.to_owned())?;
+    let confirmation = registered.map_err(|full| full.to_string())?;
+    subscriber.unconfirmed.add(confirmation, bytes_before);
+    Ok(())
 }
 
 async fn unsubscribe(

@@ -51,6 +51,10 @@ pub(in crate::actors::connection) async fn batch(
         let bytes: usize = args.iter().map(Bytes::len).sum();
         let summary = if slowlog_enabled { capture(&run, &args) } else { None };
         let parsed = parse_allowed(context, entry, &mut args, bytes, &parse_context, is_monitored);
+        if !entry.subscriber.unconfirmed.is_empty() && needs_confirmed_subscriptions(&parsed) {
+            run.now = None;
+            entry.subscriber.unconfirmed.wait().await;
+        }
 
         if let Ok((command, Parsed::Request(_))) = parsed
             && was_replying
@@ -167,6 +171,15 @@ fn capture(run: &PendingBatch, args: &Args) -> Option<CapturedArgs> {
 fn is_immediate(context: &ConnectionContext, entry: &ConnectionState, command: &Command) -> bool {
     let is_held = context.handles.services().pause_state.is_set() || entry.freeze.is_abandoned();
     !command.may_block && !is_held && !entry.transaction.borrow().is_open()
+}
+
+/// Returns true if a command might lead to a message on another node, which must then know the earlier subscriptions.
+fn needs_confirmed_subscriptions(parsed: &Incoming) -> bool {
+    match parsed {
+        Ok((_, Parsed::PubSub(action))) => !action.replies_with_push(),
+        Ok((command, _)) => !command.name.eq_ignore_ascii_case("ping"),
+        Err(_) => false,
+    }
 }
 
 /// Returns true for a command that a client may send before it turns replies off.

@@ -83,7 +83,10 @@ async fn process_input(
         let mut leading = None;
         let mut found = 0;
         let decoded = state.decoder.decode_with(&mut state.buf, ops_max, &mut commands, |raw| {
-            leading = fast_path::leading_requests(context, entry, raw);
+            // Only the general path makes a request wait for the confirmation.
+            if entry.subscriber.unconfirmed.is_empty() {
+                leading = fast_path::leading_requests(context, entry, raw);
+            }
             found = raw.len();
             leading.as_ref().map_or(0, |run| run.requests.len())
         });

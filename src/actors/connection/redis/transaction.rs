@@ -415,7 +415,10 @@ async fn answer(
     super::scripts::resolve_change(context, entry, &mut queued).await;
     match queued.parsed {
         Ok(Parsed::Session(action)) => return session::session(context, entry, queued.command, action, answers).await,
-        Ok(Parsed::PubSub(action)) => pubsub::execute(context, entry, queued.command, action, answers).await,
+        Ok(Parsed::PubSub(action)) => {
+            pubsub::execute(context, entry, queued.command, action, answers).await;
+            entry.subscriber.unconfirmed.wait().await;
+        }
         // A queued `UNWATCH` has no effect: `EXEC` has already cleared the watched keys.
         Ok(Parsed::Transaction(_)) => answers.reply(ReplyRef::Ok),
         Ok(Parsed::Request(_)) => unreachable!("the router handles these requests"),
